@@ -1,6 +1,6 @@
 //! The `dlock` program: runs the command line and exits with its result.
 //!
-//! Nothing else in dlock calls exit or ends the process with a signal.
+//! Nothing else in dlock ends this process, by exit or with a signal.
 #![no_main]
 #![expect(unsafe_code, reason = "the C library calls `main` and passes pointers")]
 

@@ -2,7 +2,7 @@
 //! function.
 #![expect(unsafe_code, reason = "system calls without a safe function are here; each block says why it is sound")]
 
-use std::ffi::{CStr, CString, OsStr, OsString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::sched::{CloneFlags, clone};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
@@ -139,6 +138,26 @@ pub fn replace_arguments(name: &[u8]) {
     }
 }
 
+/// Returns the entries of the environment, `NAME=VALUE`. [`std::env::vars_os`] would copy each of them.
+pub(crate) fn environment() -> impl Iterator<Item = &'static CStr> {
+    unsafe extern "C" {
+        static mut environ: *const *const libc::c_char;
+    }
+    // SAFETY: `environ` is null, or a list of zero-terminated strings that ends with a null pointer. dlock never changes it.
+    (0..).map_while(|index| unsafe {
+        let entry = if environ.is_null() { ptr::null() } else { *environ.add(index) };
+        (!entry.is_null()).then(|| CStr::from_ptr(entry))
+    })
+}
+
+/// Returns the names and values of the variables in [`environment`].
+pub(crate) fn variables() -> impl Iterator<Item = (&'static OsStr, &'static OsStr)> {
+    environment().filter_map(|entry| {
+        let mut parts = entry.to_bytes().splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
+        parts.next().zip(parts.next())
+    })
+}
+
 /// Returns whether stdout was writable when the process was started.
 #[must_use]
 pub fn has_stdout() -> bool {
@@ -249,6 +268,33 @@ pub fn fork() -> Result<ForkResult, Errno> {
     unsafe { nix::unistd::fork() }
 }
 
+/// Ends a forked process at once, without the destructors and exit handlers of its parent.
+pub(crate) fn end_fork() -> ! {
+    // SAFETY: this only ends the process.
+    unsafe { libc::_exit(0) }
+}
+
+/// Calls `run` in a child that uses the memory of this process. Returns when the child has executed a program or ended.
+///
+/// To copy the memory would take longer than to start a short command.
+///
+/// # Safety
+/// `run` must need less than `stack_size` bytes of stack. The process must have one thread and no signal handlers.
+unsafe fn vfork<F: FnMut()>(mut run: F, stack_size: usize) -> Result<Pid, Errno> {
+    extern "C" fn call<F: FnMut()>(run: *mut libc::c_void) -> libc::c_int {
+        // SAFETY: this points to `run` in the parent, which stands still.
+        unsafe { (*run.cast::<F>())() };
+        127
+    }
+    // The function of nix needs a stack that is initialised, which costs a page fault for each of its pages.
+    let mut stack = Box::<[u8]>::new_uninit_slice(stack_size);
+    let top = stack.as_mut_ptr_range().end.map_addr(|end| end & !15);
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
+    // SAFETY: the child has an aligned stack of its own. This process stands still until the child has executed a program or
+    // ended, so they never use the memory at the same time.
+    Errno::result(unsafe { libc::clone(call::<F>, top.cast(), flags, (&raw mut run).cast()) }).map(Pid::from_raw)
+}
+
 /// Calls `send` in a process group of its own, and waits until it is done.
 ///
 /// Versions of sudo before 1.9.13 ignore signals that come from their own process group.
@@ -260,8 +306,7 @@ pub fn from_other_group(send: impl Fn()) {
         Ok(ForkResult::Child) => {
             let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
             send();
-            // SAFETY: this only ends the process. No destructor of the parent runs here.
-            unsafe { libc::_exit(0) }
+            end_fork()
         }
         Ok(ForkResult::Parent { child }) => drop(wait(Some(child), WaitPidFlag::empty())),
         Err(_) => send(),
@@ -350,8 +395,8 @@ impl SignalState {
     ///
     /// # Panics
     /// Never: each list ends with a null pointer.
-    pub(crate) fn spawn(self, words: &[CString], env: &[CString]) -> Result<Pid, Errno> {
-        let pointers = |list: &[CString]| -> Vec<*const libc::c_char> {
+    pub(crate) fn spawn(self, words: &[&CStr], env: &[&CStr]) -> Result<Pid, Errno> {
+        let pointers = |list: &[&CStr]| -> Vec<*const libc::c_char> {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect()
         };
         let (words, env) = (pointers(words), pointers(env));
@@ -363,16 +408,11 @@ impl SignalState {
                 unsafe { libc::execvpe(words[0], words.as_ptr(), env.as_ptr()) };
                 Some(Errno::last())
             });
-            // SAFETY: this only ends the child.
-            unsafe { libc::_exit(127) }
         };
         // For a script without an interpreter line, execvpe(3) copies the arguments to the stack.
-        let mut stack = vec![0; (64 << 10) + size_of_val(&*words)];
-        // The child uses the memory of this process. To copy it would take longer than to start a short command.
-        let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK;
-        // SAFETY: this process stands still until the child has executed the program or ended, so they never use the memory
-        // at the same time. The child has a stack of its own. It runs no signal handler, because this process has none.
-        let child = unsafe { clone(Box::new(run), &mut stack, flags, Some(libc::SIGCHLD)) }?;
+        let stack_size = (64 << 10) + size_of_val(&*words);
+        // SAFETY: the stack is large enough for `run`, and this process has one thread and no signal handlers.
+        let child = unsafe { vfork(run, stack_size) }?;
         match failure {
             None => Ok(child),
             Some(errno) => {

@@ -189,7 +189,7 @@ impl GuardianLoop<'_> {
             self.report(ChildEvent::Expired);
             return Err(Done);
         }
-        let launch = self.launch.as_mut().map_err(|_| Errno::EINVAL);
+        let launch = self.launch.as_ref().map_err(|_| Errno::EINVAL);
         match launch.and_then(|launch| launch.start(env, self.inherited)) {
             Ok(pid) => {
                 self.command = Some(pid);

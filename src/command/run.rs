@@ -21,7 +21,7 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
     let plan = RunPlan::read(run, &settings)?;
     report.set_plan(&plan);
     let enclosing = EnclosingLeases::read()?;
-    let Some(mut prepared) = PreparedRun::prepare(&plan)? else { return Ok(ExitStatus::OK) };
+    let mut prepared = PreparedRun::prepare(&plan)?;
     let store = super::open(&settings, OpenMode::Lock)?;
     report.set_store(store.identity());
     if plan.once_per.is_some() && enclosing.lease(store.identity(), &plan.terms.key).is_some() {

@@ -1,10 +1,11 @@
 //! Warns about misspelled `DLOCK_*` variables.
 
 use std::env;
-use std::ffi::OsString;
+use std::ffi::OsStr;
 
 use crate::cli;
 use crate::message_code::log_warn;
+use crate::sys;
 
 /// The variables that a user may set, each with names that are often used in its place.
 ///
@@ -55,12 +56,12 @@ const VARIABLES: [(&str, &[&str]); 7] = [
 pub(super) fn warn_about_misspellings(global: &cli::Global) {
     // A script may store the value of a flag in such a variable. That is no mistake.
     let flags = [&global.store, &global.store_file, &global.config];
-    let is_used = |value: &OsString, intended: &str| {
-        flags.into_iter().flatten().any(|flag| flag == value) || env::var_os(intended).as_ref() == Some(value)
+    let is_used = |value: &OsStr, intended: &str| {
+        flags.into_iter().flatten().any(|flag| flag == value) || env::var_os(intended).as_deref() == Some(value)
     };
-    for (name, value) in env::vars_os() {
+    for (name, value) in sys::variables() {
         let Some(name) = name.to_str() else { continue };
-        if let Some(intended) = intended(name).filter(|intended| !is_used(&value, intended)) {
+        if let Some(intended) = intended(name).filter(|intended| !is_used(value, intended)) {
             log_warn!(UnknownVariable, "the variable {name} is not read; did you mean {intended}?");
         }
     }

@@ -82,7 +82,7 @@ pub(in crate::command) fn with_report(
         Destination::find(file.as_os_str()).map_err(|error| ExitError::new(Code::CannotCreate, write_error(&error)))?;
     let (started, dlock) = (SystemTime::now(), process::id());
     let result = panic::catch_unwind(AssertUnwindSafe(|| work(&mut run)));
-    // The guardian process returns through this function, too. Only dlock itself writes the report.
+    // After a panic, the guardian process returns through this function, too. Only dlock itself writes the report.
     if process::id() == dlock {
         let bug = Err(ExitError::new(Code::Bug, "a bug in dlock"));
         let mut report = run.into_json(result.as_ref().unwrap_or(&bug));

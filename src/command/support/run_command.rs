@@ -19,7 +19,7 @@ use crate::message_code::{MessageCode, log_error};
 use crate::model::{self, Key};
 use crate::signal::{self, PendingSignal};
 use crate::store::Store;
-use crate::sys::SignalState;
+use crate::sys::{self, SignalState};
 
 /// A guardian that waits for its command, and the loop for signals and other events.
 pub(in crate::command) struct PreparedRun {
@@ -30,9 +30,7 @@ pub(in crate::command) struct PreparedRun {
 
 impl PreparedRun {
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
-    ///
-    /// Returns `None` in the guardian process after its work is done.
-    pub(in crate::command) fn prepare(plan: &RunPlan) -> Result<Option<Self>, ExitError> {
+    pub(in crate::command) fn prepare(plan: &RunPlan) -> Result<Self, ExitError> {
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
         let key = &plan.terms.key;
@@ -44,10 +42,11 @@ impl PreparedRun {
         // Signals stay blocked until the guardian blocks them itself and dlock can forward them.
         let prepared = signal::with_signals_blocked(|| {
             let Some(guardian) = Guardian::fork(&plan.program, plan.policy, signal_state, &on_dlock_killed)? else {
-                return Ok(None);
+                // This is the guardian, and its work is done. dlock waits for its end.
+                sys::end_fork();
             };
             let mut events = EventLoop::new()?;
-            Ok(Some(Self { guardian, signals: events.listen_to_signals_without_thread()?, events }))
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events })
         });
         prepared.map_err(|error| ExitError::os("cannot start the guardian", &error))
     }
