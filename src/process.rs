@@ -1,7 +1,8 @@
 //! Tells a process apart from all others, also from a later one with the same id.
 
 use std::fmt;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
@@ -24,13 +25,23 @@ pub struct ProcessIdentity {
     boot: u32,
 }
 
+/// Returns the text of a file below `/proc`, or `None` if it cannot be read.
+///
+/// Bytes that are not UTF-8 are replaced. The kernel cuts the name of a process after 15 bytes, even within a character.
+pub(crate) fn read_proc(path: &str) -> Option<String> {
+    // These files report a size of 0. Without room, the standard library would read them in many small steps.
+    let mut bytes = Vec::with_capacity(512);
+    File::open(format!("/proc/{path}")).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// Returns the id that the kernel has chosen for this boot.
 ///
 /// Returns `None` if `/proc` hides it, as in a unit of systemd with `ProcSubset=pid`.
 #[must_use]
 pub fn boot_id() -> Option<[u8; 16]> {
     static ID: LazyLock<Option<[u8; 16]>> = LazyLock::new(|| {
-        let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let text = read_proc("sys/kernel/random/boot_id")?;
         u128::from_str_radix(&text.trim().replace('-', ""), 16).ok().map(u128::to_be_bytes)
     });
     *ID
@@ -51,7 +62,7 @@ impl Stat {
     #[must_use]
     pub fn read(pid: i32) -> Option<Self> {
         // The name stands in parentheses, and may contain blanks and parentheses itself.
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let text = read_proc(&format!("{pid}/stat"))?;
         let (name, fields) = text.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
         Some(Self {
@@ -162,7 +173,7 @@ pub fn enclosing_runs() -> Vec<EnclosingRun> {
             && let Some(dlock) = Stat::read(stat.parent)
             && let Some(dlock) = ProcessIdentity::with_start(stat.parent, dlock.start)
         {
-            let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+            let children = read_proc(&format!("{pid}/task/{pid}/children")).unwrap_or_default();
             let first_child = children.split_ascii_whitespace().next().and_then(|first| first.parse().ok());
             runs.push(EnclosingRun { dlock, command, first_child });
         }

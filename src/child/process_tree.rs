@@ -10,7 +10,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::event::Status;
-use crate::process::Stat;
+use crate::process::{Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 
 /// Returns the children of this process.
@@ -130,7 +130,7 @@ fn to_own_namespace(proc_pid: i32) -> Option<Pid> {
 
 /// Returns the ids of a process in all its pid namespaces, from that of `/proc` down to its own.
 fn namespace_pids(process: &str) -> Option<Vec<i32>> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let status = read_proc(&format!("{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     line.split_ascii_whitespace().map(|number| number.parse().ok()).collect()
 }

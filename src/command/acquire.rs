@@ -83,6 +83,5 @@ fn print_lease(key: &Key, lease: Lease, json: bool) -> Result<ExitStatus, ExitEr
 fn caller() -> (Option<Pid>, Option<String>) {
     // The process id is 0 if the caller is in another process namespace.
     let caller = Some(getppid()).filter(|pid| pid.as_raw() > 0);
-    let name = caller.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).ok());
-    (caller, name.map(|name| name.trim_end().to_owned()))
+    (caller, caller.and_then(|pid| crate::process::program(pid.as_raw())))
 }

@@ -11,6 +11,7 @@ use nix::sys::statvfs::{FsFlags, Statvfs, fstatvfs};
 use nix::unistd::{AccessFlags, Gid, Group, Uid, User, eaccess, faccessat, geteuid};
 
 use super::directory::{Directory, io_error};
+use crate::process::read_proc;
 use crate::store::{Diagnosis, Finding, FindingId, StoreError};
 use crate::sys;
 
@@ -110,12 +111,12 @@ fn check_file_system(file_system: FsType, diagnosis: &mut Diagnosis) {
 /// Notes a directory that only one container, one unit of systemd or one mount namespace sees.
 fn check_mount(fd: &OwnedFd, diagnosis: &mut Diagnosis) {
     let mount = || {
-        let about = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
+        let about = read_proc(&format!("self/fdinfo/{}", fd.as_raw_fd()))?;
         let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let mounts = read_proc("self/mountinfo")?;
         mounts.lines().find(|line| line.split(' ').next() == Some(id)).map(str::to_owned)
     };
-    let all = std::fs::read_to_string("/proc/1/mountinfo").ok();
+    let all = read_proc("1/mountinfo");
     let Some(viewer) = mount().and_then(|mount| only_viewer(&mount, all.as_deref())) else { return };
     diagnosis.findings.push(Finding::note(
         FindingId::PrivateDirectory,
