@@ -14,6 +14,7 @@ mod pipe;
 mod run_options;
 mod secret_file;
 mod store;
+mod user_name;
 mod variables;
 
 use std::env;

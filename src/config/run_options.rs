@@ -6,9 +6,10 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::unistd::{User, geteuid, gethostname};
+use nix::unistd::{geteuid, gethostname};
 
 use super::duration::{parse_duration, positive};
+use super::user_name::user_name;
 use super::{Settings, flag, key};
 use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::{self, OnLost};
@@ -220,7 +221,7 @@ pub fn operator(note: Option<String>) -> OwnerInfo {
 #[must_use]
 pub fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
     let uid = geteuid();
-    let user = User::from_uid(uid).ok().flatten().map_or_else(|| format!("uid {uid}"), |user| user.name);
+    let user = user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
     let host = gethostname().map_or_else(|_| "?".into(), |host| host.to_string_lossy().into_owned());
     OwnerInfo { host, pid: std::process::id(), user, program, note, ..OwnerInfo::default() }
 }
