@@ -41,7 +41,7 @@ fn crowd(store: &Store, journal: &Journal, binary: &'static str, (name, count): 
 }
 
 /// Returns the number of entries in the overflow queue of `k`.
-fn overflow(store: &Store) -> usize {
+pub(crate) fn overflow(store: &Store) -> usize {
     if store.url().starts_with("nats") {
         let record = store.bucket().value("key.k").expect("a record");
         let record: serde_json::Value = serde_json::from_slice(&record).expect("it is JSON");

@@ -20,7 +20,7 @@ pub(super) fn check(check: &cli::LeaseArgs, settings: &Settings) -> Result<ExitS
     let mut sent = BootInstant::now();
     let record = super::retry(settings, || {
         sent = BootInstant::now();
-        store.inspect(&key)
+        store.inspect_head(&key)
     })?;
     let record = record.as_ref();
     let hold = record.and_then(|record| record.hold(lease)).filter(|hold| !hold.is_cooling());

@@ -212,12 +212,15 @@ fn leave_busy_key(
     ahead: usize,
 ) -> Result<Acquired, StoreError> {
     let released = release(store, key, request.level, None, RELEASE_TIMEOUT);
-    match released.and_then(|_| store.holders(key)) {
+    match released.and_then(|_| store.inspect_head(key)) {
         Err(error) if error.is_temporary() => {
             log_info!(Retry, "{error}");
             Ok(Acquired::Busy(Vec::new(), ahead))
         }
-        holders => holders.map(|(holders, waiting)| Acquired::Busy(holders, waiting)),
+        record => {
+            Ok(record?
+                .map_or(Acquired::Busy(Vec::new(), 0), |record| Acquired::Busy(record.holders, record.queue.len())))
+        }
     }
 }
 

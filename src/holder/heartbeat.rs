@@ -87,7 +87,7 @@ impl Heartbeat {
             if self.is_ending.load(Ordering::Relaxed) {
                 return;
             }
-            let record = woken.and_then(|()| self.store.inspect(&self.key));
+            let record = woken.and_then(|()| self.store.inspect_head(&self.key));
             match record.map(|record| record.map_or(LevelState::Gone, |record| record.standing(self.level))) {
                 Ok(LevelState::Holding { revoked: false }) => {}
                 Ok(LevelState::Holding { revoked: true }) => return self.send_revoked(),
@@ -184,7 +184,7 @@ impl Heartbeat {
 
     fn send_revoked(&self) {
         // The lease is revoked either way. The record only adds who did it, so ignore errors.
-        let record = self.store.inspect(&self.key).ok().flatten();
+        let record = self.store.inspect_head(&self.key).ok().flatten();
         let by = record.and_then(|record| record.unlocked_by(self.lease).map(OwnerInfo::with_note));
         self.events.send(Event::Revoked(self.number, by));
     }

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Holder, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
+    Renewed, Timestamp, Unlocked,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -130,8 +130,8 @@ impl Store for RefreshingStore {
         self.request(|store| store.inspect(key))
     }
 
-    fn holders(&self, key: &Key) -> Result<(Vec<Holder>, usize), StoreError> {
-        self.request(|store| store.holders(key))
+    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.request(|store| store.inspect_head(key))
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {

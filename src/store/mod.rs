@@ -75,7 +75,7 @@ pub use redis::{Address, RedisStore, ServerList};
 #[doc(hidden)]
 pub use self::type_aliases::*;
 use crate::model::{
-    AcquireRequest, AcquireResult, Clock, CommandExit, Holder, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record,
+    AcquireRequest, AcquireResult, Clock, CommandExit, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record,
     RefusedRun, Released, Renewed, Timestamp, Unlocked,
 };
 
@@ -148,15 +148,14 @@ pub trait Store: Send + Sync {
     /// [`StoreError`] if the record cannot be read.
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError>;
 
-    /// Returns the holders of a key, and how many clients wait for it.
+    /// Returns the record of a key like [`Store::inspect`], but may leave out the end of a long queue.
     ///
-    /// If hundreds of waiters give up at once, each of them asks for this.
+    /// Waiters use this. If each of them read all others, the load would grow with the square of their number.
     ///
     /// # Errors
     /// [`StoreError`] if the record cannot be read.
-    fn holders(&self, key: &Key) -> Result<(Vec<Holder>, usize), StoreError> {
-        let record = self.inspect(key)?;
-        Ok(record.map_or_else(Default::default, |record| (record.holders, record.queue.len())))
+    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.inspect(key)
     }
 
     /// Returns the record of [`Key::pauses`] from the server that has `key`.
@@ -299,12 +298,12 @@ pub trait RecordBackend: Send + Sync {
     /// [`StoreError`] if the record cannot be read.
     fn read(&self, key: &Key) -> Result<Option<Record>, StoreError>;
 
-    /// Returns the record of a key, perhaps without the waiters that are kept elsewhere, and how many these are.
+    /// See [`Store::inspect_head`].
     ///
     /// # Errors
     /// [`StoreError`] if the record cannot be read.
-    fn read_main(&self, key: &Key) -> Result<(Option<Record>, usize), StoreError> {
-        Ok((self.read(key)?, 0))
+    fn read_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.read(key)
     }
 
     /// See [`Store::inspect_all`].

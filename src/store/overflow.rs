@@ -94,10 +94,8 @@ impl OverflowChange {
             return;
         }
         let (own, longest) = (own.get(&after.key, me), own.longest);
-        // Clients of version 0.1.0 join the record although others came before them.
         let came_at = own.as_deref().and_then(waiter).map(|own| own.asked_at);
-        let last_came_at = before.queue.last().map(|last| last.asked_at);
-        let is_overtaken = came_at.is_some_and(|came_at| last_came_at > Some(came_at.after(MAX_OVERTAKING)));
+        let is_overtaken = came_at.is_some_and(|came_at| is_overtaken(came_at, before));
         match after.standing(me) {
             LevelState::Waiting(place)
                 if !is_overtaken && (before.has_overflow || before.queue.len() >= FULL_QUEUE) =>
@@ -155,6 +153,13 @@ pub(super) fn key_name(name: &str) -> &str {
 /// Returns whether waiters should move from the overflow queue to the record.
 pub(super) fn needs_refill(record: &Record, now: Timestamp) -> bool {
     record.has_overflow && record.clone().seen(&now).queue.len() <= SHORT_QUEUE
+}
+
+/// Returns whether a waiter that came at this time should join the record, because a much later one has done so.
+///
+/// Clients of version 0.1.0 join the record although others came before them.
+pub(super) fn is_overtaken(came_at: Timestamp, record: &Record) -> bool {
+    record.queue.last().is_some_and(|last| last.asked_at > came_at.after(MAX_OVERTAKING))
 }
 
 /// Returns when further waiters should move to the record if those that are there do not show that they are alive.

@@ -8,8 +8,8 @@ use super::{
     StoreUrl, WaitFor,
 };
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Holder, Key, LeaseId, LevelId, OwnerInfo, Pause,
-    Record, RefusedRun, Released, Renewed, Timestamp, Unlocked, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
+    RefusedRun, Released, Renewed, Timestamp, Unlocked, WAITER_TTL, WaitMode,
 };
 
 /// A store that applies the lock rules in the transactions of a backend.
@@ -109,7 +109,7 @@ impl<R: RecordBackend> Store for RecordStore<R> {
                 .is_some_and(|last| now.since(last.at) < interval && last.at.since(now) < interval)
         };
         // A read delays no other client.
-        if !interval.is_zero() && self.0.read_main(key)?.0.is_none_or(|record| is_recent(&record, self.0.now())) {
+        if !interval.is_zero() && self.0.read_head(key)?.is_none_or(|record| is_recent(&record, self.0.now())) {
             return Ok(());
         }
         let mut is_first = true;
@@ -121,9 +121,8 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         })
     }
 
-    fn holders(&self, key: &Key) -> Result<(Vec<Holder>, usize), StoreError> {
-        let (record, others) = self.0.read_main(key)?;
-        Ok(record.map_or_else(Default::default, |record| (record.holders, record.queue.len() + others)))
+    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.0.read_head(key)
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

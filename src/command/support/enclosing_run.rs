@@ -18,7 +18,7 @@ pub(in crate::command) fn start_wait(
     lease: LeaseId,
 ) -> Option<Box<dyn WaitProgress>> {
     // Only a process inside a run needs the request.
-    let holders = || store.inspect(key).ok().flatten().map(|record| record.holders);
+    let holders = || store.inspect_head(key).ok().flatten().map(|record| record.holders);
     if let Some(run) = process::enclosing_runs().first().and_then(|_| holding_run(&holders()?)) {
         if !run.may_end_first() {
             return None;

@@ -11,6 +11,8 @@ use crate::store::{ErrorKind, Scope, Store, StoreError};
 pub(in crate::command) enum KeyFilter {
     /// These keys, held or not.
     Named(Vec<Key>),
+    /// The key that this process waits for. The end of a long queue may be missing.
+    Awaited(Key),
     /// All keys with this prefix that are held or waited for. `free` adds free keys.
     Every { prefix: String, free: bool },
 }
@@ -47,6 +49,7 @@ impl KeyFilter {
     pub(in crate::command) fn read(&self, store: &dyn Store) -> Result<ReadResult, StoreError> {
         match self {
             Self::Named(keys) => self.read_keys(store, keys),
+            Self::Awaited(key) => self.read_keys(store, std::slice::from_ref(key)),
             Self::Every { free, .. } => {
                 let mut listing = store.list(if *free { Scope::All } else { Scope::Live })?;
                 listing.keys.retain(|key| self.includes(key));
@@ -61,7 +64,11 @@ impl KeyFilter {
     /// Reads the records of these keys.
     pub(in crate::command) fn read_keys(&self, store: &dyn Store, keys: &[Key]) -> Result<ReadResult, StoreError> {
         let mut found = ReadResult::default();
-        for (key, inspected) in keys.iter().zip(store.inspect_all(keys)?) {
+        let inspected = match self {
+            Self::Awaited(_) => keys.iter().map(|key| store.inspect_head(key)).collect(),
+            Self::Named(_) | Self::Every { .. } => store.inspect_all(keys)?,
+        };
+        for (key, inspected) in keys.iter().zip(inspected) {
             match (self, inspected) {
                 (_, Ok(record)) => {
                     let mut record = record.unwrap_or_else(|| Record::new(key.clone()));
@@ -69,7 +76,7 @@ impl KeyFilter {
                     found.records.push(record);
                 }
                 (_, Err(error)) if error.is_temporary() => found.unseen = Some(error),
-                (Self::Named(_), Err(error)) => return Err(error),
+                (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
                 (Self::Every { .. }, Err(error)) => {
                     log_warn!(UnreadableRecord, "{error}");
                     found.unreadable.insert(key.clone(), error.trouble);
@@ -87,7 +94,7 @@ impl KeyFilter {
     /// Adds the pauses of keys that the user has named, and that no run has used yet. They are only in the list.
     fn add_pauses(&self, store: &dyn Store, records: &mut [Record]) -> Result<(), StoreError> {
         let mut new: Vec<&mut Record> = records.iter_mut().filter(|record| record.may_miss_pauses()).collect();
-        if new.is_empty() || !matches!(self, Self::Named(_)) {
+        if new.is_empty() || matches!(self, Self::Every { .. }) {
             return Ok(());
         }
         let list = store.inspect(&Key::pauses())?;
@@ -104,6 +111,7 @@ impl KeyFilter {
     pub(in crate::command) fn includes(&self, key: &Key) -> bool {
         match self {
             Self::Named(keys) => keys.contains(key),
+            Self::Awaited(awaited) => awaited == key,
             Self::Every { prefix, .. } => key.as_str().starts_with(prefix) || *key == Key::pauses(),
         }
     }
@@ -112,7 +120,7 @@ impl KeyFilter {
     fn may_select(&self, pattern: &str) -> bool {
         let start = pattern.split('*').next().unwrap_or_default();
         match self {
-            Self::Named(_) => true,
+            Self::Named(_) | Self::Awaited(_) => true,
             Self::Every { prefix, .. } => {
                 start.starts_with(prefix) || prefix.starts_with(start) && pattern.contains('*')
             }
@@ -124,7 +132,7 @@ impl KeyFilter {
     /// The list of pauses is shown instead of the keys that are only paused.
     pub(in crate::command) fn shows(&self, record: &Record) -> bool {
         match self {
-            Self::Named(_) => true,
+            Self::Named(_) | Self::Awaited(_) => true,
             Self::Every { .. } if record.key == Key::pauses() => !record.holders.is_empty(),
             Self::Every { free, .. } => {
                 *free || record.holders.iter().any(|holder| holder.pause.is_none()) || !record.queue.is_empty()
@@ -136,6 +144,7 @@ impl KeyFilter {
     pub(in crate::command) fn single(&self) -> Option<&Key> {
         match self {
             Self::Named(keys) => keys.first().filter(|_| keys.len() == 1),
+            Self::Awaited(key) => Some(key),
             Self::Every { .. } => None,
         }
     }

@@ -15,7 +15,7 @@ pub(in crate::command) fn status_if_done(
 ) -> Result<Option<ExitStatus>, StoreError> {
     let Some(period) = plan.once_per else { return Ok(None) };
     let key = &plan.terms.key;
-    let record = store.inspect(key)?;
+    let record = store.inspect_head(key)?;
     let Some(success) = record.as_ref().and_then(|record| record.last_success()) else { return Ok(None) };
     let now = store.now();
     let ago = now.since(success.at);

@@ -16,7 +16,7 @@ pub(in crate::command) fn is_script_held(
     key: &Key,
     lease: LeaseId,
 ) -> Result<bool, ExitError> {
-    let record = crate::command::retry(settings, || store.inspect(key))?;
+    let record = crate::command::retry(settings, || store.inspect_head(key))?;
     let Some(hold) = record.as_ref().and_then(|record| record.hold(lease)) else { return Ok(false) };
     if hold.attended {
         let message =

@@ -76,7 +76,7 @@ pub(in crate::command) fn show(settings: &Settings, key: &Key, lease: LeaseId) -
 fn refresh(settings: &Settings, view: &Arc<Mutex<View>>) {
     let key = lock(view).key.clone();
     let result = open_store(settings, OpenMode::Look).and_then(|store| {
-        let record = store.inspect(&key)?;
+        let record = store.inspect_head(&key)?;
         Ok(record.map(|record| (record, (store.now(), BootInstant::now()))))
     });
     let mut view = lock(view);
@@ -88,7 +88,7 @@ fn refresh(settings: &Settings, view: &Arc<Mutex<View>>) {
 
 /// Follows the key and redraws the line at each change.
 fn follow_key(settings: &Settings, view: &Arc<Mutex<View>>) {
-    let (shown, filter) = (Arc::clone(view), KeyFilter::Named(vec![lock(view).key.clone()]));
+    let (shown, filter) = (Arc::clone(view), KeyFilter::Awaited(lock(view).key.clone()));
     let on_update = move |update| {
         let mut view = lock(&shown);
         match update {

@@ -7,6 +7,7 @@ mod address;
 mod auth;
 mod connection;
 mod doctor;
+mod entries;
 mod error;
 mod nkey;
 mod notify;
@@ -290,13 +291,9 @@ impl RecordBackend for NatsBackend {
         self.with(read).map_err(|failure| self.error(failure))
     }
 
-    fn read_main(&self, key: &Key) -> Result<(Option<Record>, usize), StoreError> {
-        let read = |connection: &mut Connection| {
-            let record = self.read_snapshot(connection, key, false, self.until())?.and_then(Snapshot::into_record);
-            let others = record.as_ref().map_or(Ok(0), |record| self.overflow_length(connection, record))?;
-            Ok((record, others))
-        };
-        self.with(read).map_err(|failure| self.error(failure))
+    fn read_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        let snapshot = self.with(|connection| self.read_snapshot(connection, key, false, self.until()));
+        Ok(snapshot.map_err(|failure| self.error(failure))?.and_then(Snapshot::into_record))
     }
 
     fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {

@@ -1,40 +1,23 @@
-//! The overflow queue of a key; see [`crate::store::overflow`].
-//!
-//! Its entries are messages of the bucket: a ring of [`SLOTS`] subjects for each key. Each entry has a higher number than the
-//! last one, so they are in the order in which the clients came. If many come at the same time, some numbers are left out. The
-//! record names the first entry that has not moved to it.
+//! The overflow queue of a key; see [`crate::store::overflow`]. [`super::entries`] stores its entries.
 //!
 //! An entry is written once. Its client subscribes to the notifications of its level. So the server tells at once if it is gone,
 //! and the clients that wait there need not show that they are alive.
 
-use std::ops::Range;
 use std::time::Duration;
 
-use super::connection::{Connection, Request, plain};
+use super::connection::{Connection, plain};
+use super::entries::{MAX_GAP, number, numbered};
 use super::error::RequestError;
-use super::swap::parse_swap_reply;
-use super::value::{Snapshot, Value};
+use super::transact::record_limit;
+use super::value::Snapshot;
 use super::{NatsBackend, lock};
 use crate::clock::{BootInstant, jitter};
-use crate::message_code::log_info;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::store::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, needs_refill, refill_due};
-
-/// The number of subjects for the entries of one key.
-const SLOTS: u64 = 4096;
 
 /// The length of a queue from which on new clients go to the overflow queue. They compete with each other there, and not with
 /// the holders and waiters that change the record.
 const LONG_QUEUE: usize = 16;
-
-/// How many slots may be free between two entries.
-const MAX_GAP: u64 = 32;
-
-/// The last word of the subject that has the number of the last entry.
-const END: &str = "end";
-
-/// The longest pause of a new client after others have taken the same slot once, and after many times.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(100));
 
 /// How many entries to read at once for display.
 const READ_BATCH: u64 = 256;
@@ -57,16 +40,6 @@ const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::
 /// The last words of the subjects that ask whether a client is there: before it moves to the record, and for display.
 const MOVES: &str = "moves";
 const SHOWN: &str = "shown";
-
-/// Returns the number of an entry.
-fn number(entry: &str) -> Option<u64> {
-    entry.split_once(' ')?.0.parse().ok()
-}
-
-/// Returns an entry with this number, or the rest of one if `waiter` is empty.
-fn numbered(number: u64, waiter: &str) -> String {
-    format!("{number:020} {waiter}")
-}
 
 impl NatsBackend {
     /// Moves the oldest waiters of the overflow queue to `record`, if that has room.
@@ -96,8 +69,12 @@ impl NatsBackend {
             let asked = if count == READ_BATCH { entries.len() } else { entries.len().min(BATCH_SIZE) };
             let listening = self.are_listening(connection, (&entries[..asked], MOVES), me, now, until)?;
             let (mut moved, mut rest) = (Vec::new(), &entries[..]);
+            let (mut size, mut is_full) = (record.encode().len(), false);
+            let has_waiters = !record.clone().seen(&now).queue.is_empty();
             for (entry, is_listening) in entries.iter().zip(listening) {
-                if moved.len() == BATCH_SIZE {
+                // One waiter moves to an empty queue in any case. Otherwise the key would never be granted again.
+                is_full = size + entry.len() > record_limit(connection) && (has_waiters || !moved.is_empty());
+                if is_full || moved.len() == BATCH_SIZE {
                     break;
                 }
                 rest = &rest[1..];
@@ -112,6 +89,7 @@ impl NatsBackend {
                     }
                     (None, _) => continue,
                 };
+                size += entry.len();
                 moved.push((entry.clone(), now.after(expiry)));
             }
             overflow::append(record, &moved, now);
@@ -122,6 +100,9 @@ impl NatsBackend {
             let last = entries.last().and_then(|entry| number(entry));
             record.has_overflow = next.is_some() || last.is_some_and(|last| last + MAX_GAP >= numbers.end);
             record.overflow_start = next.or(last.map(|last| last + 1)).unwrap_or(record.overflow_start);
+            if is_full {
+                break;
+            }
             count = READ_BATCH;
         }
         Ok(change)
@@ -146,28 +127,6 @@ impl NatsBackend {
         Ok(counts)
     }
 
-    /// Shortens entries that have moved to the record. The next clients use their slots again, but only after many others.
-    pub(super) fn shorten_entries(
-        &self,
-        connection: &mut Connection,
-        key: &Key,
-        change: &OverflowChange,
-        until: BootInstant,
-    ) {
-        let request = |number| plain(self.slot(key, number), numbered(number, ""));
-        let requests: Vec<Request> = change.gone.iter().filter_map(|entry| number(entry)).map(request).collect();
-        if requests.is_empty() {
-            return;
-        }
-        if let Err(failure) = connection.request(&requests, until) {
-            log_info!(
-                NotNotified,
-                "the queue of '{key}' keeps entries that it no longer needs: {}",
-                self.error(failure)
-            );
-        }
-    }
-
     /// Lets the caller join the overflow queue if the change from `before` to `after` adds it to a long queue.
     ///
     /// Others have changed the record `lost_swaps` times since this client has tried to join.
@@ -187,7 +146,10 @@ impl NatsBackend {
         change.join_or_leave(&self.overflow_entries, me, (before, after), snapshot.now);
         let Some((entry, _)) = &mut change.own else {
             let has_joined = after.queue.len() > before.queue.len();
-            after.has_overflow |= has_joined && after.queue.len() >= LONG_QUEUE;
+            if has_joined && after.queue.len() >= LONG_QUEUE && !after.has_overflow {
+                after.has_overflow = true;
+                after.overflow_start = self.first_number(connection, after, until)?;
+            }
             return Ok(());
         };
         let is_new = self.overflow_entries.get(&key, me).is_none();
@@ -201,6 +163,7 @@ impl NatsBackend {
                 return Ok(());
             };
             *entry = added;
+            connection.announce(&self.address.bucket.changes_of(&key), until)?;
         }
         if is_new || lost_swaps > 0 {
             // Others change the record, so only the first newcomer has to write it.
@@ -217,52 +180,6 @@ impl NatsBackend {
         Ok(())
     }
 
-    /// Writes a new entry behind the last one, and returns it with its number. Returns `None` if there is no free slot.
-    fn add_entry(
-        &self,
-        connection: &mut Connection,
-        me: LevelId,
-        snapshot: &Snapshot,
-        entry: &str,
-        until: BootInstant,
-    ) -> Result<Option<String>, RequestError> {
-        let record = &snapshot.current;
-        let get_end = || self.get(&self.address.bucket.overflow(&record.key, END));
-        // The slots of entries before this one can be used again.
-        let first = if record.has_overflow { record.overflow_start } else { u64::MAX };
-        let mut end = record.overflow_start.checked_sub(1);
-        let (mut reply, mut losses) = (connection.request(&[get_end()], until)?, 0_u32);
-        while !until.left().is_zero() {
-            let known = reply.last().map_or(Ok(None), |end| parse_entry(end))?;
-            let end_sequence = known.as_ref().map_or(0, |(_, sequence)| *sequence);
-            end = end.max(known.and_then(|(end, _)| number(&end)));
-            // If many come at the same time, each takes another slot.
-            let gap = jitter(Duration::from_nanos((1 << losses.min(16)).min(MAX_GAP) - 1)).as_nanos();
-            let next = end.map_or(0, |end| end + 1) + u64::try_from(gap).unwrap_or_default();
-            if next >= first.saturating_add(SLOTS) {
-                return Ok(None);
-            }
-            reply = connection.request(&[self.get_entry(&record.key, next), get_end()], until)?;
-            let old = reply.first().map_or(Ok(None), |slot| parse_entry(slot))?;
-            let sequence = old.as_ref().map_or(0, |(_, sequence)| *sequence);
-            let is_taken = old.and_then(|(old, _)| number(&old)) >= Some(next.min(first));
-            let entry = numbered(next, entry.split_once(' ').map_or("", |(_, waiter)| waiter));
-            if !is_taken {
-                // Even if the answer is lost, the entry may be there.
-                let own = Some((entry.clone(), snapshot.now));
-                let change = OverflowChange { own, ..OverflowChange::default() };
-                self.overflow_entries.note(&record.key, me, &change);
-                if self.write_entry(connection, snapshot, &entry, (sequence, end_sequence), until)? {
-                    return Ok(Some(entry));
-                }
-                self.overflow_entries.forget(&record.key, me);
-            }
-            losses += 1;
-            std::thread::sleep(jitter((BACKOFF.0 * losses).min(BACKOFF.1)).min(until.left()));
-        }
-        Err(RequestError::Contended.unchanged())
-    }
-
     /// Removes the caller's entry after its client has left the queue. Returns whether another client has moved it to the record
     /// at the same time.
     pub(super) fn withdraw(
@@ -274,78 +191,13 @@ impl NatsBackend {
     ) -> Result<bool, RequestError> {
         let key = &snapshot.current.key;
         let Some(entry) = self.overflow_entries.get(key, me) else { return Ok(false) };
-        // Nobody else uses its slot before the record counts further.
+        // No other client uses its slot before the record counts further.
         let number = number(&entry).unwrap_or_default();
         connection.request(&[plain(self.slot(key, number), numbered(number, ""))], until)?;
         self.overflow_entries.forget(key, me);
+        connection.announce(&self.address.bucket.changes_of(key), until)?;
         let now = self.read_snapshot(connection, key, false, until)?;
         Ok(now.is_some_and(|now| now.current.standing(me) != LevelState::Gone))
-    }
-
-    /// Writes an entry. Returns `false` if another client was faster.
-    ///
-    /// The sequence numbers are those of the messages that it replaces: in its slot, and under [`END`].
-    fn write_entry(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot,
-        entry: &str,
-        (in_slot, mut at_end): (u64, u64),
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let (key, bucket, own) = (&snapshot.current.key, &self.address.bucket, number(entry).unwrap_or_default());
-        let swap = |subject, entry: &str, sequence| {
-            let headers = snapshot.swap_headers(&bucket.stream(), sequence, None);
-            Request { headers, ..plain(subject, entry) }
-        };
-        // Even if the first write fails, there is an entry with this number.
-        let end = |sequence| swap(bucket.publish_subject(&bucket.overflow(key, END)), &numbered(own, ""), sequence);
-        let replies = connection.request(&[swap(self.slot(key, own), entry, in_slot), end(at_end)], until)?;
-        // An old cluster may accept two competing writes.
-        let must_check = snapshot.stream_sequence.is_some();
-        if parse_swap_reply(&replies[0])?.is_none()
-            || must_check && self.read_entries(connection, key, own..own + 1, until)? != [entry]
-        {
-            return Ok(false);
-        }
-        let mut is_noted = parse_swap_reply(&replies[1])?.is_some();
-        while !is_noted {
-            // The next client must not come before this one.
-            let known = parse_entry(&connection.request(&[self.get(&bucket.overflow(key, END))], until)?[0])?;
-            at_end = known.as_ref().map_or(0, |(_, sequence)| *sequence);
-            is_noted = known.and_then(|(end, _)| number(&end)) >= Some(own)
-                || parse_swap_reply(&connection.request(&[end(at_end)], until)?[0])?.is_some();
-        }
-        Ok(true)
-    }
-
-    /// Returns the subject to publish to, so that the bucket stores the entry with this number.
-    fn slot(&self, key: &Key, number: u64) -> String {
-        let bucket = &self.address.bucket;
-        bucket.publish_subject(&bucket.overflow(key, &(number % SLOTS).to_string()))
-    }
-
-    fn get_entry(&self, key: &Key, number: u64) -> Request {
-        self.get(&self.address.bucket.overflow(key, &(number % SLOTS).to_string()))
-    }
-
-    /// Reads the entries with these numbers.
-    fn read_entries(
-        &self,
-        connection: &mut Connection,
-        key: &Key,
-        numbers: Range<u64>,
-        until: BootInstant,
-    ) -> Result<Vec<String>, RequestError> {
-        let slots: Vec<Request> = numbers.clone().map(|number| self.get_entry(key, number)).collect();
-        let replies = connection.request(&slots, until)?;
-        let mut entries = Vec::new();
-        for (number, slot) in numbers.zip(replies) {
-            entries.extend(
-                parse_entry(&slot)?.map(|(entry, _)| entry).filter(|entry| self::number(entry) == Some(number)),
-            );
-        }
-        Ok(entries)
     }
 
     /// Returns for each entry whether its client listens, or has not had the time for that. `word` tells the clients why they
@@ -384,16 +236,6 @@ impl NatsBackend {
         Ok(())
     }
 
-    /// Returns how many entries a record has in the overflow queue, with those of clients that are gone.
-    pub(super) fn overflow_length(&self, connection: &mut Connection, record: &Record) -> Result<usize, RequestError> {
-        if !record.has_overflow {
-            return Ok(0);
-        }
-        let end = connection.request(&[self.get(&self.address.bucket.overflow(&record.key, END))], self.until())?;
-        let end = end.first().map_or(Ok(None), |end| parse_entry(end))?.and_then(|(end, _)| number(&end));
-        Ok(usize::try_from(end.map_or(0, |end| end + 1).saturating_sub(record.overflow_start)).unwrap_or_default())
-    }
-
     /// Waits until the caller has moved from the overflow queue to the record or has to ask for the key, but not after
     /// `until`. Returns whether it has to ask. Does nothing if it is not there.
     pub(super) fn wait_in_overflow(
@@ -419,7 +261,8 @@ impl NatsBackend {
             // The queue was emptied when it came, or it seemed to be dead.
             let Some(place) = place else { return Ok(true) };
             let is_short = needs_refill(record, snapshot.now);
-            let may_help = place < HELPERS || is_short;
+            let is_overtaken = overflow::waiter(&entry).is_some_and(|own| overflow::is_overtaken(own.asked_at, record));
+            let may_help = place < HELPERS || is_short || is_overtaken;
             if may_help && could_help || until.is_some_and(|until| until.left().is_zero()) {
                 return Ok(true);
             }
@@ -441,10 +284,4 @@ impl NatsBackend {
             }
         }
     }
-}
-
-/// Parses the reply to a request for an entry. Returns it with the sequence number of its message.
-fn parse_entry(reply: &[u8]) -> Result<Option<(String, u64)>, RequestError> {
-    let value = Value::parse(reply)?;
-    Ok(value.map(|value| (String::from_utf8_lossy(&value.payload).into_owned(), value.sequence)))
 }

@@ -33,7 +33,6 @@ use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::store::error::no_record;
-use crate::store::overflow::OverflowChange;
 use crate::store::precedence;
 
 /// The longest backoff after a first lost swap, and after many.
@@ -47,6 +46,11 @@ const NEW_BUCKET_POLL: Duration = Duration::from_millis(20);
 
 /// The part of the largest message, in bytes, that a growing queue leaves free for changes by holders.
 const HOLDER_RESERVE: usize = 32 << 10;
+
+/// Returns the size in bytes beyond which no further waiter may make a record grow.
+pub(super) const fn record_limit(connection: &Connection) -> usize {
+    connection.info.max_payload.saturating_sub(HOLDER_RESERVE)
+}
 
 /// Sleeps after a lost swap. `first` is the longest time after the first one.
 fn back_off(first: Duration, losses: &mut u32, until: BootInstant) {
@@ -124,11 +128,6 @@ impl NatsBackend {
     ) -> Result<Option<T>, RequestError> {
         let mut filled = snapshot.current.clone();
         let mut overflow = self.refill(connection, (me, &mut filled), snapshot.now, until)?;
-        let limit = connection.info.max_payload.saturating_sub(HOLDER_RESERVE);
-        if !overflow.left.is_empty() && filled.encode().len() > limit {
-            // The others move when the record is shorter.
-            (filled, overflow) = (snapshot.current.clone(), OverflowChange::default());
-        }
         let mut record = filled.clone();
         let result = change(&mut record, &snapshot.now);
         if let Some(me) = me {
@@ -276,8 +275,8 @@ impl NatsBackend {
             return Ok(true);
         }
         let payload = record.encode();
-        let limit = connection.info.max_payload.saturating_sub(HOLDER_RESERVE);
-        if payload.len() > limit && record.queue.len() > snapshot.current.queue.len() {
+        let limit = record_limit(connection);
+        if payload.len() > limit && record.queue.len() > snapshot.current.queue.len() + moved.len() {
             return Err(RequestError::Server(ServerError::TooLarge(payload.len(), limit)).unchanged());
         }
         let bucket = &self.address.bucket;

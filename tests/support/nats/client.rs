@@ -68,6 +68,19 @@ impl Client {
         }
     }
 
+    /// Subscribes to a subject.
+    pub(crate) fn subscribe(&mut self, subject: &str) {
+        self.send(&format!("SUB {subject} 99\r\n")).expect("the server listens");
+        self.received();
+    }
+
+    /// Returns the messages of [`Self::subscribe`] since the last call, as the server has sent them.
+    pub(crate) fn received(&mut self) -> String {
+        self.send("PING\r\n").expect("the server listens");
+        let lines = std::iter::repeat_with(|| self.line().expect("the server answers"));
+        lines.take_while(|line| !line.starts_with("PONG")).filter(|line| !line.starts_with("PING")).collect()
+    }
+
     /// Sends a request, and waits for the reply.
     pub(crate) fn request(&mut self, subject: &str, headers: &str, payload: &[u8]) -> io::Result<Reply> {
         let head = if headers.is_empty() { String::new() } else { format!("NATS/1.0\r\n{headers}\r\n\r\n") };

@@ -24,8 +24,8 @@ use super::fan_out::fan_out;
 use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Holder, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
+    Renewed, Timestamp, Unlocked,
 };
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
@@ -218,10 +218,6 @@ impl Store for Ring {
         }
         // Each node has the list, so that no key depends on another node. A failure does not keep the others from it.
         self.nodes.iter().map(|node| request(&**node)).fold(Ok(()), Result::and)
-    }
-
-    fn holders(&self, key: &Key) -> Result<(Vec<Holder>, usize), StoreError> {
-        self.or_if_blank(self.node_of(key).holders(key), Default::default)
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
