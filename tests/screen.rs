@@ -182,11 +182,12 @@ fn status_watch_updates_its_table(store: &Store) {
 }
 
 fn unlock_shows_that_it_waits_for_a_holder(store: &Store) {
-    let stubborn = "trap '' TERM; echo ready; while :; do sleep 0.1; done";
-    let holder = store.holding("k", &["--kill-after", "4s"], stubborn);
+    let stubborn = "trap '' TERM; echo ready; cat >/dev/null";
+    let mut holder = store.holding("k", &["--ttl", "2m", "--kill-after", "30s"], stubborn);
     let mut terminal = on_terminal(store, 100, &["unlock", "--yes", "k"]);
     let line = terminal.await_screen(|screen| screen.contains("waiting"));
     assert!(line.starts_with("dlock: waiting for the holder of 'k' to stop, "), "{line}");
+    holder.close_stdin();
     assert!(terminal.ends().success());
     assert_eq!(terminal.screen(), "");
     holder.finish();

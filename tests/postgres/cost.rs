@@ -58,7 +58,7 @@ fn waiters_that_join_a_long_queue_wake_no_other_session_and_are_seen_by_observer
     let notifications =
         || statements(&store).iter().filter(|statement| *statement == "SELECT count(pg_notify(channel,").count();
     let holder = store.hold("k");
-    let join = || store.waiting("k", &["-w", "60"], "true");
+    let join = || store.waiting("k", &[], "true");
     let mut waiters: Vec<Running> = std::iter::repeat_with(join).take(16).collect();
     let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json", "k"]));
     let mut await_length = |length| loop {

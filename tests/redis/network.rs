@@ -123,7 +123,7 @@ fn a_grant_that_arrives_after_its_lease_starts_no_command() {
 }
 
 #[test]
-fn a_long_wait_alone_is_no_reason_to_renew_a_new_lease() {
+fn a_long_wait_alone_is_no_reason_to_renew_a_new_lease_on_a_calm_machine() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
         let holder = near.hold("k");
