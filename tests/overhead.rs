@@ -1,4 +1,4 @@
-//! What dlock adds to the cost of a short command, in units of a Rust program that does nothing.
+//! The cost of a run of a short command, in units of a Rust program that does nothing.
 //!
 //! Such figures hardly depend on the machine and its load, so a small loss is noticed.
 
@@ -6,47 +6,81 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{Done, Store, command, finish, has, skipped};
+use crate::support::{DLOCK, Done, Store, command, finish, has, skipped};
 
-/// A cost, how it is measured, and its present value.
+/// A cost, how it is measured, and its present values.
 struct Cost {
     name: &'static str,
-    tool: &'static str,
     of: fn(&[&str], &Store) -> u64,
-    value: f64,
+    on_files: f64,
+    on_redis: f64,
 }
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
+///
+/// If only the page faults have risen, run `tests/order-functions` first.
 const COSTS: [Cost; 3] = [
-    Cost { name: "instructions", tool: "valgrind", of: instructions, value: 1.8 },
-    Cost { name: "system calls", tool: "strace", of: system_calls, value: 3.98 },
-    Cost { name: "page faults", tool: "python3", of: page_faults, value: 4.12 },
+    Cost { name: "instructions", of: instructions, on_files: 3.9, on_redis: 2.74 },
+    Cost { name: "system calls", of: system_calls, on_files: 4.6, on_redis: 4.3 },
+    Cost { name: "page faults", of: page_faults, on_files: 3.99, on_redis: 3.9 },
 ];
 
-/// How much more than [`Cost::value`] is an error.
+/// How much more than the present value is an error.
 const TOLERANCE: f64 = 1.05;
 
-#[test]
-fn a_run_costs_no_more_than_before() {
+/// The number of runs after which the history of a key is full.
+const HISTORY: usize = 16;
+
+mod on_a_calm_machine {
+    use super::check;
+    use crate::support::Store;
+
+    #[test]
+    fn a_run_on_files_costs_no_more_than_before() {
+        check(&Store::new(), |cost| cost.on_files);
+    }
+
+    #[test]
+    #[cfg(feature = "redis")]
+    fn a_run_on_redis_costs_no_more_than_before() {
+        use crate::support::redis::{REDIS, on_a_server};
+        on_a_server(REDIS, |store| check(store, |cost| cost.on_redis));
+    }
+}
+
+fn check(store: &Store, expected: fn(&Cost) -> f64) {
     if option_env!("DLOCK_UNDER_TEST").is_none() {
         skipped("only the release build counts");
         return;
     }
-    let store = Store::new();
-    let empty = empty_program(&store.dir.path().join("empty"));
-    let empty = empty.to_str().expect("UTF-8");
-    store.run(&["run", "k", "--", empty]).is(0, "", "");
+    if !["valgrind", "strace", "python3"].into_iter().all(has) {
+        return;
+    }
+    let empty = &copy(&empty_program(&store.path("linked")), &store.path("empty"));
+    let dlock = &copy(Path::new(DLOCK), &store.path("dlock"));
+    for _ in 0..HISTORY {
+        store.run(&["run", "k", "--", empty]).is(0, "", "");
+    }
     let mut losses = Vec::new();
-    for cost in COSTS.iter().filter(|cost| has(cost.tool)) {
-        let alone = (cost.of)(&[empty], &store);
-        let run = (cost.of)(&[crate::support::DLOCK, "run", "k", "--", empty], &store);
+    for cost in &COSTS {
+        let alone = (cost.of)(&[empty], store);
+        let run = (cost.of)(&[dlock, "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
-        let ratio = (run - alone) as f64 / alone as f64;
-        if ratio > cost.value * TOLERANCE {
-            losses.push(format!("{}: {ratio:.2}, before {}", cost.name, cost.value));
+        let ratio = run as f64 / alone as f64;
+        if ratio > expected(cost) * TOLERANCE {
+            losses.push(format!("{}: {ratio:.2}, before {}", cost.name, expected(cost)));
         }
     }
     assert!(losses.is_empty(), "{losses:?}");
+}
+
+/// Copies a program page by page, and returns the path of the copy.
+///
+/// The number of page faults depends on the size of the pieces in which the kernel has cached a file.
+fn copy(from: &Path, to: &Path) -> String {
+    let script = "dd if=\"$0\" of=\"$1\" bs=4096 status=none && chmod +x \"$1\"";
+    finish(command("sh").args(["-c", script]).args([from, to])).is(0, "", "");
+    to.to_str().expect("UTF-8").to_owned()
 }
 
 /// Compiles a program that does nothing.
@@ -62,21 +96,28 @@ fn empty_program(at: &Path) -> PathBuf {
 /// Runs `words` under a tool.
 fn under(tool: &[&str], words: &[&str], store: &Store) -> Done {
     let mut measured = command(tool[0]);
-    // cargo adds directories, in which programs would look for each library.
-    measured.args(&tool[1..]).args(words).env("DLOCK_STORE", store.url()).env_remove("LD_LIBRARY_PATH");
+    // Each variable costs instructions, and with those of cargo, programs would look for libraries in more places.
+    measured.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("DLOCK_STORE", store.url());
+    measured.env("DLOCK_CONFIG", "/dev/null").args(&tool[1..]).args(words);
     let done = finish(&mut measured);
     assert!(done.status.success(), "{done:#?}");
     done
 }
 
+/// Counts the instructions of a program and its forks. Those of the command are left out.
 fn instructions(words: &[&str], store: &Store) -> u64 {
-    let tool = ["valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null"];
-    let done = under(&tool, words, store);
-    // Each line begins with the id of a process. The guardian may be killed before it prints its number.
-    let process = done.stderr.split_whitespace().next().expect("the title of the tool");
-    let collected = done.stderr.lines().filter(|line| line.starts_with(process));
-    let count = collected.filter_map(|line| line.split_once("Collected : ")).next_back().expect("a number").1;
-    count.trim().parse().expect("a number")
+    let profiles = tempfile::tempdir_in(store.dir.path()).expect("a directory");
+    let files = format!("--callgrind-out-file={}/%p", profiles.path().display());
+    // dlock would kill its guardian before that has written its profile.
+    let without_kill = ["strace", "-o", "/dev/null", "-e", "trace=kill", "-e", "inject=kill:retval=0"];
+    let callgrind = ["valgrind", "--tool=callgrind", "--dump-before=fork", &files];
+    under(&[&without_kill[..], &callgrind].concat(), words, store);
+    let total = |file: fs::DirEntry| {
+        let profile = fs::read_to_string(file.path()).expect("it is text");
+        let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
+        total.expect("the profile is complete").parse::<u64>().expect("a number")
+    };
+    fs::read_dir(&profiles).expect("a directory").map(|file| total(file.expect("a file"))).sum()
 }
 
 fn system_calls(words: &[&str], store: &Store) -> u64 {
