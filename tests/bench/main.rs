@@ -8,10 +8,11 @@ mod distance;
 mod plot;
 mod tools;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -25,8 +26,14 @@ const RUNS: usize = 200;
 /// Waiters are in the queue once all of them together use less processor time than this in ten times as long.
 const SETTLED: Duration = Duration::from_millis(30);
 
-/// The numbers of waiters, and how often each queue is formed.
-const QUEUES: [(usize, usize); 6] = [(1, 10), (10, 4), (50, 2), (200, 1), (500, 1), (1000, 1)];
+/// The numbers of waiters in long queues.
+const LONG_QUEUES: [usize; 3] = [200, 500, 1000];
+
+/// The queues that are formed before each long one. So a machine that gets slower does not look like a longer queue.
+const SHORT_QUEUES: [usize; 8] = [1, 1, 1, 10, 10, 10, 50, 50];
+
+/// How long a command has run when the memory is measured. By then, dlock has started its heartbeat.
+const HOLD: Duration = Duration::from_secs(1);
 
 fn main() {
     let args: Vec<String> = std::env::args().collect();
@@ -61,8 +68,9 @@ fn millis(time: Duration) -> f64 {
 /// A loop runs the same tool again and again. Larger programs in between would clear the caches of the processor.
 fn compare_runs(tools: &[Tool], dir: &Path) {
     let time = |tool: &Tool| {
+        let mut run = tool.command(dir, "single", &["true"]);
         let start = Instant::now();
-        assert!(tool.command(dir, "single", &["true"]).status().expect("it starts").success());
+        assert!(run.status().expect("it starts").success());
         start.elapsed()
     };
     println!("\n| run of `true` | time | ratio |\n|---|---|---|");
@@ -101,6 +109,7 @@ fn compare_memory(tools: &[Tool], dir: &Path) {
     for tool in tools.iter().filter(|tool| **tool != Tool::Setlock) {
         let gate = dir.join(format!("memory-{tool:?}"));
         let mut holder = hold(*tool, dir, "memory", &gate, &dir.join("memory.log"));
+        sleep(HOLD);
         let mut processes = vec![holder.id()];
         let mut kilobytes = 0;
         while let Some(process) = processes.pop() {
@@ -120,23 +129,28 @@ fn compare_memory(tools: &[Tool], dir: &Path) {
 }
 
 /// Measures the time from the end of one command to the start of the next, with queues of different lengths.
+///
+/// Each time is followed by its ratio to that of the first tool.
 fn compare_hand_overs(tools: &[Tool], dir: &Path) {
     let tools: Vec<Tool> = tools.iter().copied().filter(|tool| tool.longest_queue() > 0).collect();
     let mut curves: Vec<(&str, Vec<(usize, f64)>)> = tools.iter().map(|tool| (tool.name(), Vec::new())).collect();
     let names: Vec<&str> = tools.iter().map(|tool| tool.name()).collect();
     println!("\n| waiting | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
-    for (waiting, rounds) in QUEUES {
-        let mut gaps: Vec<Vec<Duration>> = vec![Vec::new(); tools.len()];
-        for round in 0..rounds {
-            for (tool, gaps) in tools.iter().zip(&mut gaps).filter(|(tool, _)| waiting <= tool.longest_queue()) {
-                gaps.extend(hand_overs(*tool, dir, waiting, round));
-            }
+    let mut rows: BTreeMap<usize, Vec<Vec<Duration>>> = BTreeMap::new();
+    let queues = LONG_QUEUES.into_iter().flat_map(|long| SHORT_QUEUES.into_iter().chain([long]));
+    for (round, waiting) in queues.enumerate() {
+        let row = rows.entry(waiting).or_insert_with(|| vec![Vec::new(); tools.len()]);
+        for (tool, gaps) in tools.iter().zip(row).filter(|(tool, _)| waiting <= tool.longest_queue()) {
+            gaps.extend(hand_overs(*tool, dir, waiting, round));
         }
+    }
+    for (waiting, gaps) in rows {
+        let first = millis(median(gaps[0].clone()));
         let mut cells = Vec::new();
         for ((_, curve), gaps) in curves.iter_mut().zip(gaps) {
             let time = (!gaps.is_empty()).then(|| millis(median(gaps)));
             curve.extend(time.map(|time| (waiting, time)));
-            cells.push(time.map_or_else(String::new, |time| format!("{time:.1} ms")));
+            cells.push(time.map_or_else(String::new, |time| format!("{time:.1} ms ({:.1})", time / first)));
         }
         println!("| {waiting} | {} |", cells.join(" | "));
     }
@@ -222,8 +236,7 @@ fn stamp(log: &Path, gate: Option<&Path>) {
     log.write_all(format!("{start} {}\n", now()).as_bytes()).expect("the log takes a line");
 }
 
-/// Returns whether a program is installed.
-fn is_installed(program: &str) -> bool {
-    let which = Command::new("sh").args(["-c", "command -v \"$0\"", program]).stdout(Stdio::null()).status();
-    which.is_ok_and(|status| status.success())
+/// Returns the path of a program, or `None` if it is not installed.
+fn find_program(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, User, geteuid};
 
-use crate::is_installed;
+use crate::find_program;
 
 /// A tool that runs a command under a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +70,7 @@ impl Tool {
 
     /// Returns whether this tool is installed, with its server.
     pub(crate) fn is_usable(self, servers: &[Server]) -> bool {
+        let is_installed = |name| find_program(name).is_some();
         match self {
             Self::Flock => is_installed("flock"),
             Self::Setlock => is_installed("setlock"),
@@ -122,7 +123,8 @@ impl Tool {
     /// Returns the command that runs `words` under the lock `key`.
     pub(crate) fn command(self, dir: &Path, key: &str, words: &[&str]) -> Command {
         let on_file = |program: &str| {
-            let mut command = Command::new(program);
+            // The search in PATH must not count, because dlock is started without one.
+            let mut command = Command::new(find_program(program).expect("it is installed"));
             command.arg(dir.join(format!("{key}.{program}"))).args(words);
             command
         };
