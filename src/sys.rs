@@ -144,10 +144,12 @@ pub(crate) fn environment() -> impl Iterator<Item = &'static CStr> {
         static mut environ: *const *const libc::c_char;
     }
     // SAFETY: `environ` is null, or a list of zero-terminated strings that ends with a null pointer. dlock never changes it.
-    (0..).map_while(|index| unsafe {
+    let entries = (0..).map_while(|index| unsafe {
         let entry = if environ.is_null() { ptr::null() } else { *environ.add(index) };
         (!entry.is_null()).then(|| CStr::from_ptr(entry))
-    })
+    });
+    // No call may read beyond the null pointer.
+    entries.fuse()
 }
 
 /// Returns the names and values of the variables in [`environment`].
