@@ -13,6 +13,8 @@ const ORDER: &str = "src/link/order.txt";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={ORDER}");
+    // `mold -run` replaces the linker by means of this variable.
+    println!("cargo::rerun-if-env-changed=LD_PRELOAD");
     if env::var("PROFILE")? != "release" {
         return Ok(());
     }
