@@ -41,11 +41,9 @@ fn crowd(store: &Store, journal: &Journal, binary: &'static str, (name, count): 
 }
 
 /// Returns the number of entries in the overflow queue of `k`.
-pub(crate) fn overflow(store: &Store) -> usize {
+fn overflow(store: &Store) -> usize {
     if store.url().starts_with("nats") {
-        let record = store.bucket().value("key.k").expect("a record");
-        let record: serde_json::Value = serde_json::from_slice(&record).expect("it is JSON");
-        return store.queue("k").len() - record["queue"].as_array().map_or(0, Vec::len);
+        return store.queue("k").len() - store.bucket().waiters_in_record("k");
     }
     let count = if store.url().starts_with("mysql") {
         store.mysql_sql("SELECT COUNT(*) FROM $T_life WHERE name = X'016b'")

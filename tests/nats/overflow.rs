@@ -3,7 +3,6 @@
 use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 
-use crate::long_queue::overflow;
 use crate::released::released;
 use crate::support::nats::{NATS, Server};
 use crate::support::terminal::Terminal;
@@ -77,7 +76,7 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
     assert_ne!(stored["seq"], Value::Null);
     for _ in 0..2 {
         let runs = queue(&store, RECORD + 2, &[]);
-        assert_eq!(overflow(&store), 2);
+        assert_eq!(store.bucket().waiters_in_record("k"), RECORD);
         finish(runs);
         let filter = json!({ "filter": format!("{entries}.>") });
         assert_eq!(store.bucket().client().api(&format!("STREAM.PURGE.{stream}"), &filter)["success"], true);
@@ -95,10 +94,6 @@ fn clients_of_the_released_version_do_not_pass_a_waiter_for_ever() {
     }
     wait_for("a long wait", || store.status("k")["queue"][RECORD]["waiting_ms"].as_u64() > Some(10_500));
     runs.push(Running::start(&mut store.dlock_of(old, &["run", "k", "--", "true"])));
-    let in_record = || {
-        let record: Value = serde_json::from_slice(&store.bucket().value("key.k")?).ok()?;
-        Some(record["queue"].as_array()?.len())
-    };
-    wait_for("the waiter to join the record", || in_record() == Some(RECORD + 2));
+    wait_for("the waiter to join the record", || store.bucket().waiters_in_record("k") == RECORD + 2);
     finish(runs);
 }

@@ -259,6 +259,13 @@ impl Place {
         self.client().last(&self.stream(), &subject)
     }
 
+    /// Returns the number of waiters in the record of a key, without those of its overflow queue.
+    pub(crate) fn waiters_in_record(&self, key: &str) -> usize {
+        let record = self.value(&format!("key.{key}")).expect("a record");
+        let record: serde_json::Value = serde_json::from_slice(&record).expect("it is JSON");
+        record["queue"].as_array().map_or(0, Vec::len)
+    }
+
     /// Deletes a value the way the NATS clients do: a deletion marker replaces it atomically.
     #[track_caller]
     pub(crate) fn delete(&self, key: &str) {
