@@ -17,14 +17,18 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::time::{ClockId, clock_gettime};
+use nix::unistd::Pid;
 
 use self::tools::{Server, Tool};
 
 /// How often each tool runs `true`.
 const RUNS: usize = 200;
 
-/// Waiters are in the queue once all of them together use less processor time than this in ten times as long.
-const SETTLED: Duration = Duration::from_millis(30);
+/// Waiters are in the queue once all of them together use less processor time than this in 30 times as long.
+const SETTLED: Duration = Duration::from_millis(5);
+
+/// How many waiters start at once. With all at once, a database would still accept connections during the first hand-overs.
+const GROUP: usize = 50;
 
 /// The numbers of waiters in long queues.
 const LONG_QUEUES: [usize; 3] = [200, 500, 1000];
@@ -180,16 +184,10 @@ fn hand_overs(tool: Tool, dir: &Path, waiting: usize, round: usize) -> Vec<Durat
     let program = std::env::current_exe().expect("this program has a path");
     let stamp = [&*program.to_string_lossy(), "stamp", &*log.to_string_lossy()];
     let start = |_| tool.command(dir, &key, &stamp).stdin(Stdio::null()).spawn().expect("it starts");
-    let waiters: Vec<Child> = (0..waiting).map(start).collect();
-    // All waiters must be in the queue before the first hand-over. They are once they use little processor time.
-    let mut last: Option<Duration> = None;
-    loop {
-        let used = waiters.iter().map(processor_time).sum();
-        if last.is_some_and(|last| used < last + SETTLED) {
-            break;
-        }
-        last = Some(used);
-        sleep(SETTLED * 10);
+    let mut waiters: Vec<Child> = Vec::new();
+    for first in (0..waiting).step_by(GROUP) {
+        waiters.extend((first..waiting).take(GROUP).map(start));
+        wait_until_queued(&waiters[first..]);
     }
     fs::write(gate, "").expect("the gate opens");
     for mut child in waiters {
@@ -207,10 +205,23 @@ fn hand_overs(tool: Tool, dir: &Path, waiting: usize, round: usize) -> Vec<Durat
     spans.windows(2).map(gap).collect()
 }
 
-/// Returns the time that a process has run on a processor.
+/// Waits until these processes are in the queue. They are once they use little processor time.
+fn wait_until_queued(waiters: &[Child]) {
+    let mut last: Option<Duration> = None;
+    loop {
+        let used = waiters.iter().map(processor_time).sum();
+        if last.is_some_and(|last| used < last + SETTLED) {
+            return;
+        }
+        last = Some(used);
+        sleep(SETTLED * 30);
+    }
+}
+
+/// Returns the time that the threads of a process have run on a processor.
 fn processor_time(process: &Child) -> Duration {
-    let times = fs::read_to_string(format!("/proc/{}/schedstat", process.id())).unwrap_or_default();
-    Duration::from_nanos(times.split(' ').next().and_then(|time| time.parse().ok()).unwrap_or_default())
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(process.id().cast_signed()));
+    clock.and_then(clock_gettime).expect("the process is a child").into()
 }
 
 fn span(line: &str) -> Option<(u64, u64)> {
