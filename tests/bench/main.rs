@@ -178,8 +178,9 @@ fn hold(tool: Tool, dir: &Path, key: &str, gate: &Path, log: &Path) -> Child {
 /// Returns the times from the end of one command to the start of the next, with `waiting` commands in the queue at
 /// first.
 fn hand_overs(tool: Tool, dir: &Path, waiting: usize, round: usize) -> Vec<Duration> {
-    let key = format!("{tool:?}-{waiting}-{round}");
-    let (log, gate) = (dir.join(format!("{key}.log")), dir.join(format!("{key}.gate")));
+    // With a new key for each queue, short queues would gain from a short history.
+    let key = format!("{tool:?}");
+    let (log, gate) = (dir.join(format!("{key}-{round}.log")), dir.join(format!("{key}-{round}.gate")));
     let mut holder = hold(tool, dir, &key, &gate, &log);
     let program = std::env::current_exe().expect("this program has a path");
     let stamp = [&*program.to_string_lossy(), "stamp", &*log.to_string_lossy()];
