@@ -13,6 +13,7 @@ struct Cost {
     name: &'static str,
     of: fn(&[&str], &Store) -> u64,
     on_files: f64,
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the test of Redis reads it"))]
     on_redis: f64,
 }
 
