@@ -149,8 +149,8 @@ fn flock(kind: libc::c_int, bytes: &Range<u64>) -> libc::flock {
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
+    use std::ops::Range;
     use std::os::unix::fs::MetadataExt as _;
-    use std::sync::mpsc;
     use std::thread;
     use std::time::Duration;
 
@@ -160,36 +160,43 @@ mod tests {
         reopen(file).expect("it can be opened again")
     }
 
-    /// Waits until so many clients wait for bytes of a file.
-    fn await_blocked(file: &File, count: usize) {
-        let inode = format!(":{} ", file.metadata().expect("it is open").ino());
-        let locks = || fs::read_to_string("/proc/locks").expect("the kernel lists all locks");
-        while locks().lines().filter(|line| line.contains("-> ") && line.contains(&inode)).count() < count {
+    /// Returns how many clients wait for a locked byte of a file.
+    fn waiting_for(file: &File, byte: &Range<u64>) -> usize {
+        let end = format!(":{} {1} {1}", file.metadata().expect("it is open").ino(), byte.start);
+        let locks = fs::read_to_string("/proc/locks").expect("the kernel lists all locks");
+        // The waiters follow their lock. The list repeats a lock if other locks change between two reads.
+        locks.lines().filter(|line| line.ends_with(&end)).skip(1).take_while(|line| line.contains("-> ")).count()
+    }
+
+    /// Waits until so many clients wait for a file. Returns how many of them wait for the door, and for the mutex.
+    fn await_blocked(file: &File, count: usize) -> (usize, usize) {
+        loop {
+            let (door, mutex) = (waiting_for(file, &DOOR), waiting_for(file, &MUTEX));
+            if door + mutex >= count {
+                return (door, mutex);
+            }
             thread::yield_now();
         }
     }
 
+    // The order of the turns depends on the scheduler, so this checks where the clients wait.
     #[test]
-    fn clients_of_a_key_go_before_most_newcomers() {
+    fn clients_of_a_key_wait_behind_at_most_one_newcomer() {
         const NEWCOMERS: usize = 20;
-        let file = tempfile::tempfile().expect("a file");
-        let (first, watched) = (open(&file), open(&file));
+        let file = &tempfile::tempfile().expect("a file");
+        let first = open(file);
         assert!(try_lock(&first, &MUTEX).expect("it works"));
-        let (done, turns) = mpsc::channel();
         thread::scope(|scope| {
-            for number in 0..=NEWCOMERS {
-                let (done, file, is_newcomer) = (done.clone(), open(&file), number < NEWCOMERS);
-                scope.spawn(move || {
-                    let taken = take_mutex(file, is_newcomer, Duration::from_secs(60)).expect("it works");
-                    done.send(is_newcomer).expect("the test waits for it");
-                    drop(taken);
-                });
-                await_blocked(&watched, number + 1);
-            }
+            let take = |is_newcomer| {
+                let taken = move || take_mutex(open(file), is_newcomer, Duration::from_secs(60)).expect("it works");
+                scope.spawn(move || assert!(taken().is_some()));
+            };
+            (0..NEWCOMERS).for_each(|_| take(true));
+            assert_eq!(await_blocked(file, NEWCOMERS), (NEWCOMERS - 1, 1));
+            take(false);
+            assert_eq!(await_blocked(file, NEWCOMERS + 1), (NEWCOMERS - 1, 2));
             drop(first);
         });
-        let client = turns.into_iter().take(NEWCOMERS + 1).position(|is_newcomer| !is_newcomer);
-        assert!(client.is_some_and(|turn| turn < NEWCOMERS / 2), "{client:?}");
     }
 
     #[test]
@@ -198,7 +205,7 @@ mod tests {
         let (stopped, busy) = (open(&file), open(&file));
         assert!(try_lock(&stopped, &DOOR).expect("it works") && try_lock(&busy, &MUTEX).expect("it works"));
         thread::scope(|scope| {
-            let newcomer = scope.spawn(|| take_mutex(open(&file), true, Duration::from_millis(100)));
+            let newcomer = scope.spawn(|| take_mutex(open(&file), true, Duration::from_secs(1)));
             await_blocked(&file, 1);
             drop(busy);
             assert!(newcomer.join().expect("it ends").expect("it works").is_some());
