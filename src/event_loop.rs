@@ -185,7 +185,8 @@ mod tests {
         let others = [(silent.as_fd(), PollFlags::POLLIN), (here.as_fd(), PollFlags::empty())];
         let now = BootInstant::now();
         assert!(matches!(events.wait(&others, Some(now)), Woken::Due));
-        drop(there);
+        // The child process of another test may have a copy of the descriptor, so closing it is not enough.
+        there.shutdown(std::net::Shutdown::Both).expect("it is open");
         assert!(matches!(events.wait(&others, Some(now)), Woken::Ready(1)));
         let sender = events.sender();
         std::thread::spawn(move || sender.send(Event::Waited)).join().expect("it only sends");
@@ -200,16 +201,17 @@ mod tests {
         let mut events = EventLoop::new().expect("a loop");
         let (sender, in_a_moment) = (events.sender(), BootInstant::now().after(Duration::from_millis(20)));
         let again = in_a_moment.after(Duration::from_millis(20));
-        events.postpone(in_a_moment, move || {
-            sender.send(Event::Waited);
-            (!again.left().is_zero()).then_some(again)
-        });
+        let mut next = Some(again);
         events.postpone(in_a_moment.after(Duration::from_secs(3600)), || unreachable!("it is never due"));
         assert!(matches!(events.wait(&[], Some(BootInstant::now())), Woken::Due));
-        assert!(matches!(events.wait(&[], None), Woken::Event(Event::Waited)));
-        assert!(in_a_moment.left().is_zero());
-        assert!(matches!(events.wait(&[], None), Woken::Event(Event::Waited)));
-        assert!(again.left().is_zero());
+        events.postpone(in_a_moment, move || {
+            sender.send(Event::Waited);
+            next.take()
+        });
+        for due in [in_a_moment, again] {
+            assert!(matches!(events.wait(&[], None), Woken::Event(Event::Waited)));
+            assert!(due.left().is_zero());
+        }
         assert!(matches!(events.wait(&[], Some(again.after(Duration::from_millis(20)))), Woken::Due), "it is done");
     }
 }

@@ -318,16 +318,16 @@ mod tests {
     #[test]
     fn what_comes_in_pieces_is_heard_however_often_one_stops_to_listen() {
         let (mut gateway, mut server) = connect();
-        let mut receive = || gateway.next_message(in_a_moment()).expect("it goes on");
+        let mut receive = |until| gateway.next_message(until).expect("it goes on");
         let line = b"{\"result\":{\"created\":true}}\n";
         let whole = [format!("{:x}\r\n", line.len()).as_bytes(), line, b"\r\n"].concat();
         for cut in 1..whole.len() {
             let (one, other) = whole.split_at(cut);
             server.write_all(one).expect("it listens");
-            let early = receive();
+            let early = receive(in_a_moment());
             server.write_all(other).expect("it listens");
             // The line may be complete before its chunk is.
-            let received = early.or_else(&mut receive);
+            let received = early.or_else(|| receive(BootInstant::now().after(Duration::from_secs(60))));
             assert!(matches!(received, Some(super::Answer::Text(text)) if text == line), "cut at {cut}");
         }
     }

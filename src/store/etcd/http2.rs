@@ -458,8 +458,12 @@ mod tests {
             let (mut http, mut server) = connect();
             let id = http.start(&[]).expect("it is open");
             server.write_all(&whole[..cut]).expect("it is open");
-            let soon = BootInstant::now().after(Duration::from_millis(2));
-            let early = std::iter::repeat_with(|| http.receive(soon)).find_map(Result::err).expect("it ends");
+            // A timeout while it sends or acknowledges would break the connection. So only the last read has little time.
+            http.flush(soon()).expect("it is open");
+            for _ in (1..ANSWER.len()).filter(|count| frames(&ANSWER[..*count]).len() <= cut) {
+                http.receive(soon()).expect("a whole frame");
+            }
+            let early = http.receive(BootInstant::now().after(Duration::from_millis(2))).expect_err("a part of one");
             assert!(early.is_timeout(), "{early:?}");
             server.write_all(&whole[cut..]).expect("it is open");
             let mut response = http.finish(id, BootInstant::now().after(Duration::from_secs(60))).expect("an answer");
