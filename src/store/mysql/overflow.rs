@@ -141,9 +141,11 @@ impl MysqlBackend {
         let mut renew_at = BootInstant::now().after(RENEW_INTERVAL);
         // The clients that seem to be dead.
         let mut absent: Vec<LevelId> = Vec::new();
+        let find_place = [self.statements.place_in_overflow(key, &entry)];
+        let mut found = None;
         loop {
             let deadline = BootInstant::now().after(limit);
-            let results = connection.execute(&[self.statements.place_in_overflow(key, &entry)], deadline)?;
+            let results = found.take().map_or_else(|| connection.execute(&find_place, deadline), Ok)?;
             let number = |column| results.first().and_then(|result| result.number(column)).unwrap_or_default();
             let (is_there, place) = (number(0) > 0, number(1));
             if !is_there {
@@ -170,7 +172,9 @@ impl MysqlBackend {
                 continue;
             }
             if let Some(other) = ahead.into_iter().find(|level| !absent.contains(level)) {
-                let (has_ended, _) = self.await_absence(connection, key, (watch, other), (span, limit))?;
+                let (has_ended, results) =
+                    self.await_absence(connection, (watch, other), (span, limit), &find_place)?;
+                found = Some(results);
                 absent.extend(has_ended.then_some(other));
                 if !has_ended && place < HELPERS {
                     // The others may be frozen.

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::connection::Connection;
+use super::MysqlBackend;
+use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
-use super::{MysqlBackend, Row};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
@@ -77,33 +77,31 @@ impl MysqlBackend {
         }
     }
 
-    /// Waits for the end of another client's presence, for up to `span`. Then reads the record of a key.
+    /// Waits for the end of another client's presence, for up to `span`. Executes `then` in the same round trip.
     ///
-    /// Returns as well whether the presence has ended.
+    /// Returns whether the presence has ended, and the results of `then`.
     pub(super) fn await_absence(
         &self,
         connection: &mut Connection,
-        key: &Key,
         (watch, level): (&WaitFor, LevelId),
         (span, limit): (Duration, Duration),
-    ) -> Result<(bool, Option<Row>), RequestError> {
+        then: &[String],
+    ) -> Result<(bool, Vec<QueryResult>), RequestError> {
         let (name, seconds) = (self.presence(level), span.as_secs_f64());
         // A waiter may have lost its own presence with an earlier session.
         let own = if let WaitFor::Turn(me) = watch { Some(self.appear(*me)) } else { None };
         let asks = format!("SELECT GET_LOCK('{name}', {seconds:.3}) <=> 1 AND RELEASE_LOCK('{name}')");
-        let statements: Vec<String> = own.into_iter().chain([asks]).chain(self.statements.read(key)).collect();
+        let statements: Vec<String> = own.into_iter().chain([asks]).chain(then.iter().cloned()).collect();
         match connection.execute(&statements, BootInstant::now().after(span).after(limit)) {
             // Two clients have a key each and wait for that of the other, or the chain of waits is too long. Or the server
             // limits the time of a statement.
             Err(failure) if failure.is_collision() || failure.is_interrupted() => {
-                let results = connection.execute(&self.statements.read(key), BootInstant::now().after(limit))?;
-                Ok((failure.is_collision(), self.parse_read(key, &results)?))
+                Ok((failure.is_collision(), connection.execute(then, BootInstant::now().after(limit))?))
             }
             results => {
-                let results = results?;
-                let (before, row) = results.split_at(results.len() - 2);
-                let has_ended = before.last().and_then(|result| result.number(0)) == Some(1);
-                Ok((has_ended, self.parse_read(key, row)?))
+                let mut results = results?;
+                let read = results.split_off(results.len() - then.len());
+                Ok((results.last().and_then(|result| result.number(0)) == Some(1), read))
             }
         }
     }

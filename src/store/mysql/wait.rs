@@ -129,12 +129,14 @@ impl MysqlBackend {
             let can_wait = wake.left() >= MIN_WAIT && !self.is_shared.load(Ordering::Relaxed);
             let awaited = if can_wait { awaited(current, watch) } else { Vec::new() };
             next_row = if let Some(other) = awaited.into_iter().find(|level| !absent.contains(level)) {
-                let (has_ended, row) = self.await_absence(connection, key, (watch, other), (wake.left(), limit))?;
+                let read = self.statements.read(key);
+                let (has_ended, results) =
+                    self.await_absence(connection, (watch, other), (wake.left(), limit), &read)?;
                 if has_ended {
                     absent.push(other);
                     changed_at = BootInstant::now();
                 }
-                row
+                self.parse_read(key, &results)?
             } else {
                 let is_at_head = match watch {
                     WaitFor::Turn(me) => {
