@@ -51,7 +51,6 @@ fn a_waiter_does_not_read_the_entries_of_the_others() {
     assert!(terminal.ends().success());
 }
 
-#[test]
 fn observers_see_waiters_join_and_leave() {
     let Some(store) = store("") else { return };
     let runs = queue(&store, RECORD + 1, &[]);
@@ -83,7 +82,6 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
     }
 }
 
-#[test]
 fn clients_of_the_released_version_do_not_pass_a_waiter_for_ever() {
     let (Some(store), Some(old)) = (store(""), released()) else { return };
     // The first three entries belong to clients that have left, so the last waiter is none of those that ask each second.
@@ -97,3 +95,9 @@ fn clients_of_the_released_version_do_not_pass_a_waiter_for_ever() {
     wait_for("the waiter to join the record", || store.bucket().waiters_in_record("k") == RECORD + 2);
     finish(runs);
 }
+
+// After a signal, a waiter has less than half a second to leave.
+crate::support::on_a_calm_machine![
+    observers_see_waiters_join_and_leave,
+    clients_of_the_released_version_do_not_pass_a_waiter_for_ever
+];

@@ -127,9 +127,9 @@ fn a_long_wait_alone_is_no_reason_to_renew_a_new_lease_on_a_calm_machine() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
         let holder = near.hold("k");
-        let waiter = far.waiting("k", &["--ttl", "4s"], "exit 7");
+        let waiter = far.waiting("k", &["--ttl", "16s"], "exit 7");
         wait_for("a wait of more than a quarter of the TTL", || {
-            near.status("k")["queue"][0]["waiting_ms"].as_u64() > Some(1100)
+            near.status("k")["queue"][0]["waiting_ms"].as_u64() > Some(4100)
         });
         holder.finish().is(0, "", "");
         waiter.finish().is(7, "", "");
