@@ -84,6 +84,7 @@ fn the_locks_of_a_returning_old_master_have_no_effect() {
         store.run(&["acquire", "k", "--ttl", "1h"]);
         let old = group.kill_master();
         group.await_failover(old);
+        group.keep_master();
         let near = store.at(&group.url());
         assert!(near.run(&["unlock", "k", "--yes"]).status.success());
         group.servers[old].start_again();

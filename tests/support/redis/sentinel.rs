@@ -131,6 +131,20 @@ impl Sentinels {
         self.await_master(|number| number != old);
     }
 
+    /// Prevents further failovers, and waits for the end of those that have begun.
+    ///
+    /// The sentinels may take a live master for dead. Its successor may then lack the last changes.
+    pub(crate) fn keep_master(&self) {
+        for sentinel in &self.sentinels {
+            sentinel.ask(&["SENTINEL", "SET", NAME, "quorum", &(SERVERS + 1).to_string()]);
+        }
+        let is_idle = |sentinel: &Server| {
+            let state = sentinel.try_ask::<Vec<String>>(&["SENTINEL", "MASTER", NAME]);
+            state.is_ok_and(|state| !state.concat().contains("failover_in_progress"))
+        };
+        wait_for("the end of all failovers", || self.sentinels.iter().all(is_idle));
+    }
+
     /// Waits until a server is a replica of the current master and in sync with it.
     pub(crate) fn await_replica(&self, number: usize) {
         wait_for("a replica", || {
