@@ -29,9 +29,6 @@ const COSTS: [Cost; 3] = [
 /// How much more than the present value is an error.
 const TOLERANCE: f64 = 1.05;
 
-/// How many measurements in a row must show a loss. A run that the machine delays starts its heartbeat, and so costs more.
-const SAMPLES: usize = 3;
-
 /// The number of runs after which the history of a key is full.
 const HISTORY: usize = 16;
 
@@ -68,12 +65,11 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
     let mut losses = Vec::new();
     for cost in &COSTS {
         let alone = (cost.of)(&[empty], store);
+        let run = (cost.of)(&[dlock, "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
-        let ratio = || (cost.of)(&[dlock, "run", "k", "--", empty], store) as f64 / alone as f64;
-        let is_loss = |ratio: &f64| *ratio > expected(cost) * TOLERANCE;
-        let ratios: Vec<f64> = std::iter::repeat_with(ratio).take(SAMPLES).take_while(is_loss).collect();
-        if ratios.len() == SAMPLES {
-            losses.push(format!("{}: {ratios:.2?}, before {}", cost.name, expected(cost)));
+        let ratio = run as f64 / alone as f64;
+        if ratio > expected(cost) * TOLERANCE {
+            losses.push(format!("{}: {ratio:.2}, before {}", cost.name, expected(cost)));
         }
     }
     assert!(losses.is_empty(), "{losses:?}");
