@@ -5,8 +5,6 @@ use std::thread;
 use crate::support::postgres::{Server, has_postgres, program, shared_server};
 use crate::support::{Running, Store, command, wait_for};
 
-use crate::support::commit_proxy::{Fault, Proxy};
-
 /// Starts an interactive session of another client.
 fn session(host: &str) -> Running {
     let psql = program("psql").expect("PostgreSQL includes this program");
@@ -15,34 +13,66 @@ fn session(host: &str) -> Running {
     Running::start(&mut psql)
 }
 
+/// Returns a session that lets dlock lock and read a record, but keeps it from writing until the session ends.
+fn block_writes(store: &Store) -> Running {
+    let mut blocker = session(&store.postgres().host);
+    blocker.write_line("BEGIN; LOCK TABLE dlock IN SHARE MODE; SELECT 'blocked';");
+    blocker.await_line("blocked");
+    blocker
+}
+
+fn server_log(store: &Store) -> String {
+    std::fs::read_to_string(store.postgres().path("log")).expect("a log")
+}
+
+/// Waits until a server with `log_lock_waits` reports a wait for this kind of lock, which it does after `deadlock_timeout`.
+#[track_caller]
+fn await_wait(store: &Store, lock: &str) {
+    wait_for(lock, || server_log(store).contains(&format!("still waiting for {lock}")));
+}
+
+#[test]
+fn a_newcomer_that_has_the_row_waits_for_a_slow_write() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(Server::start(&["log_lock_waits=on", "deadlock_timeout=200ms"]));
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let blocker = block_writes(&store);
+    let run = Running::start(&mut store.dlock(&["run", "-n", "k", "--", "echo", "in"]));
+    await_wait(&store, "RowExclusiveLock");
+    blocker.finish();
+    run.finish().is(0, "in\n", "");
+    let log = server_log(&store);
+    assert!(!log.contains("canceling statement"), "{log}");
+}
+
 #[test]
 fn dlock_retries_after_a_deadlock_with_another_client() {
     if !has_postgres() {
         return;
     }
-    let store = Store::on_own_postgres(Server::start(&["deadlock_timeout=20ms"]));
+    let store = Store::on_own_postgres(Server::start(&["log_lock_waits=on", "deadlock_timeout=20ms"]));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     // A liveness row without a waiter. The next change removes it.
     store.sql(&format!("INSERT INTO TABLE_life VALUES ('k', '{}', 0)", "0".repeat(32)));
-    let proxy = Proxy::to(store.postgres());
-    let far = Store::new().at_url(&proxy.url());
     let mut other = session(&store.postgres().host);
     other.write_line("BEGIN; SELECT 'has it' FROM dlock_life FOR UPDATE;");
     other.await_line("has it");
-    proxy.inject(0, Fault::HeldUp);
-    let run = Running::start(&mut far.dlock(&["run", "-v", "k", "--", "echo", "in"]));
-    wait_for("the lock on the record", || proxy.fault_occurred());
-    // The other session waits for the record, which dlock has locked. Then dlock needs the liveness row, which the
-    // other session has locked. So dlock's transaction is the one that detects the deadlock and fails.
-    other.write_line("SET deadlock_timeout = '1min'; SELECT 'has both' FROM dlock FOR UPDATE;");
-    wait_for("the other session to wait", || store.sql("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1");
-    proxy.let_go();
+    let blocker = block_writes(&store);
+    let run = Running::start(&mut store.dlock(&["run", "-v", "k", "--", "echo", "in"]));
+    await_wait(&store, "RowExclusiveLock");
+    // The other session waits for the record, which dlock has locked, and looks for a deadlock only once. Then dlock needs
+    // the liveness row, which the other session has locked. So dlock's transaction detects the deadlock and fails.
+    other.write_line("SELECT 'has both' FROM dlock FOR UPDATE;");
+    await_wait(&store, "ShareLock on transaction");
+    blocker.finish();
     other.await_line("has both");
     other.write_line("COMMIT;");
     other.finish();
     let done = run.finish();
     assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");
-    let log = std::fs::read_to_string(store.postgres().path("log")).expect("a log");
+    let log = server_log(&store);
     assert!(log.contains("deadlock detected"), "{log}");
     assert_eq!(store.sql("SELECT count(*) FROM TABLE_life"), "0");
 }

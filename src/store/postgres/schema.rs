@@ -42,7 +42,7 @@ pub(super) struct Statements {
     /// Reads the clock, the liveness of a key's waiters, and the ID of the server process.
     ///
     /// It must follow the lock: a statement sees the data from when it began, and other clients may change the row
-    /// before it is locked.
+    /// before it is locked. It also sets how long the rest of the transaction waits for a lock.
     pub(super) clock_and_liveness: String,
     /// Reads the version of a key's row.
     pub(super) version: String,
@@ -94,7 +94,10 @@ impl Statements {
         );
         Self {
             lock: format!("SELECT record FROM {records} WHERE key = $1 FOR UPDATE"),
-            clock_and_liveness: format!("SELECT {clock}, {}, pg_backend_pid()", expiries("$1")),
+            clock_and_liveness: format!(
+                "SELECT {clock}, {}, pg_backend_pid(), set_config('lock_timeout', $2, true)",
+                expiries("$1")
+            ),
             version: format!("SELECT xmin FROM {records} WHERE key = $1"),
             read: format!("SELECT record, {clock}, {}, xmin FROM {records} WHERE key = $1", expiries("$1")),
             read_version: format!(

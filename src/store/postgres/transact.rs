@@ -262,13 +262,13 @@ impl PostgresBackend {
         let name = key.as_str().to_owned();
         // The server must report a row that stays locked before the time of the operation is over. A newcomer waits twice.
         let limit = until.left() * 9 / if is_newcomer { 20 } else { 10 };
-        let mut statements = vec![
-            plain(BEGIN),
-            with(LIMITS, [millis(patience.min(limit * 9 / 10)), millis(limit), millis(IDLE_TIMEOUT)]),
-        ];
+        let lock_limit = limit * 9 / 10;
+        let mut statements =
+            vec![plain(BEGIN), with(LIMITS, [millis(patience.min(lock_limit)), millis(limit), millis(IDLE_TIMEOUT)])];
         statements.extend(is_newcomer.then(|| with(DOOR, [self.door(key).to_string()])));
         statements.push(with(&self.statements.lock, [name.clone()]));
-        statements.push(with(&self.statements.clock_and_liveness, [name]));
+        // `patience` is only for the row. The write may have to wait too, for example while an index is built.
+        statements.push(with(&self.statements.clock_and_liveness, [name, millis(lock_limit)]));
         match connection.execute(&statements, until) {
             Ok(results) => {
                 connection.set_backend_process(results.last().and_then(|result| result.value(2)));
