@@ -146,7 +146,10 @@ impl From<ErrorKind> for Code {
 }
 
 impl From<StoreError> for ExitError {
-    fn from(error: StoreError) -> Self {
+    fn from(mut error: StoreError) -> Self {
+        if error.trouble == ErrorKind::Unreachable {
+            error.words.push_str("; check the store with 'dlock doctor'");
+        }
         Self { code: error.trouble.into(), error: error.into() }
     }
 }

@@ -118,7 +118,8 @@ fn watch(filter: KeyFilter, json: bool, settings: &Settings) -> Result<ExitStatu
         }
         for update in updates.try_iter() {
             if let Update::Failed(error) = update {
-                return Err(error.into());
+                // As in 0.1.0, the end of each line about an outage tells a program whether the watch goes on.
+                return Err(ExitError { code: error.trouble.into(), error: error.into() });
             }
             if !view.apply(update)? {
                 return Ok(ExitStatus::OK);

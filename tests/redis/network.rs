@@ -46,7 +46,7 @@ fn an_unreachable_server_is_reported_in_time_and_no_command_starts() {
     for (start, mut run, host, cause) in runs {
         assert_eq!(run.read_line(), None, "nothing was started");
         let took = start.elapsed();
-        run.finish().says(69, &[&format!("redis at {host}:{PORT}"), cause]);
+        run.finish().says(69, &[&format!("redis at {host}:{PORT}"), cause, "check the store with 'dlock doctor'"]);
         assert!(took >= PATIENCE && took < PATIENCE * 2, "{took:?}");
     }
 }
