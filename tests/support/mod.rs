@@ -41,6 +41,8 @@ pub(crate) mod shared;
 #[cfg(feature = "etcd")]
 pub(crate) mod sockets;
 pub(crate) mod stores;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod tcp;
 pub(crate) mod terminal;
 pub(crate) mod tree;
 

@@ -10,9 +10,9 @@ use nix::unistd::Pid;
 
 use super::{PEERS, PORT, Server};
 use crate::support::Running;
-use crate::support::activity::local_addresses;
 use crate::support::relay::{Connections, Pair, Relay, Verdict, copy, lock, pump};
 use crate::support::sockets::listens;
+use crate::support::tcp::local_addresses;
 
 /// A running proxy. It stops on drop.
 pub(crate) struct Proxy {
@@ -148,15 +148,18 @@ impl State {
     fn verdict(&self, port: u16) -> Verdict {
         if self.drops_all || self.blocked_ports.contains(&port) { Verdict::Discard } else { Verdict::Forward }
     }
+}
 
-    /// Checks whether a new connection comes from the blocked process.
-    fn register_connection(&mut self, host: &str, port: u16) {
-        let is_blocked = self.blocked_process.is_some_and(|pid| ports(pid, host).any(|other| other == port));
-        if is_blocked {
-            self.blocked_ports.insert(port);
-        } else {
-            self.blocked_ports.remove(&port);
-        }
+/// Checks whether a new connection comes from the blocked process.
+fn register_connection(state: &Mutex<State>, host: &str, port: u16) {
+    let Some(pid) = lock(state).blocked_process else { return };
+    // The state is not locked meanwhile, because that would delay the heartbeats of the other members.
+    let is_blocked = ports(pid, host).any(|other| other == port);
+    let mut state = lock(state);
+    if is_blocked && state.blocked_process == Some(pid) {
+        state.blocked_ports.insert(port);
+    } else {
+        state.blocked_ports.remove(&port);
     }
 }
 
@@ -165,7 +168,7 @@ fn forward(Pair { client, server }: &Pair, state: &Arc<Mutex<State>>) {
     // The port and the address that the client connected from and to.
     let port = client.peer_addr().map_or(0, |from| from.port());
     let host = client.local_addr().map_or_else(|_| String::new(), |at| at.ip().to_string());
-    lock(state).register_connection(&host, port);
+    register_connection(state, &host, port);
     let occurred = Arc::new(Mutex::new(None));
     let (shared, fault) = (Arc::clone(state), Arc::clone(&occurred));
     let mut answers = copy(client);

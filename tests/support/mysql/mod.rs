@@ -268,7 +268,7 @@ impl Place {
 
     /// Returns whether a dlock waits in the server.
     pub(super) fn is_asleep(&self, dlock: &Running) -> bool {
-        let own_addresses = super::activity::local_addresses(dlock.pid().as_raw());
+        let own_addresses = super::tcp::local_addresses(dlock.pid().as_raw());
         let is_own = |client: &str| own_addresses.iter().any(|(local, _)| local == client);
         // The columns are those of the manual: Id, User, Host, db, Command, Time, State, Info.
         self.ask("SHOW PROCESSLIST").lines().any(|session| {

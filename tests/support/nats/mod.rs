@@ -19,8 +19,8 @@ use tempfile::TempDir;
 pub(crate) use self::client::{Client, Reply};
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::shared::{shared_cluster, shared_server};
-use super::activity::local_addresses;
 use super::address::{PORT, new_host, new_prefix};
+use super::tcp::local_addresses;
 use super::{Running, Store, command, finish, has, wait_for};
 
 /// The NATS version of Debian, which is the oldest supported one.

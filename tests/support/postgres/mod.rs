@@ -285,7 +285,7 @@ impl Place {
 
     /// Returns whether a dlock waits for a notification. Behind a pooler, returns whether it polls.
     pub(super) fn is_asleep(&self, dlock: &Running) -> bool {
-        let own_addresses = super::activity::local_addresses(dlock.pid().as_raw());
+        let own_addresses = super::tcp::local_addresses(dlock.pid().as_raw());
         if self.pooled {
             return own_addresses.len() > 1;
         }

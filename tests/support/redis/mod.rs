@@ -24,9 +24,9 @@ pub(crate) use self::group::Setup;
 pub(crate) use self::nodes::ServerList;
 pub(crate) use self::sentinel::Sentinels;
 pub(crate) use self::shared::{shared_cluster, shared_nodes, shared_sentinels};
-use super::activity::local_addresses;
 use super::address::new_prefix;
 pub(crate) use super::address::{PORT, new_host};
+use super::tcp::local_addresses;
 use super::{Running, Store, command, has, state, wait_for};
 
 /// The Redis version of Debian.
