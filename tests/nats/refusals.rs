@@ -4,12 +4,14 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
-use dlock::model::Key;
-use dlock::store::Store as _;
+use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, WaitMode};
+use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _, Store as _};
 use serde_json::json;
 
 use crate::support::address::new_host;
+use crate::support::ask::ask;
 use crate::support::nats::{NATS, Server, on_both};
 use crate::support::{Store, has, wait_for};
 
@@ -45,6 +47,27 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
         let _ = TcpStream::connect(address);
         let _ = TcpStream::connect(address);
     });
+}
+
+#[test]
+fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
+    if !has(NATS) {
+        return;
+    }
+    // This leaves no room for a waiter.
+    let store = Store::on_own_nats(Server::start(NATS, "max_payload: 32KB"));
+    let mut holder = Some(store.hold("k"));
+    let minute = Duration::from_secs(60);
+    let backend = NatsBackend::new(&NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL"), true, minute);
+    let request = AcquireRequest { patience: WaitMode::SignOfLife(minute), ..ask(LeaseId::new([7; 16]), minute) };
+    let result = backend.transact(&Key::parse("k").expect("a key"), Some(request.level), None, |record, clock| {
+        // The holder leaves between the read and the write.
+        if let Some(holder) = holder.take() {
+            holder.finish().is(0, "", "");
+        }
+        record.acquire(clock, &request)
+    });
+    assert!(matches!(result, Ok(AcquireResult::Granted(_))), "{result:?}");
 }
 
 #[test]
