@@ -259,6 +259,7 @@ fn wait_for_key(
     let mut was_queued = wait.lock().queued;
     // An acquire request may succeed although the store refuses to notify this process.
     let mut refused_since = None;
+    let mut last_error = None;
     let (mut crowded_since, mut crowded_backoff) = (None, CROWDED_BACKOFF.0);
     let is_over = |since: BootInstant| since.after(store_timeout).left().is_zero();
     let left =
@@ -299,13 +300,11 @@ fn wait_for_key(
             state.request_pending = true;
         }
         let sent = BootInstant::now();
-        // A store that has not answered yet may be busy with the connections of a crowd, and another one would cost it more. But
-        // the request may also be lost.
-        let has_answered = was_queued || crowded_since.is_some();
-        let limit =
-            if has_answered { REQUEST_TIMEOUT } else { (time * 2 / 3).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT * 2) };
-        let result = requester.acquire(limit.min(time).max(MIN_TIMEOUT));
+        let limit = request_timeout(time, was_queued || crowded_since.is_some());
+        let result = requester.acquire(limit);
         let took = BootInstant::now().since(sent);
+        // The last requests may have too little time for a distant store. Then an earlier error names the cause.
+        let earlier_error = last_error.take().filter(|_| limit < REQUEST_TIMEOUT && took > limit / 2);
         let mut state = wait.lock();
         state.request_pending = false;
         wait.request_done.notify_all();
@@ -343,12 +342,13 @@ fn wait_for_key(
                 let since = *unreachable_since.get_or_insert_with(BootInstant::now);
                 let is_busy = crowded_since.is_some() && error.trouble != ErrorKind::Crowded;
                 let time = left(since, is_busy);
+                let error = last_error.insert(earlier_error.unwrap_or(error));
                 if time < MIN_TIMEOUT {
                     thread::sleep(time);
                     let tried = crowded_since.map_or(store_timeout, |since| {
                         Duration::from_secs(BootInstant::now().since(since).as_secs()).max(store_timeout)
                     });
-                    wait.lock().result = Some(Err(timed_out(&error, tried)));
+                    wait.lock().result = Some(Err(timed_out(error, tried)));
                     return;
                 }
                 let pause = if is_busy { crowded_backoff } else { MAX_BACKOFF };
@@ -360,6 +360,14 @@ fn wait_for_key(
             }
         }
     }
+}
+
+/// Returns the timeout of a request, if dlock tries the store for `time` more.
+fn request_timeout(time: Duration, has_answered: bool) -> Duration {
+    // A store that has not answered yet may be busy with the connections of a crowd, and another one would cost it more. But
+    // the request may also be lost.
+    let limit = if has_answered { REQUEST_TIMEOUT } else { (time * 2 / 3).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT * 2) };
+    limit.min(time).max(MIN_TIMEOUT)
 }
 
 /// Cancels the wait and returns its result. A pending request has `timeout` to end.

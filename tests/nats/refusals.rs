@@ -10,9 +10,10 @@ use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, WaitMode};
 use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _, Store as _};
 use serde_json::json;
 
-use crate::support::address::new_host;
+use crate::support::address::{PORT, new_host};
 use crate::support::ask::ask;
 use crate::support::nats::{NATS, Server, on_both};
+use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Store, has, wait_for};
 
 #[test]
@@ -47,6 +48,24 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
         let _ = TcpStream::connect(address);
         let _ = TcpStream::connect(address);
     });
+}
+
+#[test]
+fn a_distant_server_is_reported_with_its_error_although_the_last_attempt_is_cut_short() {
+    if !has(NATS) {
+        return;
+    }
+    let server = Server::start(NATS, "");
+    let distant = Relay::before(&server.host, PORT, Connections::default(), |Pair { client, server }| {
+        pump((&client, &server), |_| Verdict::Forward);
+        pump((&server, &client), |_| {
+            thread::sleep(Duration::from_millis(300));
+            Verdict::Forward
+        });
+    });
+    let store = Store::new().at_url(&format!("nats://{}:{PORT}?domain=nowhere", distant.host()));
+    let done = store.run(&["run", "--store-timeout", "5", "k", "--", "true"]);
+    done.says(69, &["JetStream domain 'nowhere' does not answer"]);
 }
 
 #[test]
