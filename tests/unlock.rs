@@ -32,11 +32,22 @@ on_stores_and_quorum![
 ];
 
 through_a_pooler![
-    unlock_stops_the_holder_within_a_second_and_frees_the_key,
-    unlock_reaches_an_idle_holder_within_a_second,
     unlock_with_force_frees_the_key_before_the_holder_has_stopped,
     unlock_stops_only_the_named_one_of_several_holders,
 ];
+
+// Behind a pooler, the holder polls, which takes most of the second.
+#[cfg(feature = "postgres")]
+mod on_a_calm_machine {
+    use super::{
+        unlock_reaches_an_idle_holder_within_a_second, unlock_stops_the_holder_within_a_second_and_frees_the_key,
+    };
+
+    crate::support::through_a_pooler![
+        unlock_stops_the_holder_within_a_second_and_frees_the_key,
+        unlock_reaches_an_idle_holder_within_a_second,
+    ];
+}
 
 /// A script that ignores SIGTERM, with a child in another session that ignores it, too.
 const STUBBORN: &str = "trap '' TERM; setsid sleep 1000 & echo $! >pid; echo ready; while :; do sleep 0.05; done";
