@@ -278,7 +278,8 @@ impl NatsBackend {
         let limit = record_limit(connection);
         if payload.len() > limit && record.queue.len() > snapshot.current.queue.len() + moved.len() {
             // No swap will show whether the snapshot is outdated. Another client may have moved the caller to the record.
-            if self.read_snapshot(connection, key, false, until)?.is_none_or(|now| now.sequence != snapshot.sequence) {
+            let latest = self.read_snapshot(connection, key, false, until).map_err(RequestError::unchanged)?;
+            if latest.is_none_or(|latest| latest.sequence != snapshot.sequence) {
                 return Ok(false);
             }
             return Err(RequestError::Server(ServerError::TooLarge(payload.len(), limit)).unchanged());
