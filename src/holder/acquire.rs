@@ -79,6 +79,8 @@ struct WaitState {
     queued: bool,
     /// The number of waiters ahead in the queue, as of the last answer that told it.
     ahead: Option<usize>,
+    /// The error of the request that was sent before the waiting thread started.
+    first_error: Option<StoreError>,
     result: Option<DatedResult>,
 }
 
@@ -126,6 +128,7 @@ pub fn acquire(
         }
         Err(error) if error.is_temporary() => {
             log_info!(Retry, "{error}; trying again");
+            wait.lock().first_error = Some(error.clone());
             Some(started)
         }
         Err(error) if error.maybe_done => return finish_wait(store, key, request, first),
@@ -259,7 +262,7 @@ fn wait_for_key(
     let mut was_queued = wait.lock().queued;
     // An acquire request may succeed although the store refuses to notify this process.
     let mut refused_since = None;
-    let mut last_error = None;
+    let mut last_error = wait.lock().first_error.take();
     let (mut crowded_since, mut crowded_backoff) = (None, CROWDED_BACKOFF.0);
     let is_over = |since: BootInstant| since.after(store_timeout).left().is_zero();
     let left =
@@ -304,7 +307,7 @@ fn wait_for_key(
         let result = requester.acquire(limit);
         let took = BootInstant::now().since(sent);
         // The last requests may have too little time for a distant store. Then an earlier error names the cause.
-        let earlier_error = last_error.take().filter(|_| limit < REQUEST_TIMEOUT && took > limit / 2);
+        let earlier_error = last_error.take().filter(|_| limit < REQUEST_TIMEOUT && took > limit * 9 / 10);
         let mut state = wait.lock();
         state.request_pending = false;
         wait.request_done.notify_all();
@@ -342,6 +345,7 @@ fn wait_for_key(
                 let since = *unreachable_since.get_or_insert_with(BootInstant::now);
                 let is_busy = crowded_since.is_some() && error.trouble != ErrorKind::Crowded;
                 let time = left(since, is_busy);
+                let earlier_error = earlier_error.filter(|earlier| earlier.trouble == error.trouble);
                 let error = last_error.insert(earlier_error.unwrap_or(error));
                 if time < MIN_TIMEOUT {
                     thread::sleep(time);
@@ -362,7 +366,7 @@ fn wait_for_key(
     }
 }
 
-/// Returns the timeout of a request, if dlock tries the store for `time` more.
+/// Returns the timeout of a request. `time` is how long dlock still tries the store.
 fn request_timeout(time: Duration, has_answered: bool) -> Duration {
     // A store that has not answered yet may be busy with the connections of a crowd, and another one would cost it more. But
     // the request may also be lost.
