@@ -118,7 +118,7 @@ fn watch(filter: KeyFilter, json: bool, settings: &Settings) -> Result<ExitStatu
         }
         for update in updates.try_iter() {
             if let Update::Failed(error) = update {
-                // As in 0.1.0, the end of each line about an outage tells a program whether the watch goes on.
+                // This omits the hint about `dlock doctor`: the end of the line tells a program that the watch is over.
                 return Err(ExitError { code: error.trouble.into(), error: error.into() });
             }
             if !view.apply(update)? {

@@ -66,7 +66,7 @@ fn try_run(store: &Store, key: &str) -> Done {
     store.run(&["run", "-n", key, "--", "echo", "in"])
 }
 
-/// Runs a command under a key whose node is expected to be out of service.
+/// Runs a command that may give up on the store, and does so soon.
 fn try_briefly(store: &Store, key: &str) -> Done {
     store.run(&["run", "-n", "--store-timeout", "300ms", key, "--", "echo", "in"])
 }
