@@ -12,7 +12,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     }
     let store = Store::on_mysql();
     let at = |from: &str, to: &str| Store::new().at_url(&store.url().replace(from, to));
-    let run = |store: Store| store.run(&["run", "--store-timeout", "2", "k", "--", "true"]);
+    let run = |store: Store| store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]);
     run(at("pass%20word", "wrong")).says(77, &["Access denied for user 'dlock'"]);
     run(at("/locks", "/none")).says(77, &["Access denied for user 'dlock'"]);
     run(at(":6390", ":1")).says(69, &["refused"]);
@@ -66,7 +66,7 @@ fn a_read_only_server_grants_no_locks() {
     let store = Store::on_own_mysql(Server::start(&[]));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     store.mysql_sql("SET GLOBAL read_only = 1");
-    store.run(&["run", "--store-timeout", "2", "k", "--", "true"]).says(69, &["read-only"]);
+    store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["read-only"]);
     assert_eq!(store.run(&["status", "k"]).status.code(), Some(1), "reading is allowed");
     assert!(store.run(&["doctor"]).stdout.contains("the server is read-only"));
     store.mysql_sql("SET GLOBAL read_only = 0");

@@ -1,7 +1,7 @@
 //! Errors of the server and invalid configuration. Each must lead to the right exit code and a clear message.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -23,13 +23,13 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     }
     let store = Store::on_nats(NATS);
     let run = |url: &str| {
-        let args = ["-S", url, "--store-timeout", "1", "run", "k", "--", "echo", "started"];
+        let args = ["-S", url, "--store-timeout", "100ms", "run", "k", "--", "echo", "started"];
         let done = store.run(&args);
         assert_eq!(done.stdout, "");
         done
     };
     let url = store.url();
-    run("nats://127.0.0.1:1").says(69, &["nats at 127.0.0.1:1: connection refused", "gave up after 1s"]);
+    run("nats://127.0.0.1:1").says(69, &["nats at 127.0.0.1:1: connection refused", "gave up after 100ms"]);
     run(&url.replace("nats:", "nats+tls:")).says(77, &["it does not speak TLS"]);
     run(&format!("{url}&replicas=2")).says(78, &["'replicas' must be 1, 3 or 5"]);
     run(&format!("{url}&replicas=3")).says(78, &["replicas > 1 not supported", "?replicas="]);
@@ -38,12 +38,16 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     // A server that is not NATS.
     let other = TcpListener::bind((&*new_host(), 6390)).expect("an address");
     let address = other.local_addr().expect("it has one");
-    thread::spawn(move || {
-        for mut client in other.incoming().flatten() {
-            let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
-        }
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for mut client in other.incoming().flatten().take(2) {
+                let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            }
+        });
+        run(&format!("nats://{address}")).says(69, &["does not follow the protocol of NATS"]);
+        let _ = TcpStream::connect(address);
+        let _ = TcpStream::connect(address);
     });
-    run(&format!("nats://{address}")).says(69, &["does not follow the protocol of NATS"]);
 }
 
 #[test]

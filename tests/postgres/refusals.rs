@@ -23,21 +23,33 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     }
     let store = Store::on_postgres();
     let run = |url: &str| {
-        let args = ["-S", url, "--store-timeout", "1", "run", "k", "--", "echo", "started"];
+        let args = ["-S", url, "--store-timeout", "100ms", "run", "k", "--", "echo", "started"];
         let done = store.run(&args);
         assert_eq!(done.stdout, "");
         done
     };
     let url = store.url();
     run(&url.replace("/postgres?", "/nothing?")).says(78, &["it has no database 'nothing'"]);
-    run("postgres://127.0.0.1:1/db").says(69, &["postgres at 127.0.0.1:1: connection refused", "gave up after 1s"]);
+    run("postgres://127.0.0.1:1/db").says(69, &["postgres at 127.0.0.1:1: connection refused", "gave up after 100ms"]);
     run(&url.replace("//postgres@", "//nobody_here@")).says(77, &["role \"nobody_here\" does not exist"]);
     run(&format!("{url}&sslmode=require")).says(77, &["it does not speak TLS, and 'sslmode' demands it"]);
     run(&format!("{url}&options=-c%20nonsense%3D1")).says(78, &["nonsense"]);
     run(&format!("{url}&sslmode=sometimes")).says(78, &["'sslmode' must be disable"]);
     // A server that is not PostgreSQL.
-    let other = Fake::answering(b"HTTP/1.1 400 Bad Request\r\n\r\n");
-    run(&format!("postgres://u@{}/db", other.address())).says(69, &["does not follow the protocol of PostgreSQL"]);
+    let other = std::net::TcpListener::bind((&*crate::support::address::new_host(), 6390)).expect("an address");
+    let address = other.local_addr().expect("it has one");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            use std::io::Write as _;
+            for client in other.incoming().flatten().take(2) {
+                let mut client = client;
+                let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            }
+        });
+        run(&format!("postgres://u@{address}/db")).says(69, &["does not follow the protocol of PostgreSQL"]);
+        let _ = std::net::TcpStream::connect(address);
+        let _ = std::net::TcpStream::connect(address);
+    });
 }
 
 #[test]

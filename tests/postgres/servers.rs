@@ -114,7 +114,7 @@ fn a_standby_grants_no_locks_until_it_is_promoted() {
     let standby = Server::standby_of(store.postgres());
     let store_at = |url: &str| Store::new().at_url(url);
     let alone = store_at(&standby.url());
-    alone.run(&["run", "--store-timeout", "2", "k", "--", "true"]).says(69, &["standby"]);
+    alone.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["standby"]);
     wait_for("the standby to catch up", || standby.try_ask("SELECT key FROM dlock").is_ok_and(|keys| keys == "k"));
     assert_eq!(alone.run(&["status", "k"]).status.code(), Some(1), "reading is allowed");
     let doctor = alone.run(&["doctor"]);

@@ -138,7 +138,7 @@ fn a_node_without_its_data_does_not_vote_while_a_lease_that_it_granted_may_last(
         nodes.0[0].start_again();
         nodes.0[1].kill();
         proxy.admit();
-        let newcomer = ["--store-timeout", "1", "run", "-n", "k", "--ttl", "1s", "--", "true"];
+        let newcomer = ["--store-timeout", "300ms", "run", "-n", "k", "--ttl", "1s", "--", "true"];
         let name = format!("node 1 ({}:{PORT})", nodes.0[0].host);
         store.run(&newcomer).says(69, &[&name, "was started", "may have lost a lease"]);
         // The vote counts as soon as that lease must have ended.

@@ -19,15 +19,15 @@ fn restart_all(nodes: &mut ServerList) {
 
 #[test]
 fn no_held_key_is_granted_after_a_restart_of_all_nodes_with_their_data() {
-    const TTL: Duration = Duration::from_secs(6);
+    const TTL: Duration = Duration::from_secs(4);
     if !has(REDIS) {
         return;
     }
     let (mut nodes, store) = quorum(&["--appendonly", "yes", "--appendfsync", "always"]);
-    assert!(store.run(&["acquire", "k", "--ttl", "6s"]).status.success());
+    assert!(store.run(&["acquire", "k", "--ttl", "4s"]).status.success());
     let taken = Instant::now();
     restart_all(&mut nodes);
-    let newcomer = |key: &str| store.run(&["run", "-n", "--store-timeout", "1", key, "--ttl", "1s", "--", "true"]);
+    let newcomer = |key: &str| store.run(&["run", "-n", "--store-timeout", "300ms", key, "--ttl", "1s", "--", "true"]);
     newcomer("k").says(75, &["'k' is held"]);
     newcomer("other").says(69, &["was started", "may have lost a lease"]);
     store.run(&["run", "k", "--ttl", "4s", "--", "echo", "in"]).is(0, "in\n", "");

@@ -63,11 +63,6 @@ fn hold(store: &Store, keys: impl IntoIterator<Item = String>) -> BTreeMap<Strin
 }
 
 fn try_run(store: &Store, key: &str) -> Done {
-    store.run(&["run", "-n", key, "--", "echo", "in"])
-}
-
-/// Runs a command that may give up on the store, and does so soon.
-fn try_briefly(store: &Store, key: &str) -> Done {
     store.run(&["run", "-n", "--store-timeout", "300ms", key, "--", "echo", "in"])
 }
 
@@ -116,7 +111,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     let keys = key_on_each(&store, &nodes.0);
     nodes.0[1].kill();
     let dead = format!("node 2 ({}): connection refused", nodes.name(1));
-    try_briefly(&store, &keys[1]).says(69, &[&dead, "gave up after 300ms"]);
+    try_run(&store, &keys[1]).says(69, &[&dead, "gave up after 300ms"]);
     for key in [&keys[0], &keys[2]] {
         try_run(&store, key).says(75, &["is held"]);
         assert!(store.run(&["unlock", key, "--yes"]).status.success());
@@ -132,7 +127,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     // A node that has lost its data gets the node list from the others. All of them must be reachable for that.
     nodes.0[1].ask(&["FLUSHALL"]);
     nodes.0[2].kill();
-    try_briefly(&store, &keys[1]).says(69, &[&format!("node 3 ({}): connection refused", nodes.name(2))]);
+    try_run(&store, &keys[1]).says(69, &[&format!("node 3 ({}): connection refused", nodes.name(2))]);
     nodes.0[2].start_again();
     try_run(&store, &keys[1]).is(0, "in\n", "");
     try_run(&store, &keys[2]).is(0, "in\n", "");
@@ -153,7 +148,7 @@ fn a_pause_works_without_the_failed_nodes() {
     for dead in 0..3 {
         nodes.0[dead].kill();
         // A new key on a live node is paused, and any other key works, whichever node is dead.
-        let mut new = (0..20).map(|number| try_briefly(&store, &format!("new{dead}-{number}")));
+        let mut new = (0..20).map(|number| try_run(&store, &format!("new{dead}-{number}")));
         assert!(new.all(|done| done.stderr.contains("is paused") || done.status.code() == Some(69)));
         for (_, key) in keys.iter().enumerate().filter(|(index, _)| *index != dead) {
             try_run(&store, key).is(0, "in\n", "");
@@ -328,7 +323,7 @@ fn rings_that_move_k() -> (Store, Store) {
 /// Starts a `dlock setup` that waits for a holder. Returns once all nodes are closed for new leases.
 fn waiting_setup(new: &Store, old: &Store) -> Running {
     let setup = Running::start(&mut new.dlock(&["setup", "-w", "1h"]));
-    wait_for("all nodes to be closed", || try_briefly(old, "free").stderr.contains("it is being set up"));
+    wait_for("all nodes to be closed", || try_run(old, "free").stderr.contains("it is being set up"));
     setup
 }
 
@@ -356,7 +351,7 @@ fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     let mut holder = old.holding("k", &["--ttl", "1"], "echo ready; cat >/dev/null");
     let setup = waiting_setup(&new, &old);
     for store in [&old, &new] {
-        try_briefly(store, "free").says(69, &["it is being set up", "gave up after 300ms"]);
+        try_run(store, "free").says(69, &["it is being set up", "gave up after 300ms"]);
     }
     // Renewals continue.
     super::await_beat(&old);
@@ -388,7 +383,7 @@ fn the_next_setup_completes_one_that_was_killed() {
     setup.signal(Signal::SIGKILL);
     setup.finish().died_of(Signal::SIGKILL);
     super::await_beat(&old);
-    try_briefly(&old, "free").says(69, &["if no 'dlock setup' is running any more, run it again"]);
+    try_run(&old, "free").says(69, &["if no 'dlock setup' is running any more, run it again"]);
     holder.finish().is(0, "", "");
     new.run(&["setup"]).is(0, "", "");
     try_run(&new, "k").is(0, "in\n", "");
