@@ -21,14 +21,10 @@ fn block_writes(store: &Store) -> Running {
     blocker
 }
 
-fn server_log(store: &Store) -> String {
-    std::fs::read_to_string(store.postgres().path("log")).expect("a log")
-}
-
 /// Waits until a server with `log_lock_waits` reports a wait for this kind of lock, which it does after `deadlock_timeout`.
 #[track_caller]
 fn await_wait(store: &Store, lock: &str) {
-    wait_for(lock, || server_log(store).contains(&format!("still waiting for {lock}")));
+    wait_for(lock, || store.postgres().log().contains(&format!("still waiting for {lock}")));
 }
 
 #[test]
@@ -43,7 +39,7 @@ fn a_newcomer_that_has_the_row_waits_for_a_slow_write() {
     await_wait(&store, "RowExclusiveLock");
     blocker.finish();
     run.finish().is(0, "in\n", "");
-    let log = server_log(&store);
+    let log = store.postgres().log();
     assert!(!log.contains("canceling statement"), "{log}");
 }
 
@@ -72,7 +68,7 @@ fn dlock_retries_after_a_deadlock_with_another_client() {
     other.finish();
     let done = run.finish();
     assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");
-    let log = server_log(&store);
+    let log = store.postgres().log();
     assert!(log.contains("deadlock detected"), "{log}");
     assert_eq!(store.sql("SELECT count(*) FROM TABLE_life"), "0");
 }

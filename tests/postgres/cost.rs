@@ -1,6 +1,5 @@
 //! The cost of locks in PostgreSQL: statements, connections, disk space, and the time of a hand-over.
 
-use std::fs;
 use std::thread;
 use std::time::Duration;
 
@@ -22,13 +21,13 @@ fn logging_store() -> Store {
 
 /// Returns the first words of each statement that dlock has sent so far.
 fn statements(store: &Store) -> Vec<String> {
-    let log = fs::read_to_string(store.postgres().path("log")).expect("a log");
+    let log = store.postgres().log();
     let ours = log.lines().filter_map(|line| line.strip_prefix("dlock|LOG:  execute <unnamed>: "));
     ours.map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect()
 }
 
 fn connections(store: &Store) -> usize {
-    let log = fs::read_to_string(store.postgres().path("log")).expect("a log");
+    let log = store.postgres().log();
     log.matches("connection authorized").count() - log.matches("application_name=psql").count()
 }
 
@@ -96,7 +95,7 @@ fn renewals_need_no_further_connections() {
     renewal();
     let connected = connections(&store);
     (0..3).for_each(|_| renewal());
-    let log = || fs::read_to_string(store.postgres().path("log")).expect("a log");
+    let log = || store.postgres().log();
     assert_eq!(connections(&store), connected, "{}", log());
     holder.finish().is(0, "", "");
 }

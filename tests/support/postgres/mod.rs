@@ -167,6 +167,10 @@ impl Server {
         self.dir.join(name)
     }
 
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).expect("a log")
+    }
+
     pub(crate) fn pid(&self) -> Pid {
         Pid::from_raw(self.child.id().cast_signed())
     }
