@@ -24,6 +24,7 @@ pub(crate) mod mutex;
 pub(crate) mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
+mod pipe;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod property;
@@ -62,6 +63,7 @@ use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
+use self::pipe::TimedPipe;
 pub(crate) use self::stores::on_a_calm_machine;
 pub(crate) use self::stores::{
     on_all_ordered_stores, on_all_stores, on_file_and_redis, on_released_stores, on_stores, on_stores_and_quorum,
@@ -106,7 +108,7 @@ pub(crate) struct Done {
 pub(crate) struct Running {
     pub(crate) child: Child,
     stdin: Option<ChildStdin>,
-    stdout: BufReader<std::process::ChildStdout>,
+    stdout: BufReader<TimedPipe>,
 }
 
 impl Store {
@@ -461,7 +463,7 @@ impl Running {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = pipes.spawn().expect("the command starts");
         let stdin = child.stdin.take();
-        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
+        let stdout = BufReader::new(TimedPipe(child.stdout.take().expect("stdout is piped")));
         Self { child, stdin, stdout }
     }
 
@@ -502,6 +504,7 @@ impl Running {
     }
 
     /// Returns the next line of output, or `None` at its end.
+    #[track_caller]
     pub(crate) fn read_line(&mut self) -> Option<String> {
         let mut line = String::new();
         let length = self.stdout.read_line(&mut line).expect("stdout can be read");
@@ -517,10 +520,11 @@ impl Running {
     }
 
     /// Closes its stdin, and waits for its end.
+    #[track_caller]
     pub(crate) fn finish(mut self) -> Done {
         self.stdin = None;
         let mut stdout = String::new();
-        self.stdout.read_to_string(&mut stdout).expect("stdout is text");
+        self.stdout.read_to_string(&mut stdout).expect("stdout can be read");
         let output = self.child.wait_with_output().expect("the process is a child");
         Done { status: output.status, stdout, stderr: String::from_utf8_lossy(&output.stderr).into_owned() }
     }
