@@ -58,14 +58,14 @@ fn dlock_retries_after_a_deadlock_with_another_client() {
     let blocker = block_writes(&store);
     let run = Running::start(&mut store.dlock(&["run", "-v", "k", "--", "echo", "in"]));
     await_wait(&store, "RowExclusiveLock");
-    // The other session waits for the record, which dlock has locked, and looks for a deadlock only once. Then dlock needs
-    // the liveness row, which the other session has locked. So dlock's transaction detects the deadlock and fails.
-    other.write_line("SELECT 'has both' FROM dlock FOR UPDATE;");
-    await_wait(&store, "ShareLock on transaction");
+    // The other session waits for the table, which dlock is using, and looks for a deadlock only once. Then dlock needs the
+    // liveness row, which the other session has locked. So dlock's transaction detects the deadlock and fails.
+    //
+    // The server grants a table in order. At a row, dlock's retry could overtake the other session, and deadlock again.
+    other.write_line("LOCK TABLE dlock IN EXCLUSIVE MODE; SELECT 'has both'; COMMIT;");
+    await_wait(&store, "ExclusiveLock");
     blocker.finish();
-    other.await_line("has both");
-    other.write_line("COMMIT;");
-    other.finish();
+    other.finish().is(0, "has both\n", "");
     let done = run.finish();
     assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");
     let log = store.postgres().log();
