@@ -151,6 +151,18 @@ fn a_handover_wakes_at_most_two_waiters() {
     assert_eq!((at_rest(&[last])[0].threads(), open_files(last).len()), (threads, files));
 }
 
+/// The kernel searches the locks of all waiters whenever a descriptor of the file is closed.
+#[test]
+fn a_waiter_has_the_file_of_its_key_open_once() {
+    let store = Store::new();
+    let _holder = store.hold("k");
+    let waiters = [(); 3].map(|()| store.waiting("k", &[], "true"));
+    let pids = waiters.each_ref().map(|waiter| waiter.pid().as_raw());
+    at_rest(&pids);
+    let file = store.key_file("k").canonicalize().expect("the key has a file").display().to_string();
+    assert_eq!(pids.map(|pid| open_files(pid).iter().filter(|open| **open == file).count()), [1; 3]);
+}
+
 /// Returns the indexes of the processes that ran between two observations.
 fn woken(before: &[Activity], after: &[Activity]) -> Vec<usize> {
     (0..before.len()).filter(|at| before[*at] != after[*at]).collect()

@@ -385,6 +385,10 @@ pub trait RecordBackend: Send + Sync {
     fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
         Ok(None)
     }
+
+    /// Notes that the next change releases this level, so no command runs under it any more.
+    #[expect(unused_variables, reason = "only a store that has returned a sign of life needs to know")]
+    fn prepare_release(&self, level: LevelId) {}
 }
 
 /// Locks a mutex even if a thread panicked while it held the lock.

@@ -88,6 +88,7 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         ending: Option<CommandExit>,
         within: Duration,
     ) -> Result<Released, StoreError> {
+        self.0.prepare_release(level);
         self.0.transact(key, Some(level), Some(within), |record, clock| record.release(clock, level, ending.clone()))
     }
 

@@ -23,7 +23,7 @@ pub(super) const MUTEX: Range<u64> = 0..1;
 
 /// The byte for which newcomers queue before they queue for the mutex. So the holder and the waiters of a key find at most one
 /// of them ahead.
-const DOOR: Range<u64> = 1..2;
+pub(super) const DOOR: Range<u64> = 1..2;
 
 /// How long newcomers queue for the door. The one ahead may be stopped.
 const DOOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,10 +114,11 @@ pub(super) fn await_unlock(file: &File, byte: u64) {
     }
 }
 
-/// Returns whether one of the bytes is locked for writing through another open file description than `file`.
+/// Returns whether one of the bytes is locked for writing, through `file` or through another open file description.
 pub(super) fn is_locked(file: &File, bytes: &Range<u64>) -> io::Result<bool> {
     let mut lock = flock(libc::F_RDLCK, bytes);
-    fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock))?;
+    // `F_OFD_GETLK` would overlook the locks of `file` itself.
+    fcntl(file, FcntlArg::F_GETLK(&mut lock))?;
     Ok(libc::c_int::from(lock.l_type) != libc::F_UNLCK)
 }
 

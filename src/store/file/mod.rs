@@ -9,18 +9,18 @@ mod cleanup;
 mod directory;
 mod doctor;
 mod format;
+mod liveness;
 mod lock;
 mod snapshot;
 mod tail;
+mod turn;
 mod wait;
 mod watch;
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -32,7 +32,9 @@ use nix::sys::time::TimeSpec;
 
 use self::directory::{Directory, Kind, io_error};
 use self::format::{Content, Extent, Page};
+use self::liveness::LivenessLock;
 use self::snapshot::{MAX_READS, Snapshot};
+use self::turn::{KeyFile, Turn};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
@@ -57,22 +59,6 @@ pub struct FileBackend {
     may_clean_up: AtomicBool,
     /// Keeps the files of held keys from being deleted because of their age.
     ageing: OnceLock<Option<Flock<OwnedFd>>>,
-}
-
-/// The bytes of a file that a level of this process keeps locked, to show that it is alive.
-#[derive(Debug)]
-struct LivenessLock {
-    file: File,
-    inode: u64,
-    bytes: Range<u64>,
-}
-
-/// A change of a level's liveness lock.
-struct LivenessChange {
-    /// The lock that the record demands. `None` if the level needs none and has had none.
-    lock: Option<LivenessLock>,
-    /// The bytes that were locked before. Empty if there were none.
-    before: Range<u64>,
 }
 
 impl FileBackend {
@@ -112,73 +98,30 @@ impl FileBackend {
         io_error(action, &self.directory.file_path(key), error)
     }
 
-    /// Opens a key's file and takes its mutex for a change by `me`. Returns the file and its inode number, or `None` if there is
-    /// no file.
-    fn open_locked(&self, key: &Key, me: Option<LevelId>, create: bool) -> Result<Option<(File, u64)>, StoreError> {
-        let is_newcomer = me.is_some_and(|me| !lock_mutex(&self.liveness_locks).contains_key(&me));
+    /// Takes the mutex of a key's file for a change by `me`. Returns `None` if there is no file.
+    fn take_turn(&self, key: &Key, me: Option<LevelId>, create: bool) -> Result<Option<Turn>, StoreError> {
+        let lock_error = |error| self.key_error("lock", key, &error);
+        // Another process may have deleted the file since it was opened.
+        let is_current = |turn: &Turn| self.directory.has_inode(key, turn.opened.inode);
+        let own = me.and_then(|me| self.liveness_lock(me));
+        let is_newcomer = me.is_some() && own.is_none();
+        if let Some(own) = own.filter(|own| !own.is_guarded)
+            && let Some(turn) = Turn::try_with(own.opened).map_err(lock_error)?.filter(is_current)
+        {
+            return Ok(Some(turn));
+        }
         loop {
             let Some(file) = self.directory.open_file(key, create)? else { return Ok(None) };
-            let taken = lock::take_mutex(file, is_newcomer, MUTEX_TIMEOUT);
-            let taken = taken.map_err(|error| self.key_error("lock", key, &error))?;
-            let Some(file) = taken else {
+            let Some(file) = lock::take_mutex(file, is_newcomer, MUTEX_TIMEOUT).map_err(lock_error)? else {
                 let path = self.directory.file_path(key);
                 let message = format!("'{}' is kept locked by another dlock, which may be stopped", path.display());
                 return Err(StoreError::new(ErrorKind::Stuck, message));
             };
-            let inode = file.metadata().map_err(|error| self.key_error("access", key, &error))?.ino();
-            // Another process may have deleted the file meanwhile.
-            if self.directory.has_inode(key, inode) {
-                return Ok(Some((file, inode)));
+            let turn = Turn::new(file).map_err(|error| self.key_error("access", key, &error))?;
+            if is_current(&turn) {
+                return Ok(Some(turn));
             }
         }
-    }
-
-    /// Locks the bytes that show that a level is alive, as the record demands it. This happens before the record is
-    /// written.
-    fn lock_liveness(
-        &self,
-        key: &Key,
-        (locked, inode): (&File, u64),
-        level: LevelId,
-        record: &Record,
-    ) -> Result<LivenessChange, StoreError> {
-        let wanted =
-            record.sign_of_life(level).map_or(0..0, |(ticket, role, mode)| lock::liveness_bytes(ticket, role, mode));
-        let old = lock_mutex(&self.liveness_locks).remove(&level).filter(|liveness_lock| liveness_lock.inode == inode);
-        let (file, before) = match old {
-            Some(liveness_lock) => (liveness_lock.file, liveness_lock.bytes),
-            None if wanted.is_empty() => return Ok(LivenessChange { lock: None, before: 0..0 }),
-            None => (lock::reopen(locked).map_err(|error| self.key_error("open", key, &error))?, 0..0),
-        };
-        if !wanted.is_empty() && !lock::try_lock(&file, &wanted).map_err(|error| self.key_error("lock", key, &error))? {
-            let path = self.directory.file_path(key);
-            let message = format!(
-                "another process has locked the bytes of a ticket in '{}' that was never assigned to it",
-                path.display()
-            );
-            return Err(StoreError::new(ErrorKind::Untrusted, message));
-        }
-        if !wanted.is_empty() {
-            self.ageing.get_or_init(|| self.directory.keep_old_files());
-        }
-        Ok(LivenessChange { lock: Some(LivenessLock { file, inode, bytes: wanted }), before })
-    }
-
-    /// Unlocks the bytes that are no longer needed. These are the earlier ones if the record was written, and the new
-    /// ones if not.
-    fn unlock_unneeded(&self, level: LevelId, change: LivenessChange, written: bool) -> io::Result<()> {
-        let Some(mut liveness_lock) = change.lock else { return Ok(()) };
-        let (keep, unneeded) =
-            if written { (liveness_lock.bytes, change.before) } else { (change.before, liveness_lock.bytes) };
-        let unneeded = difference(&unneeded, &keep);
-        if !unneeded.is_empty() {
-            lock::unlock(&liveness_lock.file, &unneeded)?;
-        }
-        if !keep.is_empty() {
-            liveness_lock.bytes = keep;
-            lock_mutex(&self.liveness_locks).insert(level, liveness_lock);
-        }
-        Ok(())
     }
 
     /// Writes a record, and waits until it is on the disk if it has to survive a crash.
@@ -226,8 +169,8 @@ impl RecordBackend for FileBackend {
         _: Option<Duration>,
         mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
-        let (file, inode) = if let Some(found) = self.open_locked(key, me, false)? {
-            found
+        let turn = if let Some(turn) = self.take_turn(key, me, false)? {
+            turn
         } else {
             let mut record = Record::new(key.clone());
             let fresh = record.clone();
@@ -235,15 +178,16 @@ impl RecordBackend for FileBackend {
             if record == fresh {
                 return Ok(answer);
             }
-            self.open_locked(key, me, true)?
+            self.take_turn(key, me, true)?
                 .ok_or_else(|| StoreError::new(ErrorKind::Os, format_args!("cannot create the file of '{key}'")))?
         };
-        let read = |extent| format::read(&file, extent).map_err(|error| self.key_error("read", key, &error));
-        let mut snapshot = self.snapshot_from(key, &file, me, Extent::Near, &read)?;
+        let file = &turn.opened.file;
+        let read = |extent| format::read(file, extent).map_err(|error| self.key_error("read", key, &error));
+        let mut snapshot = self.snapshot_from(key, file, me, Extent::Near, &read)?;
         let mut record = snapshot.record.clone();
         let mut answer = change(&mut record, &snapshot);
         if snapshot.rest.is_needed_by(&record) {
-            snapshot = self.snapshot_from(key, &file, me, Extent::Whole, &read)?;
+            snapshot = self.snapshot_from(key, file, me, Extent::Whole, &read)?;
             record = snapshot.record.clone();
             answer = change(&mut record, &snapshot);
         }
@@ -251,22 +195,21 @@ impl RecordBackend for FileBackend {
         if bytes == snapshot.bytes {
             return Ok(answer);
         }
-        let lock_level = |level| self.lock_liveness(key, (&file, inode), level, &record).map(|change| (level, change));
-        let liveness_change = me.map(lock_level).transpose()?;
-        let notifies_by_lock = liveness_change.as_ref().is_some_and(|(_, change)| change.lock.is_some());
+        let liveness_change = me.map_or(Ok(None), |level| self.lock_liveness(key, &turn, level, &record))?;
         let written = self.write(key, &snapshot, &record, bytes);
-        if let Some((level, change)) = liveness_change {
-            let unlocked = self.unlock_unneeded(level, change, written.is_ok());
+        if let Some(change) = liveness_change {
+            let unlocked = self.unlock_unneeded(turn, change, written.is_ok());
             unlocked.map_err(|error| self.key_error("unlock", key, &error))?;
+        } else {
+            let (before, after) = (&snapshot.record, &record);
+            if written.is_ok() && (&before.holders, &before.queue) != (&after.holders, &after.queue) {
+                // This change unlocks no bytes that others sleep on, so it notifies them by the file's time stamp.
+                let now = TimeSpec::UTIME_NOW;
+                futimens(file, &now, &now).map_err(|error| self.key_error("touch", key, &error.into()))?;
+            }
+            drop(turn);
         }
         written?;
-        let (before, after) = (&snapshot.record, &record);
-        if !notifies_by_lock && (&before.holders, &before.queue) != (&after.holders, &after.queue) {
-            // This change unlocks no bytes that others sleep on, so it notifies them by the file's time stamp.
-            let now = TimeSpec::UTIME_NOW;
-            futimens(&file, &now, &now).map_err(|error| self.key_error("touch", key, &error.into()))?;
-        }
-        drop(file);
         // The level was released, or it expires by time and needs this process no longer.
         if me.is_some_and(|level| record.sign_of_life(level).is_none()) {
             self.clean_up_once_a_day();
@@ -350,7 +293,7 @@ impl RecordBackend for FileBackend {
         loop {
             let Some(waiter) = self.waiter(key, watch)? else { return Ok(()) };
             // Read the record after the waiter is set up, so that no later change is missed.
-            let Some(plan) = self.plan_wait(key, &waiter.file, watch)? else { return Ok(()) };
+            let Some(plan) = self.plan_wait(key, &waiter.opened.file, watch)? else { return Ok(()) };
             let left = deadline.map(BootInstant::left);
             if left.is_some_and(|left| left.is_zero()) {
                 return Ok(());
@@ -372,13 +315,17 @@ impl RecordBackend for FileBackend {
     }
 
     fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        let liveness_locks = lock_mutex(&self.liveness_locks);
-        let Some(liveness_lock) = liveness_locks.get(&level) else { return Ok(None) };
-        let file = liveness_lock
-            .file
-            .try_clone()
-            .map_err(|error| io_error("keep a file open in", self.directory.path(), &error))?;
-        Ok(Some(file.into()))
+        let mut liveness_locks = lock_mutex(&self.liveness_locks);
+        let Some(liveness_lock) = liveness_locks.get_mut(&level) else { return Ok(None) };
+        liveness_lock.is_guarded = true;
+        let file = liveness_lock.opened.file.try_clone();
+        Ok(Some(file.map_err(|error| io_error("keep a file open in", self.directory.path(), &error))?.into()))
+    }
+
+    fn prepare_release(&self, level: LevelId) {
+        if let Some(liveness_lock) = lock_mutex(&self.liveness_locks).get_mut(&level) {
+            liveness_lock.is_guarded = false;
+        }
     }
 }
 
@@ -395,21 +342,21 @@ impl FileBackend {
     /// Returns the waiter for this condition, or `None` if the key has no file.
     fn waiter(&self, key: &Key, watch: &WaitFor) -> Result<Option<Arc<FileWaiter>>, StoreError> {
         let is_current =
-            |waiter: &&Arc<FileWaiter>| waiter.watch == *watch && self.directory.has_inode(key, waiter.inode);
+            |waiter: &&Arc<FileWaiter>| waiter.watch == *watch && self.directory.has_inode(key, waiter.opened.inode);
         if let Some(waiter) = lock_mutex(&self.waiters).get(key).filter(is_current) {
             return Ok(Some(Arc::clone(waiter)));
         }
-        let Some(file) = self.directory.open_file(key, false)? else { return Ok(None) };
-        let waiter = FileWaiter::new(file, watch).map_err(|error| self.key_error("watch", key, &error))?;
-        let waiter = Arc::new(waiter);
+        let own = if let WaitFor::Turn(me) = watch { self.liveness_lock(*me) } else { None };
+        let opened = if let Some(own) = own.filter(|own| self.directory.has_inode(key, own.opened.inode)) {
+            own.opened
+        } else {
+            let Some(file) = self.directory.open_file(key, false)? else { return Ok(None) };
+            KeyFile::new(file).map_err(|error| self.key_error("access", key, &error))?
+        };
+        let waiter = Arc::new(FileWaiter::new(opened, watch).map_err(|error| self.key_error("watch", key, &error))?);
         lock_mutex(&self.waiters).insert(key.clone(), Arc::clone(&waiter));
         Ok(Some(waiter))
     }
-}
-
-/// Returns the part of `old` that is not in `new`. Both belong to the same ticket, or are empty.
-fn difference(old: &Range<u64>, new: &Range<u64>) -> Range<u64> {
-    if new.contains(&old.start) { new.end.min(old.end)..old.end } else { old.clone() }
 }
 
 fn wall_clock() -> i64 {

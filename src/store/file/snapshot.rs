@@ -254,7 +254,7 @@ impl FileBackend {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::thread;
     use std::time::Duration;
@@ -264,7 +264,8 @@ mod tests {
     use crate::store::file::format::{self, Content, Extent, Page};
     use crate::store::{RecordBackend, StoreError};
 
-    fn ask(lease: LeaseId, ttl: Option<Duration>) -> AcquireRequest {
+    /// Returns an exclusive request that does not wait.
+    pub(in crate::store::file) fn ask(lease: LeaseId, ttl: Option<Duration>) -> AcquireRequest {
         AcquireRequest {
             lease,
             level: lease,

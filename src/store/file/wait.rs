@@ -7,7 +7,6 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::lock::{self, queue_byte};
+use super::turn::KeyFile;
 use crate::model::{Holder, LevelState, Mode, OFFER, Record, Role, Timestamp};
 use crate::store::{WaitFor, lock as lock_mutex};
 
@@ -130,9 +130,8 @@ impl WaitPlan {
 /// second thread.
 #[derive(Debug)]
 pub(super) struct FileWaiter {
-    pub(super) inode: u64,
     pub(super) watch: WaitFor,
-    pub(super) file: Arc<File>,
+    pub(super) opened: Arc<KeyFile>,
     /// Created on first use. `None` if the kernel has no more instances.
     inotify: OnceLock<Option<Inotify>>,
     shared: Arc<Shared>,
@@ -145,18 +144,17 @@ struct Shared {
 }
 
 impl FileWaiter {
-    pub(super) fn new(file: File, watch: &WaitFor) -> io::Result<Self> {
+    pub(super) fn new(opened: Arc<KeyFile>, watch: &WaitFor) -> io::Result<Self> {
         let wake_up = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         let shared = Arc::new(Shared { watched_bytes: Mutex::default(), wake_up });
-        let (inode, file) = (file.metadata()?.ino(), Arc::new(file));
-        Ok(Self { inode, watch: watch.clone(), file, inotify: OnceLock::new(), shared })
+        Ok(Self { watch: watch.clone(), opened, inotify: OnceLock::new(), shared })
     }
 
     /// Sleeps until an event of `plan` happens, but not longer than `limit`.
     pub(super) fn sleep(&self, plan: &WaitPlan, limit: Option<Duration>) -> io::Result<WakeUp> {
         if plan.file_change && self.inotify.get().is_none() {
             // An earlier change is in the record, which the caller reads again now.
-            let _ = self.inotify.set(watch_file(&self.file)?);
+            let _ = self.inotify.set(watch_file(&self.opened.file)?);
             return Ok(WakeUp::Unknown);
         }
         for byte in &plan.bytes {
@@ -185,10 +183,10 @@ impl FileWaiter {
         if !lock_mutex(&self.shared.watched_bytes).insert(byte) {
             return Ok(());
         }
-        let file = Arc::clone(&self.file);
+        let opened = Arc::clone(&self.opened);
         let shared = Arc::clone(&self.shared);
         let sleep = move || {
-            lock::await_unlock(&file, byte);
+            lock::await_unlock(&opened.file, byte);
             lock_mutex(&shared.watched_bytes).remove(&byte);
             let _ = shared.wake_up.write(1);
         };
