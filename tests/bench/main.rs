@@ -36,6 +36,12 @@ const LONG_QUEUES: [usize; 3] = [200, 500, 1000];
 /// The queues that are formed before each long one. So a machine that gets slower does not look like a longer queue.
 const SHORT_QUEUES: [usize; 8] = [1, 1, 1, 10, 10, 10, 50, 50];
 
+/// How many hand-overs of a queue count. The queue gets shorter with each one, so later ones would hide the cost of a long queue.
+const COUNTED: usize = 200;
+
+/// The lengths of queues whose times show whether hand-overs grow: the long one, and the short one.
+const GROWTH: [usize; 2] = [1000, 10];
+
 /// How long a command has run when the memory is measured. By then, dlock has started its heartbeat.
 const HOLD: Duration = Duration::from_secs(1);
 
@@ -145,7 +151,7 @@ fn compare_hand_overs(tools: &[Tool], dir: &Path) {
     for (round, waiting) in queues.enumerate() {
         let row = rows.entry(waiting).or_insert_with(|| vec![Vec::new(); tools.len()]);
         for (tool, gaps) in tools.iter().zip(row).filter(|(tool, _)| waiting <= tool.longest_queue()) {
-            gaps.extend(hand_overs(*tool, dir, waiting, round));
+            gaps.extend(hand_overs(*tool, dir, waiting, round).into_iter().take(COUNTED));
         }
     }
     for (waiting, gaps) in rows {
@@ -158,9 +164,17 @@ fn compare_hand_overs(tools: &[Tool], dir: &Path) {
         }
         println!("| {waiting} | {} |", cells.join(" | "));
     }
+    let cells: Vec<String> = curves.iter().map(|(_, curve)| growth(curve).unwrap_or_default()).collect();
+    println!("| {} against {} | {} |", GROWTH[0], GROWTH[1], cells.join(" | "));
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hand-over.svg");
     fs::write(&file, plot::draw(&curves)).expect("a plot");
     println!("\nThe plot is in {}", file.display());
+}
+
+/// Returns the ratio of the times for the queues of [`GROWTH`], or `None` if the tool was not measured with both.
+fn growth(curve: &[(usize, f64)]) -> Option<String> {
+    let [long, short] = GROWTH.map(|length| curve.iter().find(|(waiting, _)| *waiting == length));
+    Some(format!("{:.2}", long?.1 / short?.1))
 }
 
 /// Starts a command that holds the key until the file `gate` exists, and waits until it runs.
