@@ -272,6 +272,27 @@ fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
     assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
 }
 
+/// If dlock were killed during the release, a frozen guardian would otherwise keep the mutex of the file.
+#[test]
+fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
+    let args = ["run", "k", "--", "/bin/true"];
+    let Some(calls) = Store::new().trace("openat,pwrite64,fcntl,close,sendmsg", &args) else { return };
+    let thread_of = |words| calls.lines().find(|line| line.contains(words))?.split(' ').next();
+    let (dlock, guardian) = (thread_of("pwrite64("), thread_of("Ended"));
+    let step = |line: &str| match line.split(' ').next() {
+        _ if line.contains("Ended") => Some("report"),
+        _ if !line.contains("k.lock") => None,
+        id if id == guardian && line.contains("close(") => Some("close"),
+        id if id == dlock && line.contains("openat(") => Some("open"),
+        id if id == dlock && line.contains("pwrite64(") => Some("write"),
+        id if id == dlock && line.contains("F_UNLCK") && line.contains("F_OFD_SETLK") => Some("unlock"),
+        _ => None,
+    };
+    let steps: Vec<_> = calls.lines().filter_map(step).skip_while(|step| *step == "open").collect();
+    // The release needs no further description, and unlocks the mutex and the key in one step.
+    assert_eq!(steps, ["write", "unlock", "close", "report", "write", "unlock"], "{calls}");
+}
+
 fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     let holder = store.holding_tree(&["--max-run", "1", "-k", "0.3"]);
     let start = Instant::now();

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 use crate::support::journal::Journal;
 use crate::support::{
-    DLOCK, Done, Running, Store, child_of, command, finish, has, is_alive, on_stores_and_quorum, skipped, wait_for,
+    DLOCK, Done, Running, Store, child_of, command, finish, is_alive, on_stores_and_quorum, wait_for,
 };
 
 on_stores_and_quorum![guard_uses_the_fence_of_the_enclosing_run, guard_refuses_a_holder_that_lost_its_lock,];
@@ -260,16 +260,8 @@ fn an_invalid_fence_is_bad_usage() {
 fn guard_syncs_the_fence_to_disk_before_the_command_starts() {
     let store = Store::new();
     let traced = |fence: &str| -> Option<Vec<&'static str>> {
-        let log = store.path("log");
-        let mut strace = command("strace");
-        strace.args(["-f", "-y", "-e", "trace=execve,pwrite64,fdatasync,fsync", "-o"]).arg(&log);
-        strace.args([DLOCK, "guard", "db", "--fence", fence, "--", "/bin/true"]).env("DLOCK_STORE", store.url());
-        let done = finish(&mut strace);
-        if done.stderr.contains("ptrace") {
-            skipped("strace may not trace here");
-            return None;
-        }
-        done.is(0, "", "");
+        let calls =
+            store.trace("execve,pwrite64,fdatasync,fsync", &["guard", "db", "--fence", fence, "--", "/bin/true"])?;
         let step = |line: &str| match line {
             _ if line.contains("pwrite64(") && line.contains("db.guard>") => Some("write"),
             _ if line.contains("fdatasync(") && line.contains("db.guard>") => Some("sync"),
@@ -277,11 +269,8 @@ fn guard_syncs_the_fence_to_disk_before_the_command_starts() {
             _ if line.contains("execve(\"/bin/true\"") => Some("start"),
             _ => None,
         };
-        Some(fs::read_to_string(log).expect("strace wrote it").lines().filter_map(step).collect())
+        Some(calls.lines().filter_map(step).collect())
     };
-    if !has("strace") {
-        return;
-    }
     // dlock acquires the resource, records the fence and releases the resource. Before the first fence there is nothing
     // to lose. After it, each change is synced before the next one overwrites the change before it.
     let Some(first) = traced("5") else { return };

@@ -200,10 +200,7 @@ impl GuardianLoop<'_> {
                 self.report(ChildEvent::Started(pid.as_raw()));
                 Ok(())
             }
-            Err(errno) => {
-                self.report(ChildEvent::Failed(errno as i32));
-                Err(Done)
-            }
+            Err(errno) => Err(self.finish(ChildEvent::Failed(errno as i32))),
         }
     }
 
@@ -237,10 +234,7 @@ impl GuardianLoop<'_> {
         loop {
             match sys::wait(None, flags) {
                 Ok(Some((pid, change))) => self.handle_change(pid, change)?,
-                Err(Errno::ECHILD) if self.phase != Phase::Idle => {
-                    self.report(ChildEvent::Gone);
-                    return Err(Done);
-                }
+                Err(Errno::ECHILD) if self.phase != Phase::Idle => return Err(self.finish(ChildEvent::Gone)),
                 Ok(None) | Err(_) => return Ok(()),
             }
         }
@@ -260,14 +254,14 @@ impl GuardianLoop<'_> {
                 self.signals.add(SIGCONT);
             }
             WaitStatus::Ended(status) => {
-                self.report(ChildEvent::Ended(status));
                 self.command = None;
                 // After a normal exit, the remaining processes of the command may continue. Otherwise dlock decides how
                 // long they have to end.
                 let may_continue = matches!(status, Status::Exited(_)) && !self.policy.wait_for_background;
                 if self.phase == Phase::Running && may_continue {
-                    return Err(Done);
+                    return Err(self.finish(ChildEvent::Ended(status)));
                 }
+                self.report(ChildEvent::Ended(status));
             }
         }
         Ok(())
@@ -300,7 +294,7 @@ impl GuardianLoop<'_> {
             if let Some(status) = end {
                 self.report(ChildEvent::Ended(status));
             }
-            self.report(ChildEvent::Gone);
+            return Err(self.finish(ChildEvent::Gone));
         }
         Err(Done)
     }
@@ -350,6 +344,16 @@ impl GuardianLoop<'_> {
             None => self.timer.unset(),
         };
         debug_assert!(set.is_ok(), "the timer accepts every time: {set:?}");
+    }
+
+    /// Sends the report after which dlock releases its keys.
+    ///
+    /// The signs of life are closed first. The file store takes its mutex through them for the release, and a frozen
+    /// guardian must not keep that locked.
+    fn finish(&mut self, event: ChildEvent) -> Done {
+        self.signs_of_life.clear();
+        self.report(event);
+        Done
     }
 
     fn report(&self, event: ChildEvent) {

@@ -386,7 +386,7 @@ pub trait RecordBackend: Send + Sync {
         Ok(None)
     }
 
-    /// Notes that the next change releases this level, so no command runs under it any more.
+    /// Notes that the next change releases this level. Its command has ended, and its sign of life is closed.
     #[expect(unused_variables, reason = "only a store that has returned a sign of life needs to know")]
     fn prepare_release(&self, level: LevelId) {}
 }

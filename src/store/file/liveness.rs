@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::turn::{KeyFile, Turn};
+use super::key_file::{KeyFile, LockedFile};
 use super::{FileBackend, lock};
 use crate::model::{Key, LevelId, Record};
 use crate::store::{ErrorKind, StoreError, lock as lock_mutex};
@@ -14,8 +14,8 @@ use crate::store::{ErrorKind, StoreError, lock as lock_mutex};
 pub(super) struct LivenessLock {
     pub(super) opened: Arc<KeyFile>,
     bytes: Range<u64>,
-    /// Whether the guardian of a running command has the same description. It must not have the mutex then: if this process
-    /// were killed, the mutex would stay locked until the command has stopped.
+    /// Whether a guardian shares the description. Changes then use another one: if this process were killed during a
+    /// change, the guardian would keep the mutex locked.
     pub(super) is_guarded: bool,
 }
 
@@ -41,16 +41,16 @@ impl FileBackend {
     pub(super) fn lock_liveness(
         &self,
         key: &Key,
-        turn: &Turn,
+        locked: &LockedFile,
         level: LevelId,
         record: &Record,
     ) -> Result<Option<LivenessChange>, StoreError> {
         let wanted =
             record.sign_of_life(level).map_or(0..0, |(ticket, role, mode)| lock::liveness_bytes(ticket, role, mode));
         let mut old = self.liveness_lock(level);
-        if let Some(deleted) = old.take_if(|old| old.opened.inode != turn.opened.inode) {
+        if let Some(deleted) = old.take_if(|old| old.opened.inode != locked.opened.inode) {
             lock_mutex(&self.liveness_locks).remove(&level);
-            // This wakes the next waiters of the deleted file. Threads that wait may still keep the description open.
+            // Wake the waiters of the deleted file. A drop is not enough, because waiting threads keep it open.
             if !deleted.is_guarded {
                 let unlocked = lock::unlock(&deleted.opened.file, &deleted.bytes);
                 unlocked.map_err(|error| self.key_error("unlock", key, &error))?;
@@ -60,7 +60,7 @@ impl FileBackend {
             return Ok(old.map(|before| LivenessChange { level, before, wanted }));
         }
         let before =
-            old.unwrap_or_else(|| LivenessLock { opened: Arc::clone(&turn.opened), bytes: 0..0, is_guarded: false });
+            old.unwrap_or_else(|| LivenessLock { opened: Arc::clone(&locked.opened), bytes: 0..0, is_guarded: false });
         if !lock::try_lock(&before.opened.file, &wanted).map_err(|error| self.key_error("lock", key, &error))? {
             let path = self.directory.file_path(key);
             let message = format!(
@@ -73,9 +73,10 @@ impl FileBackend {
         Ok(Some(LivenessChange { level, before, wanted }))
     }
 
-    /// Ends a turn, and unlocks the bytes that are no longer needed. These are the earlier ones if the record was written, and
-    /// the new ones if not.
-    pub(super) fn unlock_unneeded(&self, turn: Turn, change: LivenessChange, written: bool) -> io::Result<()> {
+    /// Notes which bytes a level keeps after a change, and unlocks the others and the mutex.
+    ///
+    /// The level keeps the new bytes if the record was written, and the earlier ones if not.
+    pub(super) fn finish_change(&self, locked: LockedFile, change: LivenessChange, written: bool) -> io::Result<()> {
         let LivenessChange { level, before, wanted } = change;
         let (keep, unneeded) = if written { (&wanted, &before.bytes) } else { (&before.bytes, &wanted) };
         if keep.is_empty() {
@@ -86,8 +87,8 @@ impl FileBackend {
         let unneeded = difference(unneeded, keep);
         if unneeded.is_empty() {
             Ok(())
-        } else if keep.is_empty() && Arc::ptr_eq(&before.opened, &turn.opened) {
-            turn.end_with_bytes(unneeded.end)
+        } else if keep.is_empty() && Arc::ptr_eq(&before.opened, &locked.opened) {
+            locked.unlock_up_to(unneeded.end)
         } else {
             lock::unlock(&before.opened.file, &unneeded)
         }
@@ -95,7 +96,7 @@ impl FileBackend {
 }
 
 impl Drop for FileBackend {
-    /// Unlocks the bytes of all levels without a guardian. Threads that still wait may keep their descriptions open.
+    /// Unlocks the bytes of all levels without a guardian, because waiting threads keep the descriptions open.
     fn drop(&mut self) {
         for own in lock_mutex(&self.liveness_locks).values().filter(|own| !own.is_guarded) {
             if let Err(error) = lock::unlock(&own.opened.file, &own.bytes) {
@@ -105,7 +106,7 @@ impl Drop for FileBackend {
     }
 }
 
-/// Returns the part of `old` that is not in `new`. Both belong to the same ticket, or are empty.
+/// Returns the part of `old` that is not in `new`. If they overlap, both belong to the same ticket.
 fn difference(old: &Range<u64>, new: &Range<u64>) -> Range<u64> {
     if new.contains(&old.start) { new.end.min(old.end)..old.end } else { old.clone() }
 }

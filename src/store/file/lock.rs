@@ -54,7 +54,7 @@ pub(super) fn reopen(file: &File) -> io::Result<File> {
 
 /// Takes the mutex of a key's file. Returns `None` if it is taken, and the file does not change for `timeout`.
 ///
-/// While others change the file, each of them has its turn. Closing the file ends the turn.
+/// While others change the file, the caller waits behind them.
 pub(super) fn take_mutex(file: File, is_newcomer: bool, timeout: Duration) -> io::Result<Option<File>> {
     if try_lock(&file, &MUTEX)? {
         return Ok(Some(file));

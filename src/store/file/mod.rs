@@ -9,11 +9,11 @@ mod cleanup;
 mod directory;
 mod doctor;
 mod format;
+mod key_file;
 mod liveness;
 mod lock;
 mod snapshot;
 mod tail;
-mod turn;
 mod wait;
 mod watch;
 
@@ -32,9 +32,9 @@ use nix::sys::time::TimeSpec;
 
 use self::directory::{Directory, Kind, io_error};
 use self::format::{Content, Extent, Page};
+use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
 use self::snapshot::{MAX_READS, Snapshot};
-use self::turn::{KeyFile, Turn};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
@@ -99,16 +99,16 @@ impl FileBackend {
     }
 
     /// Takes the mutex of a key's file for a change by `me`. Returns `None` if there is no file.
-    fn take_turn(&self, key: &Key, me: Option<LevelId>, create: bool) -> Result<Option<Turn>, StoreError> {
+    fn lock_file(&self, key: &Key, me: Option<LevelId>, create: bool) -> Result<Option<LockedFile>, StoreError> {
         let lock_error = |error| self.key_error("lock", key, &error);
         // Another process may have deleted the file since it was opened.
-        let is_current = |turn: &Turn| self.directory.has_inode(key, turn.opened.inode);
+        let is_current = |locked: &LockedFile| self.directory.has_inode(key, locked.opened.inode);
         let own = me.and_then(|me| self.liveness_lock(me));
         let is_newcomer = me.is_some() && own.is_none();
         if let Some(own) = own.filter(|own| !own.is_guarded)
-            && let Some(turn) = Turn::try_with(own.opened).map_err(lock_error)?.filter(is_current)
+            && let Some(locked) = LockedFile::try_with(own.opened).map_err(lock_error)?.filter(is_current)
         {
-            return Ok(Some(turn));
+            return Ok(Some(locked));
         }
         loop {
             let Some(file) = self.directory.open_file(key, create)? else { return Ok(None) };
@@ -117,9 +117,9 @@ impl FileBackend {
                 let message = format!("'{}' is kept locked by another dlock, which may be stopped", path.display());
                 return Err(StoreError::new(ErrorKind::Stuck, message));
             };
-            let turn = Turn::new(file).map_err(|error| self.key_error("access", key, &error))?;
-            if is_current(&turn) {
-                return Ok(Some(turn));
+            let locked = LockedFile::new(file).map_err(|error| self.key_error("access", key, &error))?;
+            if is_current(&locked) {
+                return Ok(Some(locked));
             }
         }
     }
@@ -169,8 +169,8 @@ impl RecordBackend for FileBackend {
         _: Option<Duration>,
         mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
-        let turn = if let Some(turn) = self.take_turn(key, me, false)? {
-            turn
+        let locked = if let Some(locked) = self.lock_file(key, me, false)? {
+            locked
         } else {
             let mut record = Record::new(key.clone());
             let fresh = record.clone();
@@ -178,10 +178,10 @@ impl RecordBackend for FileBackend {
             if record == fresh {
                 return Ok(answer);
             }
-            self.take_turn(key, me, true)?
+            self.lock_file(key, me, true)?
                 .ok_or_else(|| StoreError::new(ErrorKind::Os, format_args!("cannot create the file of '{key}'")))?
         };
-        let file = &turn.opened.file;
+        let file = &locked.opened.file;
         let read = |extent| format::read(file, extent).map_err(|error| self.key_error("read", key, &error));
         let mut snapshot = self.snapshot_from(key, file, me, Extent::Near, &read)?;
         let mut record = snapshot.record.clone();
@@ -195,10 +195,10 @@ impl RecordBackend for FileBackend {
         if bytes == snapshot.bytes {
             return Ok(answer);
         }
-        let liveness_change = me.map_or(Ok(None), |level| self.lock_liveness(key, &turn, level, &record))?;
+        let liveness_change = me.map_or(Ok(None), |level| self.lock_liveness(key, &locked, level, &record))?;
         let written = self.write(key, &snapshot, &record, bytes);
         if let Some(change) = liveness_change {
-            let unlocked = self.unlock_unneeded(turn, change, written.is_ok());
+            let unlocked = self.finish_change(locked, change, written.is_ok());
             unlocked.map_err(|error| self.key_error("unlock", key, &error))?;
         } else {
             let (before, after) = (&snapshot.record, &record);
@@ -207,7 +207,7 @@ impl RecordBackend for FileBackend {
                 let now = TimeSpec::UTIME_NOW;
                 futimens(file, &now, &now).map_err(|error| self.key_error("touch", key, &error.into()))?;
             }
-            drop(turn);
+            drop(locked);
         }
         written?;
         // The level was released, or it expires by time and needs this process no longer.
@@ -317,6 +317,7 @@ impl RecordBackend for FileBackend {
     fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
         let mut liveness_locks = lock_mutex(&self.liveness_locks);
         let Some(liveness_lock) = liveness_locks.get_mut(&level) else { return Ok(None) };
+        // The caller passes the descriptor to a guardian.
         liveness_lock.is_guarded = true;
         let file = liveness_lock.opened.file.try_clone();
         Ok(Some(file.map_err(|error| io_error("keep a file open in", self.directory.path(), &error))?.into()))

@@ -16,8 +16,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
+use super::key_file::KeyFile;
 use super::lock::{self, queue_byte};
-use super::turn::KeyFile;
 use crate::model::{Holder, LevelState, Mode, OFFER, Record, Role, Timestamp};
 use crate::store::{WaitFor, lock as lock_mutex};
 
