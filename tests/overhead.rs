@@ -22,7 +22,7 @@ struct Cost {
 /// If only the page faults have risen, run `tests/order-functions` first.
 const COSTS: [Cost; 3] = [
     Cost { name: "instructions", of: instructions, on_files: 3.9, on_redis: 2.74 },
-    Cost { name: "system calls", of: system_calls, on_files: 4.6, on_redis: 4.3 },
+    Cost { name: "system calls", of: system_calls, on_files: 4.51, on_redis: 4.3 },
     Cost { name: "page faults", of: page_faults, on_files: 3.99, on_redis: 3.9 },
 ];
 
