@@ -1,6 +1,6 @@
 //! The tail of a long record: its last waiters, which most changes neither read nor write.
 //!
-//! So the time for a hand-over does not depend on the number of waiters. The tail always begins at the same position of a
+//! So a hand-over reads and writes no more if further waiters join. The tail always begins at the same position of a
 //! slot, and both slots have a copy. For versions that do not know it, the slot contains one long record, with spaces
 //! between two waiters.
 
