@@ -123,7 +123,7 @@ fn kill_masters(program: &'static str, replicas: &str) {
             let limit = if replicas == "0" { 3 + 2 * PROCESSES as u64 } else { 8 };
             assert!(since.elapsed() < Duration::from_secs(limit), "{:?} after {failover:?}", since.elapsed());
             group.servers[old].start_again();
-            group.await_replica(old);
+            group.await_replicas();
         }
     });
     contention.check_results(&runs, replicas == "0");

@@ -61,7 +61,7 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
                 "freeze" => group.servers[old].thaw(),
                 _ => {}
             }
-            group.await_replica(old);
+            group.await_replicas();
         }
         let order = ["kill0", "kill1", "kill2", "ask0", "ask1", "ask2", "freeze0", "freeze1", "freeze2"];
         assert_eq!(journal.entered(), order);
@@ -95,7 +95,7 @@ fn the_locks_of_a_returning_old_master_have_no_effect() {
             near.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
             assert_eq!(near.status("k")["held"], false);
         }
-        group.await_replica(old);
+        group.await_replicas();
         near.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
     });
 }
@@ -176,7 +176,8 @@ fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
 
     // A sentinel that still names the old master.
     let old = hand_over(&group);
-    group.await_replica(old);
+    group.keep_master();
+    group.await_replicas();
     let host = &group.servers[old].host;
     let answer = format!("*2\r\n${}\r\n{host}\r\n$4\r\n{PORT}\r\n-ERR no more\r\n", host.len());
     let liar = Fake::answering(answer.as_bytes()).url().replace("redis://", "");

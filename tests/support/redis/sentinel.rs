@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use redis::{RedisResult, Value};
 
 use super::group::{Network, Setup};
-use super::{Server, new_dir};
+use super::{REDIS_6, Server, new_dir};
 use crate::support::wait_for;
 
 /// The name of the master in the sentinels' configuration.
@@ -83,12 +83,14 @@ impl Sentinels {
     /// Sets how often sentinels ping the servers that they know.
     ///
     /// It also makes them query and announce servers more often than by default. So a former master becomes a replica
-    /// after a second or two instead of ten. Redis 6.2 lacks the command and keeps its default periods.
+    /// after a second or two instead of ten. And it turns off their TILT mode, in which they do nothing for 30 seconds
+    /// after the machine has stalled for two. Redis 6.2 lacks the command and keeps its default periods.
     fn set_periods(&self, ping: &str) {
-        let periods = ["PING-PERIOD", ping, "INFO-PERIOD", "1000", "PUBLISH-PERIOD", "200"];
+        let periods = ["PING-PERIOD", ping, "INFO-PERIOD", "1000", "PUBLISH-PERIOD", "200", "TILT-TRIGGER", "600000"];
         for sentinel in &self.sentinels {
             sentinel.await_ready();
-            let _ = sentinel.try_ask::<Value>(&[&["SENTINEL", "DEBUG"], &periods[..]].concat());
+            let set = || sentinel.try_ask::<Value>(&[&["SENTINEL", "DEBUG"], &periods[..]].concat());
+            wait_for("a sentinel to accept its periods", || sentinel.program == REDIS_6 || set().is_ok());
         }
     }
 
@@ -135,21 +137,27 @@ impl Sentinels {
     ///
     /// The sentinels may take a live master for dead. Its successor may then lack the last changes.
     pub(crate) fn keep_master(&self) {
-        for sentinel in &self.sentinels {
+        let awake = || self.sentinels.iter().filter(|sentinel| sentinel.is_awake());
+        for sentinel in awake() {
             sentinel.ask(&["SENTINEL", "SET", NAME, "quorum", &(SERVERS + 1).to_string()]);
         }
         let is_idle = |sentinel: &Server| {
             let state = sentinel.try_ask::<Vec<String>>(&["SENTINEL", "MASTER", NAME]);
             state.is_ok_and(|state| !state.concat().contains("failover_in_progress"))
         };
-        wait_for("the end of all failovers", || self.sentinels.iter().all(is_idle));
+        wait_for("the end of all failovers", || awake().all(is_idle));
     }
 
-    /// Waits until a server is a replica of the current master and in sync with it.
-    pub(crate) fn await_replica(&self, number: usize) {
-        wait_for("a replica", || {
-            let info: String = self.servers[number].try_ask(&["INFO", "replication"]).unwrap_or_default();
-            info.contains(&format!("master_host:{}\r\n", self.master().host)) && info.contains("master_link_status:up")
+    /// Waits until all other servers are replicas of the current master and in sync with it.
+    ///
+    /// Without [`Self::keep_master`], any server may be the master by then, also one that has just come back.
+    pub(crate) fn await_replicas(&self) {
+        wait_for("replicas that are in sync", || {
+            let master = &self.master().host;
+            self.servers.iter().filter(|server| server.host != *master).all(|server| {
+                let info: String = server.try_ask(&["INFO", "replication"]).unwrap_or_default();
+                info.contains(&format!("master_host:{master}\r\n")) && info.contains("master_link_status:up")
+            })
         });
     }
 
@@ -176,6 +184,22 @@ impl Sentinels {
     }
 }
 
+impl Drop for Sentinels {
+    /// Prints the role of each server and the view of each sentinel if the test has failed.
+    #[expect(clippy::print_stderr, reason = "this explains why a test failed")]
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        let facts = ["role:", "master_host:", "master_link_status:", "sentinel_tilt:", "master0:"];
+        for server in self.servers.iter().chain(&self.sentinels).filter(|server| server.is_awake()) {
+            let info: String = server.try_ask(&["INFO"]).unwrap_or_default();
+            let lines: Vec<_> = info.lines().filter(|line| facts.iter().any(|fact| line.starts_with(fact))).collect();
+            eprintln!("{} at {}: {}", server.program, server.host, lines.join(" "));
+        }
+    }
+}
+
 /// Returns the id of a sentinel.
 fn id(number: usize) -> String {
     format!("{number:040x}")
@@ -195,9 +219,11 @@ fn knows_all(sentinel: &Server) -> RedisResult<bool> {
     let replicas: Vec<Facts> = sentinel.try_ask(&["SENTINEL", "REPLICAS", NAME])?;
     let others: Vec<Facts> = sentinel.try_ask(&["SENTINEL", "SENTINELS", NAME])?;
     let good = |replica| is(replica, "flags", "slave") && is(replica, "master-link-status", "ok");
+    // Valkey keeps the flag `master_down` of a sentinel that once took the master for dead.
+    let is_healthy = |other| is(other, "flags", "sentinel") || is(other, "flags", "sentinel,master_down");
     Ok(is(&master, "flags", "master")
         && replicas.len() == SERVERS - 1
         && replicas.iter().all(good)
         && others.len() == SERVERS - 1
-        && others.iter().all(|other| is(other, "flags", "sentinel")))
+        && others.iter().all(is_healthy))
 }
