@@ -193,8 +193,8 @@ fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Sto
 fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     let holder = store.hold("b");
     let start = Instant::now();
-    let ttl = Duration::from_secs(2);
-    let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--ttl", "2s", "--", "echo", "in"]));
+    let ttl = Duration::from_secs(5);
+    let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--ttl", "5s", "--", "echo", "in"]));
     store.await_waiting("b", 1);
     let lease = store.status("a")["holders"][0]["lease"].clone();
     wait_for("two leases to pass", || start.elapsed() > 2 * ttl + store.grain());

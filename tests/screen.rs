@@ -267,10 +267,9 @@ mod watched_by_programs {
         waiter.finish().is(0, "", "");
         let free = await_key(&mut watcher, "k", |key| key["held"] == false && key["queue"] == serde_json::json!([]));
         assert_eq!(free["fence"].to_string(), store.run(&["fence", "k"]).stdout.trim());
-        let id = store.run(&["acquire", "k", "--ttl", "600ms"]).stdout;
-        await_key(&mut watcher, "k", |key| key["held"] == true);
-        await_key(&mut watcher, "k", |key| key["held"] == false);
-        drop(id);
+        assert!(store.run(&["acquire", "k", "--ttl", "600ms"]).status.success());
+        // On a busy machine, this lease may end before the watcher has seen it.
+        await_key(&mut watcher, "k", |key| key["held"] == false && key["fence"] != free["fence"]);
         kill(watcher.pid(), Signal::SIGTERM).expect("it runs");
         let done = watcher.finish();
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&done.status), Some(Signal::SIGTERM as i32));

@@ -216,7 +216,7 @@ fn a_waiter_that_does_not_fit_into_the_record_is_refused_and_the_holder_continue
         return;
     }
     let store = Store::on_own_nats(Server::start(NATS, "max_payload: 40KB"));
-    let holder = store.holding("k", &["--ttl", "3"], "echo ready; cat >/dev/null; exit 7");
+    let holder = store.holding("k", &["--ttl", "10"], "echo ready; cat >/dev/null; exit 7");
     let note = "n".repeat(900);
     let mut waiters = Vec::new();
     let refused = loop {

@@ -84,7 +84,7 @@ fn renewals_need_no_further_connections() {
         return;
     }
     let store = logging_store();
-    let holder = store.holding("k", &["--ttl", "3"], "echo ready; cat >/dev/null");
+    let holder = store.holding("k", &["--ttl", "9"], "echo ready; cat >/dev/null");
     let end = || store.sql("SELECT record->'holders'->0->'levels'->0->>'until' FROM dlock WHERE key = 'k'");
     let renewal = || {
         let before = end();

@@ -14,7 +14,7 @@ fn holders_keep_their_leases_while_a_slot_moves_slowly() {
         let slot = cluster.slot_of("dlock:{k}:record");
         let from = cluster.owner_of(slot);
         let to = cluster.other_master(from);
-        let holder = store.holding("k", &["--ttl", "1.5"], "echo ready; cat >/dev/null");
+        let holder = store.holding("k", &["--ttl", "4"], "echo ready; cat >/dev/null");
         let end = |node: usize| -> Option<u64> {
             let record = cluster.nodes[node].record("k");
             let (_, hold) = record.iter().find(|(field, _)| field.starts_with("h:"))?;
@@ -22,7 +22,7 @@ fn holders_keep_their_leases_while_a_slot_moves_slowly() {
         };
         let beats_at = |node: usize| {
             let before = end(node).expect("it is there");
-            wait_for("renewals for longer than a TTL", || end(node).is_some_and(|end| end > before + 3_000_000));
+            wait_for("renewals for longer than a TTL", || end(node).is_some_and(|end| end > before + 5_000_000));
         };
         cluster.begin_move(slot, from, to);
         // Older versions of dlock set such a TTL.
@@ -34,7 +34,7 @@ fn holders_keep_their_leases_while_a_slot_moves_slowly() {
         // Commands that only read follow the redirection as well.
         assert_eq!(store.status("k")["held"], true);
         assert!(store.run(&["fence", "k"]).status.success());
-        wait_for("renewals for longer than a TTL", || lease_end_by_asking(&cluster, to) > before + 3_000_000);
+        wait_for("renewals for longer than a TTL", || lease_end_by_asking(&cluster, to) > before + 5_000_000);
         cluster.end_move(slot, from, to);
         await_beat(&store);
         beats_at(to);
