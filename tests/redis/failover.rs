@@ -119,8 +119,8 @@ fn kill_masters(program: &'static str, replicas: &str) {
             let since = Instant::now();
             contention.await_increments(PROCESSES);
             // A new master may lack the last grants. It then offers the key again to each of their waiters, which takes
-            // a second each, and may have to wait for the end of a lease.
-            let limit = if replicas == "0" { 3 + 2 * PROCESSES as u64 } else { 8 };
+            // a second each, and may have to wait for the end of a lease. And the sentinels may replace it once more.
+            let limit = 9 + 2 * PROCESSES as u64;
             assert!(since.elapsed() < Duration::from_secs(limit), "{:?} after {failover:?}", since.elapsed());
             group.servers[old].start_again();
             group.await_replicas();

@@ -33,7 +33,8 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
         let journal = Journal::new(&store);
         // The first master is killed, the second is replaced on request, and the third is frozen.
         for how in ["kill", "ask", "freeze"] {
-            let options = ["--store-timeout", "40", "--ttl", "12"];
+            // If the vote of the sentinels is split, a failover takes six seconds longer. The lease must outlast that.
+            let options = ["--store-timeout", "40", "--ttl", "27"];
             let holder = store.holding("k", &options, "echo ready; cat >/dev/null");
             let waiters: Vec<_> = (0..3)
                 .map(|number| store.waiting("k", &options, &journal.visit(&format!("{how}{number}"), ":")))
