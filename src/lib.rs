@@ -20,6 +20,11 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("dlock needs Linux: open file description locks, subreapers and BOOTTIME timers");
 
+// Replaces `#[test]`.
+#[cfg(test)]
+#[macro_use]
+extern crate harness;
+
 pub mod child;
 pub mod cli;
 pub mod clock;

@@ -91,7 +91,7 @@ fn runs_that_name_their_keys_in_opposite_orders_never_deadlock(store: &Store) {
         job.finish().is(0, "", "");
     }
     for file in &files {
-        assert_eq!(fs::read_to_string(file).expect("the counter"), format!("{}\n", 3 * ROUNDS));
+        assert_rule_eq!(fs::read_to_string(file).expect("the counter"), format!("{}\n", 3 * ROUNDS));
     }
 }
 

@@ -59,7 +59,7 @@ fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
             locked(store, "k", &[], &journal.visit(&format!("{process}.{time}"), &body)).is(0, "", "");
         }
     });
-    assert_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{}\n", PROCESSES * TIMES));
+    assert_rule_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{}\n", PROCESSES * TIMES));
     assert_eq!(journal.most_at_once(), 1);
     let fences = journal.fences();
     assert_eq!(fences.len(), PROCESSES * TIMES);

@@ -190,7 +190,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
         assert!(killed.elapsed() < AT_ONCE, "{:?} after the kill", killed.elapsed());
         let fence: u64 = done.stdout.trim_end().parse().unwrap_or_else(|_| panic!("{done:#?}"));
         done.is(0, &format!("{fence}\n"), "");
-        assert_ne!(fence, last);
+        assert_rule!(fence != last, "{fence} was given twice");
         last = last.max(fence);
         let victim = victim.finish();
         assert!(!victim.stdout.contains("overlap"), "{victim:#?}");
@@ -204,7 +204,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     let status = store.status("k");
     assert!(status["queue"].as_array().is_none_or(Vec::is_empty), "{status}");
     let done = store.run(&["run", "-n", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-    assert!(done.stdout.trim_end().parse::<u64>().is_ok_and(|fence| fence > last), "{done:#?}");
+    assert_rule!(done.stdout.trim_end().parse::<u64>().is_ok_and(|fence| fence > last), "{done:#?}");
 }
 
 fn the_command_never_survives_a_dlock_killed_at_any_moment(store: &Store) {

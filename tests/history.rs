@@ -80,7 +80,7 @@ fn history_lists_each_hold_with_its_end_oldest_first(store: &Store) {
     assert_eq!(rows[4][7], id[..8]);
     assert_ne!(rows[1][4], "0s", "it had waited");
     let fences: Vec<u64> = rows.iter().map(|row| row[8].parse().expect("a number")).collect();
-    assert!(fences.is_sorted_by(|one, next| one < next), "{fences:?}");
+    assert_rule!(fences.is_sorted_by(|one, next| one < next), "{fences:?}");
     for row in &rows {
         assert_eq!(row[0].len(), "2026-01-02 03:04:05+01".len(), "{row:?}");
         humantime::parse_duration(&row[1]).expect("a span of time");

@@ -1,5 +1,9 @@
 //! End-to-end tests of dlock, one file per topic. They run the real binary with real signals and servers.
 
+// Replaces `#[test]`.
+#[macro_use]
+extern crate harness;
+
 mod acquire;
 mod also;
 mod architecture;

@@ -318,6 +318,9 @@ proptest! {
         for step in &steps {
             let Some(transition) = simulation.step(step) else { continue };
             let broken = rules::broken(&transition);
+            if !broken.is_empty() {
+                harness::observe::violation("the model broke a lock rule");
+            }
             prop_assert!(broken.is_empty(), "{broken:?} broken by {transition:?}");
         }
         let decoded = Record::decode(&simulation.record.key, &simulation.record.encode());

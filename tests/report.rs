@@ -115,7 +115,7 @@ fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
     assert_eq!((&report["error"], &report["holders"]), (&message(&done).into(), &Value::Null));
     let file = store.path("inner.json");
     let inner = [DLOCK, "run", "--report", path(&file), "--max-reentry", "0", "k", "--", "true"];
-    assert_eq!(store.run(&[&["run", "k", "--"][..], &inner].concat()).status.code(), Some(75));
+    assert_rule_eq!(store.run(&[&["run", "k", "--"][..], &inner].concat()).status.code(), Some(75));
     assert_eq!(read(&file)["outcome"], "busy");
 }
 

@@ -73,7 +73,7 @@ fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     assert!(matches!(&*terminal.screen(), "" | "^C"), "{}", terminal.screen());
     let mut terminal = on_terminal(store, 160, &["run", "-w", "2s", "k", "--", "true"]);
     terminal.await_screen(|screen| screen.contains("waiting"));
-    assert_eq!(terminal.ends().code(), Some(75));
+    assert_rule_eq!(terminal.ends().code(), Some(75));
     let screen = terminal.screen();
     assert!(screen.starts_with("dlock: 'k' is held by ") && screen.lines().count() == 1, "{screen}");
     let mut terminal = on_terminal(store, 80, &["acquire", "k"]);

@@ -144,7 +144,7 @@ fn the_fence_rises_at_each_acquire_and_release(store: &Store) {
     for _ in 0..3 {
         let mut holder = store.holding("k", &[], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
         let seen = holder.read_line().and_then(|line| line.parse::<u64>().ok()).expect("a number");
-        assert!(seen > last && fence() == seen, "{last}, {seen}");
+        assert_rule!(seen > last && fence() == seen, "{last}, {seen}");
         holder.finish().is(0, "", "");
         last = fence();
         assert!(last > seen, "{seen}, {last}");

@@ -107,7 +107,7 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises() {
         let holder = store.holding("k", &[], "echo ready; sleep 60");
         store.etcd().etcdctl(&["del", &store.etcd().record("k")]);
         holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
-        assert!(before < fence());
+        assert_rule!(before < fence());
     });
 }
 

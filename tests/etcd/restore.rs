@@ -20,6 +20,6 @@ fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
         let next = store.run(&["run", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-        assert!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
+        assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
     });
 }

@@ -32,7 +32,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
         assert_eq!(journal.entered(), ["a", "b", "c"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
         let fences = journal.fences();
-        assert!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
+        assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
     });
 }
 

@@ -47,7 +47,7 @@ fn a_promoted_replica_with_the_lock_continues_the_run() {
     wait_for("a renewal", || lease_end(&replica) > end);
     holder.finish().is(7, "", "");
     let next: u64 = waiter.finish().stdout.trim().parse().expect("a fence");
-    assert!(next > fence, "{next} follows {fence}");
+    assert_rule!(next > fence, "{next} follows {fence}");
 }
 
 #[test]
@@ -66,5 +66,5 @@ fn a_promoted_replica_without_the_lock_ends_the_run() {
     holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
     let next: u64 =
         both.run(&["run", "-n", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]).stdout.trim().parse().expect("a fence");
-    assert!(next > fence, "{next} follows {fence}");
+    assert_rule!(next > fence, "{next} follows {fence}");
 }

@@ -42,7 +42,7 @@ fn a_waiter_does_not_read_the_entries_of_the_others() {
     let mut listener = store.bucket().client();
     listener.subscribe("$JS.API.STREAM.MSG.GET.>");
     let logging = store.run(&["run", "-v", "-w", "1", "--once-per", "1h", "k", "--", "true"]);
-    assert_eq!(logging.status.code(), Some(75), "{logging:#?}");
+    assert_rule_eq!(logging.status.code(), Some(75), "{logging:#?}");
     let mut terminal = Terminal::start(&store, &mut store.dlock(&["run", "k", "--", "true"]));
     terminal.await_screen(|screen| screen.contains("held by"));
     let requests = listener.received();

@@ -127,7 +127,7 @@ impl SharedCounter {
     fn check_total(&self) {
         let lines = self.journal.lines();
         let counted = lines.iter().filter(|line| line[2] == "counted").count();
-        assert_eq!(fs::read_to_string(&self.counter).expect("the counter"), format!("{counted}\n"), "{lines:?}");
+        assert_rule_eq!(fs::read_to_string(&self.counter).expect("the counter"), format!("{counted}\n"), "{lines:?}");
         assert_eq!(self.journal.most_at_once(), 1, "{lines:?}");
         let entries = lines.iter().filter(|line| line[0] == "enter");
         let fences: Vec<u64> = entries.map(|line| line[2].parse().expect("a fence")).collect();
@@ -191,7 +191,7 @@ fn cut_off_a_leader(program: &'static str, how: Cut) {
         // The isolated server may still consider itself the leader, and does not know the following leases.
         let other = partition.far.hold("other");
         let done = partition.near.run(&["run", "other", "-n", "--", "echo", "beside it"]);
-        assert_eq!((done.status.code(), &*done.stdout), (Some(75), ""), "{done:#?}");
+        assert_rule_eq!((done.status.code(), &*done.stdout), (Some(75), ""), "{done:#?}");
         other.finish().is(0, "", "");
         let lease = partition.far.run(&["acquire", "script", "--ttl", "50"]).stdout;
         for verb in ["check", "renew", "release"] {

@@ -206,7 +206,7 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
         assert!(before < after);
         let purge = format!("STREAM.PURGE.{}", store.bucket().stream());
         assert_eq!(store.bucket().client().api(&purge, &json!({}))["success"], true);
-        assert!(after < fence());
+        assert_rule!(after < fence());
     });
 }
 

@@ -29,7 +29,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
         assert_eq!(journal.entered(), ["a", "b", "c"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
         let fences = journal.fences();
-        assert!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
+        assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
     });
 }
 
@@ -119,6 +119,6 @@ fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
         let next = store.run(&["run", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-        assert!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
+        assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
     });
 }

@@ -74,7 +74,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
             let (first, second) = (ask(1, TTL), ask(2, TTL));
             let mut granted = |answer| match answer {
                 Ok(AcquireResult::Granted(grant)) => {
-                    assert!(fence < Some(grant.fence), "{fence:?} {grant:?}");
+                    assert_rule!(fence < Some(grant.fence), "{fence:?} {grant:?}");
                     fence = Some(grant.fence);
                 }
                 other => panic!("{other:?}"),

@@ -35,7 +35,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     assert_eq!(journal.entered(), ["a", "b", "c", "d"]);
     assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     let fences = journal.fences();
-    assert!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
+    assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_standby_grants_no_locks_until_it_is_promoted() {
     wait_for("a renewal", || lease_end(&alone) > end);
     holder.finish().is(7, "", "");
     let fence: u64 = waiter.finish().stdout.trim().parse().expect("a fence");
-    assert!(fence > before);
+    assert_rule!(fence > before);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_promoted_standby_without_the_lock_ends_the_run() {
     assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
     holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
     both.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
-    assert!(fence_of(&both) > fence);
+    assert_rule!(fence_of(&both) > fence);
 }
 
 fn more_waiters_than_connections_all_get_the_key() {

@@ -44,7 +44,7 @@ pub(super) fn all_commands_work(store: &Store) {
             });
         }
     });
-    assert_eq!(std::fs::read_to_string(store.path("counter")).expect("a file"), "20\n");
+    assert_rule_eq!(std::fs::read_to_string(store.path("counter")).expect("a file"), "20\n");
 }
 
 /// Adds a login and parameters to a URL.

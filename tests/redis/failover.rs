@@ -98,9 +98,9 @@ impl<'a> Contention<'a> {
             *codes.entry(code).or_default() += 1;
         }
         let fences = self.fences();
-        assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
+        assert_rule!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
         let counter = fs::read_to_string(self.store.path("counter")).expect("a file");
-        assert_eq!(counter.trim(), fences.len().to_string(), "an increment was lost: {codes:?}");
+        assert_rule_eq!(counter.trim(), fences.len().to_string(), "an increment was lost: {codes:?}");
         assert!(fences.len() >= runs.len() / 2, "most commands must succeed: {codes:?}, {} did", fences.len());
     }
 }

@@ -36,7 +36,7 @@ fn a_grant_that_no_replica_has(store: &Store, fail_over: impl FnOnce()) {
     holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
     // The holder learned of the loss before its lease ended. So another client may already have the key.
     let next = store.run(&["run", "k", "--store-timeout", "30", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-    assert!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
+    assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
 }
 
 mod a_replica_that_had_not_got_a_lock_ends_the_run_when_it_becomes_the_master {

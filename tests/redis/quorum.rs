@@ -254,7 +254,7 @@ fn fences_rise_in_the_order_of_grants_while_nodes_lose_leases() {
         let mut fences: Vec<u64> = grants.iter().map(|(_, fence, _)| *fence).collect();
         fences.sort_unstable();
         fences.dedup();
-        assert_eq!(fences.len(), RUNS * PROCESSES, "no fence was given twice");
+        assert_rule_eq!(fences.len(), RUNS * PROCESSES, "no fence was given twice");
         for (_, earlier, granted) in &grants {
             for (asked, later, _) in &grants {
                 assert!(granted >= asked || earlier < later, "{earlier} was granted before {later} was asked for");
@@ -364,7 +364,7 @@ fn one_of_several_clients_that_do_not_wait_gets_a_free_key() {
                 all.into_iter().map(|thread| thread.join().expect("it only runs dlock")).collect()
             });
             let got = runs.iter().filter(|done| done.status.success()).count();
-            assert_eq!(got, 1, "round {round}: {runs:#?}");
+            assert_rule_eq!(got, 1, "round {round}: {runs:#?}");
             assert!(runs.iter().all(|done| [Some(0), Some(75)].contains(&done.status.code())), "{runs:#?}");
             // Clients without a majority have released the votes that they got.
             wait_for("all votes to be released", || !nodes.0.iter().any(has_lease));

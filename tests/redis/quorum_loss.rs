@@ -47,5 +47,5 @@ fn a_holder_learns_that_all_nodes_have_lost_its_lease() {
     assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
     holder.finish().says(76, &["lost 'k'"]);
     let next = store.run(&["run", "k", "--ttl", "3", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-    assert!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
+    assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
 }

@@ -48,7 +48,7 @@ fn a_run_survives_a_restart_of_a_server_with_its_data() {
         store.server_mut().start_again();
         wait_for("a renewal", || lease_end(store) > before);
         holder.finish().is(7, "", "");
-        assert!(next_fence(store) > fence);
+        assert_rule!(next_fence(store) > fence);
     });
 }
 
@@ -59,7 +59,7 @@ fn a_server_that_restarts_without_the_lease_ends_the_run_and_fences_still_rise()
         restart(store);
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease; stopping the command"]);
-        assert!(next_fence(store) > fence);
+        assert_rule!(next_fence(store) > fence);
     });
 }
 
@@ -74,7 +74,7 @@ fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
         assert!(record["fence"].parse::<u64>().is_ok_and(|old| (earlier..fence).contains(&old)), "{record:?}");
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease; stopping the command"]);
-        assert!(next_fence(store) > fence);
+        assert_rule!(next_fence(store) > fence);
     });
 }
 
@@ -85,7 +85,7 @@ fn a_run_reports_at_its_end_that_the_server_lost_its_lease() {
         restart(store);
         // The holder has not renewed its lease since the restart. So another client may have had the key meanwhile.
         holder.finish().says(76, &["lost 'k' while the command ran"]);
-        assert!(next_fence(store) > fence);
+        assert_rule!(next_fence(store) > fence);
     });
 }
 
@@ -95,7 +95,7 @@ fn fences_still_rise_after_a_flushall() {
         let before = next_fence(store);
         store.server().ask(&["FLUSHALL"]);
         assert!(store.server().record("k").is_empty());
-        assert!(next_fence(store) > before);
+        assert_rule!(next_fence(store) > before);
     });
 }
 

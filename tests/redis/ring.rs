@@ -184,7 +184,7 @@ fn the_first_of_two_overlapping_node_lists_wins() {
                 _ => panic!("{run:#?}"),
             }
         }
-        assert_eq!(ran.len(), 1, "two lists granted keys: {runs:#?}");
+        assert_rule_eq!(ran.len(), 1, "two lists granted keys: {runs:#?}");
         // Commands that only read fail as well, because they would show only a part of the keys.
         let wrong = &stores[usize::from(ran.contains(&0))];
         for args in [&["status"][..], &["status", "--watch"], &["metrics"], &["status", "k"], &["fence", "k"]] {
@@ -306,8 +306,8 @@ fn keys_stay_exclusive_while_setup_changes_the_node_list() {
         let count = fs::read_to_string(old.path(&format!("{key}.n"))).expect("the counter");
         let fences = fs::read_to_string(old.path(&format!("{key}.fences"))).expect("it was held");
         let fences: Vec<u64> = fences.lines().map(|fence| fence.parse().expect("a number")).collect();
-        assert_eq!(count.trim(), fences.len().to_string());
-        assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
+        assert_rule_eq!(count.trim(), fences.len().to_string());
+        assert_rule!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
     }
 }
 

@@ -315,7 +315,7 @@ fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
         for number in 0..KEYS {
             let key = key(number);
             let taken = [&old, &new].map(|ring| take(ring, &key).map(|(level, _)| (ring, level)));
-            assert!(!matches!(taken, [Some(_), Some(_)]), "{when}: {key} was granted twice");
+            assert_rule!(!matches!(taken, [Some(_), Some(_)]), "{when}: {key} was granted twice");
             for (ring, level) in taken.into_iter().flatten() {
                 assert_eq!(ring.release(&key, level, None, WITHIN).expect(&when), Released::Freed, "{when}");
             }
@@ -388,9 +388,9 @@ fn concurrent_setups_never_let_two_lists_grant_the_same_key() {
                         thread::sleep(Duration::from_millis(10));
                         continue;
                     };
-                    assert!(!held[number].swap(true, Ordering::SeqCst), "{key} was granted twice");
+                    assert_rule!(!held[number].swap(true, Ordering::SeqCst), "{key} was granted twice");
                     let before = fences[number].swap(fence, Ordering::SeqCst);
-                    assert!(before < fence, "{key}: {before} came before {fence}");
+                    assert_rule!(before < fence, "{key}: {before} came before {fence}");
                     // Some leases last longer than a change of the list.
                     thread::sleep(Duration::from_millis(if random(4) == 0 { random(100) } else { random(3) }));
                     *given.lock().expect("no thread panics with the lock").entry(letters).or_default() += 1;

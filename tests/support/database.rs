@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, chown, geteuid};
 
-use super::{command_with_death_signal, finish};
+use super::{command_with_death_signal, finish, start_shared};
 
 /// Runs a program as the user of the servers, which refuse to run as root. Waits for its end, and checks that it
 /// succeeds.
@@ -73,5 +73,6 @@ pub(super) fn start_janitor(dir: &Path) -> Child {
     let mut janitor = Command::new("sh");
     janitor.args(["-c", SCRIPT, "sh"]).arg(dir).process_group(0);
     janitor.stdin(Stdio::piped()).stdout(Stdio::null());
-    janitor.spawn().expect("a shell starts")
+    // The janitor must survive if the harness kills the processes of the test.
+    start_shared(move || janitor.spawn().expect("a shell starts"))
 }

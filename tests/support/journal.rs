@@ -4,6 +4,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use harness::observe;
+
 use super::{Running, Store, wait_for};
 
 /// A file to which commands append lines in the order of events.
@@ -49,7 +51,9 @@ impl Journal {
     /// Returns the fencing tokens of the commands that have entered, in order.
     pub(crate) fn fences(&self) -> Vec<u64> {
         let entries = self.lines().into_iter().filter(|line| line[0] == "enter");
-        entries.map(|line| line[2].parse().expect("a fence is a number")).collect()
+        let fences: Vec<u64> = entries.map(|line| line[2].parse().expect("a fence is a number")).collect();
+        observe::fences(&fences);
+        fences
     }
 
     /// Waits until the command with this name has entered.
@@ -69,7 +73,9 @@ impl Journal {
             }
             inside.clone()
         };
-        self.lines().into_iter().map(step).collect()
+        let steps: Vec<_> = self.lines().into_iter().map(step).collect();
+        observe::holders(steps.iter().map(Vec::len).max().unwrap_or(0));
+        steps
     }
 
     /// Returns the highest number of commands that were under the lock at once.

@@ -56,7 +56,7 @@ pub(crate) fn counts_exactly(mut store: Store, disrupt: &dyn Fn(&mut Store)) {
         drop(stop);
         counters.into_iter().map(|counter| counter.join().expect("a counter")).sum()
     });
-    assert_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{done}\n"));
+    assert_rule_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{done}\n"));
     assert_eq!(journal.most_at_once(), 1);
     let fences = journal.fences();
     assert!(fences.is_sorted_by(|one, next| one < next), "{fences:?}");

@@ -24,7 +24,6 @@ pub(crate) mod mutex;
 pub(crate) mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
-mod pipe;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod property;
@@ -38,6 +37,7 @@ pub(crate) mod redis;
 pub(crate) mod relay;
 pub(crate) mod schema;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod server_log;
 pub(crate) mod shared;
 #[cfg(feature = "etcd")]
 pub(crate) mod sockets;
@@ -54,17 +54,18 @@ use std::io::{BufRead, BufReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use assert_cmd::assert::Assert;
+use harness::observe;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use self::pipe::TimedPipe;
+use self::shared::start_shared;
 pub(crate) use self::stores::on_a_calm_machine;
 pub(crate) use self::stores::{
     on_all_ordered_stores, on_all_stores, on_file_and_redis, on_released_stores, on_stores, on_stores_and_quorum,
@@ -109,7 +110,7 @@ pub(crate) struct Done {
 pub(crate) struct Running {
     pub(crate) child: Child,
     stdin: Option<ChildStdin>,
-    stdout: BufReader<TimedPipe>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Store {
@@ -340,6 +341,7 @@ impl Store {
 
     /// Returns the same command for another binary.
     pub(crate) fn dlock_of(&self, binary: &str, args: &[&str]) -> Command {
+        observe::command(&self.url, args);
         let mut command = command(binary);
         command.args(args).env("DLOCK_STORE", &self.url);
         command
@@ -386,7 +388,8 @@ impl Store {
     }
 }
 
-/// Returns a command with a clean environment. The process is killed when the test's thread ends.
+/// Returns a command with a clean environment, in UTC and the C locale. The process is killed when the test's thread
+/// ends.
 ///
 /// `setpriv` sets the parent-death signal, because the standard library copies all page tables of this process if it has
 /// to run code between `fork` and `exec`. With hundreds of tests in one process, that takes longer than dlock itself.
@@ -401,12 +404,14 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", death.as_str().trim_start_matches("SIG"), program]);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("DLOCK_") {
+        if ["DLOCK_", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
             command.env_remove(name);
         }
     }
     // Ignore the configuration files of the machine and of the user.
     command.env("DLOCK_CONFIG", "/dev/null").env("HOME", "/nonexistent").env_remove("XDG_CONFIG_HOME");
+    command.env("TZ", "UTC0");
+    harness::mark(&mut command);
     command
 }
 
@@ -421,11 +426,14 @@ fn hear_all_signals() {
 
 /// Runs a command and waits for its end.
 pub(crate) fn finish(command: &mut Command) -> Done {
-    let output = command.output().expect("the command starts");
-    Done {
-        status: output.status,
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    Done::from(command.output().expect("the command starts"))
+}
+
+impl From<Output> for Done {
+    fn from(output: Output) -> Self {
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        observe::output(&stdout);
+        Self { status: output.status, stdout, stderr }
     }
 }
 
@@ -433,6 +441,7 @@ impl Done {
     /// Checks the exit code, stdout and stderr.
     #[track_caller]
     pub(crate) fn is(&self, code: i32, stdout: &str, stderr: &str) {
+        observe::expectation((code, stdout), (self.status, &self.stdout));
         let output = Output {
             status: self.status,
             stdout: self.stdout.clone().into_bytes(),
@@ -444,6 +453,7 @@ impl Done {
     /// Checks the exit code, and that stderr is one line that begins with `dlock: ` and contains all of `words`.
     #[track_caller]
     pub(crate) fn says(&self, code: i32, words: &[&str]) {
+        observe::expectation((code, &self.stdout), (self.status, &self.stdout));
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
         assert!(self.stderr.starts_with("dlock: ") && self.stderr.lines().count() == 1, "{self:#?}");
         for word in words {
@@ -464,7 +474,7 @@ impl Running {
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = pipes.spawn().expect("the command starts");
         let stdin = child.stdin.take();
-        let stdout = BufReader::new(TimedPipe(child.stdout.take().expect("stdout is piped")));
+        let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
         Self { child, stdin, stdout }
     }
 
@@ -509,6 +519,7 @@ impl Running {
     pub(crate) fn read_line(&mut self) -> Option<String> {
         let mut line = String::new();
         let length = self.stdout.read_line(&mut line).expect("stdout can be read");
+        observe::output(&line);
         (length > 0).then(|| line.trim_end_matches('\n').to_owned())
     }
 
@@ -524,10 +535,9 @@ impl Running {
     #[track_caller]
     pub(crate) fn finish(mut self) -> Done {
         self.stdin = None;
-        let mut stdout = String::new();
-        self.stdout.read_to_string(&mut stdout).expect("stdout can be read");
-        let output = self.child.wait_with_output().expect("the process is a child");
-        Done { status: output.status, stdout, stderr: String::from_utf8_lossy(&output.stderr).into_owned() }
+        let mut stdout = Vec::new();
+        self.stdout.read_to_end(&mut stdout).expect("stdout can be read");
+        Done::from(Output { stdout, ..self.child.wait_with_output().expect("the process is a child") })
     }
 }
 
@@ -539,7 +549,7 @@ pub(crate) fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     let mut last_check = start;
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {description}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {description}\n{}", harness::describe_test());
         let pause = last_check.elapsed() * 24;
         std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(200)));
         last_check = Instant::now();
@@ -607,7 +617,10 @@ pub(crate) fn has(program: &str) -> bool {
 pub(crate) fn install(name: &str) -> bool {
     static TRIED: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/install");
-    let run = || Command::new(script).arg(name).status().is_ok_and(|status| status.success());
+    let mut installer = Command::new(script);
+    installer.arg(name);
+    // A package manager must not be killed with a test that reaches its limit.
+    let run = || start_shared(move || installer.status().is_ok_and(|status| status.success()));
     std::env::var_os("DLOCK_TEST_INSTALL").is_some()
         && *TRIED.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_insert_with(run)
 }

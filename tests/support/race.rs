@@ -73,6 +73,6 @@ pub(crate) fn race(connect: &(dyn Fn() -> Box<dyn Store> + Sync), rounds: usize,
     let mut grants: Vec<(usize, Fence)> = racers.into_iter().flatten().collect();
     grants.sort_unstable();
     let winners: Vec<usize> = grants.iter().map(|(round, _)| *round).collect();
-    assert_eq!(winners, (0..rounds).collect::<Vec<_>>(), "one winner in each round");
-    assert!(grants.is_sorted_by(|(_, one), (_, next)| one < next), "fences rise: {grants:?}");
+    assert_rule_eq!(winners, (0..rounds).collect::<Vec<_>>(), "one winner in each round");
+    assert_rule!(grants.is_sorted_by(|(_, one), (_, next)| one < next), "fences rise: {grants:?}");
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use super::{Done, command, has, install, skipped};
+use super::{Done, command, has, install, skipped, start_shared};
 
 /// A Python script that validates values against a schema (Draft 2020-12).
 ///
@@ -29,9 +29,9 @@ type Pipes = (ChildStdin, BufReader<ChildStdout>);
 /// The validator that all tests share, because Python starts slowly. It ends when the test process closes its stdin.
 static VALIDATOR: LazyLock<Option<Mutex<Pipes>>> = LazyLock::new(|| {
     has_module("jsonschema").then(|| {
-        // A process from `command` would be killed with the thread of the first test that uses it.
-        let mut python = Command::new("python3");
-        let mut child = python.args(["-c", VALIDATE]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let start =
+            || Command::new("python3").args(["-c", VALIDATE]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = start_shared(start);
         let child = child.as_mut().expect("Python starts");
         let pipes = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
         Mutex::new((pipes.0, BufReader::new(pipes.1)))
@@ -75,8 +75,6 @@ pub(crate) fn python(module: &str, args: &[&str], input: &str) -> Option<Done> {
         let mut child = pipes.spawn().expect("Python starts");
         // A program that ends without reading its input reports the reason on stderr.
         let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-        let output = child.wait_with_output().expect("the process is a child");
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Done { status: output.status, stdout: text(output.stdout), stderr: text(output.stderr) }
+        Done::from(child.wait_with_output().expect("the process is a child"))
     })
 }

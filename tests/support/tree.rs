@@ -1,14 +1,14 @@
 //! Commands that start a tree of processes, and checks that all of these processes are gone.
 
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-use std::fs::{self, File};
+use std::fs::File;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 use nix::fcntl::{Flock, FlockArg};
 
-use super::{Running, Store, is_alive};
+use super::{Running, Store, is_alive, stat};
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 use super::{child_of, wait_for};
 
@@ -75,6 +75,10 @@ impl Tree {
     pub(crate) fn await_all(&mut self) {
         let line = self.dlock.read_line().expect("the tree writes its process ids");
         self.pids = line.split(' ').map(|pid| pid.parse().unwrap_or_else(|_| panic!("{line}"))).collect();
+        // The first process is the command, whose parent is the guardian.
+        if let Some(parent) = stat(self.pids[0]).get(1) {
+            harness::observe::guardian(parent.parse().expect("a process id"));
+        }
     }
 
     /// Waits until all processes of a complete tree have ended. Returns the time for which the guardian had scheduled
@@ -89,7 +93,7 @@ impl Tree {
         let mut alone = Some(file);
         wait_for("the end of the tree", || {
             let now = SystemTime::now();
-            end = time_left(guardian).map(|left| now + left).or(end);
+            end = harness::timer_of(guardian).map(|left| now + left).or(end);
             match Flock::lock(alone.take().expect("it is not ours yet"), FlockArg::LockExclusiveNonblock) {
                 Ok(_) => true,
                 Err((file, _)) => {
@@ -105,19 +109,6 @@ impl Tree {
     #[track_caller]
     pub(crate) fn is_gone(&self) {
         let left: Vec<_> = self.pids.iter().filter(|pid| is_alive(**pid)).collect();
-        assert!(!self.pids.is_empty() && left.is_empty(), "{left:?} of {:?} live", self.pids);
+        assert_rule!(!self.pids.is_empty() && left.is_empty(), "{left:?} of {:?} live", self.pids);
     }
-}
-
-/// Returns the remaining time of a process's timer, or `None` if no timer is running.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-fn time_left(process: i32) -> Option<Duration> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fdinfo")).ok()?.flatten();
-    let mut known = descriptors.filter_map(|descriptor| fs::read_to_string(descriptor.path()).ok());
-    let left = known.find_map(|known| {
-        let (_, left) = known.split_once("it_value: (")?;
-        let (seconds, nanos) = left.split_once(')')?.0.split_once(", ")?;
-        Some(Duration::new(seconds.parse().ok()?, nanos.parse().ok()?))
-    })?;
-    (!left.is_zero()).then_some(left)
 }

@@ -19,7 +19,7 @@ pub(crate) use self::cluster::{Cluster, leader};
 pub(crate) use self::place::Place;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host};
-use super::{Done, Store, command, finish, has, wait_for};
+use super::{Done, Store, command, finish, has, server_log, wait_for};
 
 /// The etcd version of Debian, which is the oldest supported one.
 pub(crate) const ETCD_3_4: &str = "etcd";
@@ -97,7 +97,7 @@ impl Server {
         }
         all.extend(settings);
         let settings: Vec<String> = all.into_iter().map(str::to_owned).collect();
-        let child = spawn(program, &dir, &settings);
+        let child = spawn(program, host, &dir, &settings);
         Self { program, dir, host: host.to_owned(), settings, child }
     }
 
@@ -126,7 +126,7 @@ impl Server {
 
     /// Restarts the server at the same address, with the files that it left.
     pub(crate) fn start_again(&mut self) {
-        self.child = spawn(self.program, &self.dir, &self.settings);
+        self.child = spawn(self.program, &self.host, &self.dir, &self.settings);
         wait_for("the server to accept connections", || self.is_ready());
     }
 
@@ -220,8 +220,8 @@ fn in_memory() -> TempDir {
     tempfile::Builder::new().prefix(&name).tempdir_in(MEMORY).expect("a directory for the server")
 }
 
-fn spawn(program: &'static str, dir: &TempDir, settings: &[String]) -> Child {
-    let log = fs::OpenOptions::new().create(true).append(true).open(dir.path().join("log")).expect("a log");
+fn spawn(program: &'static str, host: &str, dir: &TempDir, settings: &[String]) -> Child {
+    let log = server_log::open(dir.path(), host);
     let mut server = command(program);
     server.args(settings).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     server.process_group(0);

@@ -14,7 +14,7 @@ pub(crate) use self::pooler::Pooler;
 use super::address::{PORT, new_host, new_prefix};
 use super::database::{as_server, copy_data, new_dir, run_as_server, start_janitor};
 use super::shared::start_shared;
-use super::{Running, Store, command, finish, has, wait_for};
+use super::{Running, Store, command, finish, has, server_log, wait_for};
 
 /// The database of the stores.
 const DATABASE: &str = "locks";
@@ -136,7 +136,7 @@ impl Server {
             all.extend(["--mysqlx=OFF", "--secure-file-priv="].map(str::to_owned));
         }
         let janitor = Some(start_janitor(&dir));
-        let child = spawn(&dir, &all);
+        let child = spawn(&host, &dir, &all);
         let server = Self { dir, host, settings: all, child, janitor };
         server.await_ready();
         server
@@ -192,7 +192,7 @@ impl Server {
 
     /// Restarts the server at the same address with the files that it left, without waiting until it is ready.
     pub(crate) fn launch_again(&mut self) {
-        self.child = spawn(&self.dir, &self.settings);
+        self.child = spawn(&self.host, &self.dir, &self.settings);
     }
 
     /// Runs SQL statements that may fail.
@@ -205,10 +205,10 @@ impl Server {
     }
 }
 
-fn spawn(dir: &Path, settings: &[String]) -> Child {
+fn spawn(host: &str, dir: &Path, settings: &[String]) -> Child {
     let mut server = as_server(&find(&program()), Signal::SIGKILL);
     server.arg("--no-defaults").args(settings).current_dir(dir);
-    let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
+    let log = server_log::open(dir, host);
     server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     server.spawn().expect("the server starts")
 }

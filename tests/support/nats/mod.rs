@@ -21,7 +21,7 @@ pub(crate) use self::cluster::Cluster;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host, new_prefix};
 use super::tcp::local_addresses;
-use super::{Running, Store, command, finish, has, wait_for};
+use super::{Running, Store, command, finish, has, server_log, wait_for};
 
 /// The NATS version of Debian, which is the oldest supported one.
 pub(crate) const NATS_2_9: &str = "nats-server";
@@ -130,7 +130,7 @@ impl Server {
             "listen: \"{host}:{PORT}\"\nhttp: \"{host}:{MONITOR}\"\nserver_name: \"n-{host}\"\n{jetstream}\n{settings}\n"
         );
         fs::write(dir.path().join("conf"), all).expect("a configuration");
-        let child = spawn(program, &dir);
+        let child = spawn(program, host, &dir);
         Self { program, dir, host: host.to_owned(), child }
     }
 
@@ -159,7 +159,7 @@ impl Server {
 
     /// Restarts the server at the same address, with the files that it left.
     pub(crate) fn start_again(&mut self) {
-        self.child = spawn(self.program, &self.dir);
+        self.child = spawn(self.program, &self.host, &self.dir);
         self.await_ready();
     }
 
@@ -202,8 +202,8 @@ impl Server {
     }
 }
 
-fn spawn(program: &'static str, dir: &TempDir) -> Child {
-    let log = fs::OpenOptions::new().create(true).append(true).open(dir.path().join("log")).expect("a log");
+fn spawn(program: &'static str, host: &str, dir: &TempDir) -> Child {
+    let log = server_log::open(dir.path(), host);
     let mut server = command(program);
     server.arg("-c").arg(dir.path().join("conf")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     server.process_group(0);

@@ -16,7 +16,7 @@ pub(crate) use self::shared::{shared_pooler, shared_server};
 use super::address::{PORT, new_host, new_prefix};
 use super::commit_proxy::Proxy;
 use super::database::{as_server, copy_data, give_to_server, new_dir, run_as_server, start_janitor};
-use super::{Running, Store, certificates, command, finish, has, install, skipped, wait_for};
+use super::{Running, Store, certificates, command, finish, has, install, server_log, skipped, wait_for};
 
 /// The directory where Debian installs the server's programs outside of the PATH.
 const PROGRAMS: &str = "/usr/lib/postgresql";
@@ -151,7 +151,7 @@ impl Server {
         let sockets = format!("unix_socket_directories={}", dir.display());
         all.extend([format!("listen_addresses={host}"), format!("port={PORT}"), sockets]);
         let janitor = Some(start_janitor(&dir));
-        let child = spawn(&dir, &all);
+        let child = spawn(&host, &dir, &all);
         let server = Self { dir, host, settings: all, child, janitor };
         server.await_ready();
         server
@@ -209,7 +209,7 @@ impl Server {
 
     /// Restarts the server at the same address with the files that it left, without waiting until it is ready.
     pub(crate) fn launch_again(&mut self) {
-        self.child = spawn(&self.dir, &self.settings);
+        self.child = spawn(&self.host, &self.dir, &self.settings);
     }
 
     /// Runs SQL statements, and returns their output: one row per line, with `|` between the values.
@@ -236,11 +236,11 @@ impl Server {
     }
 }
 
-fn spawn(dir: &Path, settings: &[String]) -> Child {
+fn spawn(host: &str, dir: &Path, settings: &[String]) -> Child {
     let mut server = as_server(&program("postgres").expect("PostgreSQL is installed"), Signal::SIGQUIT);
     server.arg("-D").arg(dir.join("data")).current_dir(dir);
     server.args(settings.iter().flat_map(|setting| ["-c", setting]));
-    let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
+    let log = server_log::open(dir, host);
     server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     server.spawn().expect("the server starts")
 }

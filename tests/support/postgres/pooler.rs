@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 
 use super::{ADMIN, Server, as_server, give_to_server, new_dir, start_janitor};
 use crate::support::address::{PORT, new_host};
-use crate::support::wait_for;
+use crate::support::{server_log, wait_for};
 
 /// A running pooler in front of a server. It is killed on drop.
 pub(crate) struct Pooler {
@@ -36,8 +36,8 @@ impl Pooler {
         }
         let janitor = Some(start_janitor(&dir));
         let mut pooler = as_server(&program_path("pgbouncer"), Signal::SIGQUIT);
-        pooler.arg("-q").arg(dir.join("settings")).current_dir(&dir);
-        pooler.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        pooler.arg(dir.join("settings")).current_dir(&dir);
+        pooler.stdin(Stdio::null()).stdout(Stdio::null()).stderr(server_log::open(&dir, &host));
         let child = pooler.spawn().expect("the pooler starts");
         wait_for("the pooler to listen", || TcpStream::connect((&*host, PORT)).is_ok());
         Self { host, child, janitor }

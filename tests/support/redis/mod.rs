@@ -27,7 +27,7 @@ pub(crate) use self::shared::{shared_cluster, shared_nodes, shared_sentinels};
 use super::address::new_prefix;
 pub(crate) use super::address::{PORT, new_host};
 use super::tcp::local_addresses;
-use super::{Running, Store, command, has, state, wait_for};
+use super::{Running, Store, command, has, server_log, state, wait_for};
 
 /// The Redis version of Debian.
 pub(crate) const REDIS: &str = "redis-server";
@@ -144,7 +144,7 @@ impl Server {
 
     /// Starts a server without waiting until it is ready.
     fn launch(program: &'static str, dir: TempDir, host: String, arguments: Vec<String>) -> Self {
-        let child = spawn(program, &dir, &arguments);
+        let child = spawn(program, &host, &dir, &arguments);
         Self { program, dir, host, arguments, login: None, child }
     }
 
@@ -187,7 +187,7 @@ impl Server {
 
     /// Restarts the server at the same address, with the files that it left.
     pub(crate) fn start_again(&mut self) {
-        self.child = spawn(self.program, &self.dir, &self.arguments);
+        self.child = spawn(self.program, &self.host, &self.dir, &self.arguments);
         self.await_ready();
     }
 
@@ -281,11 +281,12 @@ fn arguments(host: &str, options: &[&str]) -> Vec<String> {
     own.iter().chain(options).map(ToString::to_string).collect()
 }
 
-fn spawn(program: &str, dir: &TempDir, arguments: &[String]) -> Child {
+fn spawn(program: &str, host: &str, dir: &TempDir, arguments: &[String]) -> Child {
     // Without SIGXFSZ, a server at its file size limit gets an error, as on a full disk, and keeps running.
     let mut server = command("env");
     server.args(["--ignore-signal=XFSZ", program]).args(arguments).current_dir(dir.path());
-    server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let log = || server_log::open(dir.path(), host);
+    server.stdin(Stdio::null()).stdout(log()).stderr(log());
     server.spawn().expect("the server starts")
 }
 

@@ -1,0 +1,151 @@
+//! Runs a test once, in a thread of its own, and keeps what the harness knows about that attempt.
+//!
+//! The kernel's name of that thread identifies the attempt. Threads that the test starts inherit the name, which a
+//! thread-local variable would not do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CString;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::time::{Duration, Instant};
+use std::{panic, process, thread};
+
+use nix::sys::prctl;
+
+use crate::diagnosis;
+use crate::verdict::Evidence;
+
+/// How often the limit and the timers of guardians are checked.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a test that hung has to clean up after its processes were killed.
+const CLEAN_UP: Duration = Duration::from_secs(3);
+
+/// The running attempts, by the name of their threads.
+static RUNNING: Mutex<BTreeMap<String, Arc<Attempt>>> = Mutex::new(BTreeMap::new());
+
+/// One run of a test.
+pub(crate) struct Attempt {
+    pub(crate) thread_name: String,
+    notes: Mutex<Notes>,
+}
+
+/// What an attempt has started and seen.
+#[derive(Default)]
+pub(crate) struct Notes {
+    pub(crate) evidence: Evidence,
+    /// The shortest lease that ends by time.
+    pub(crate) shortest_lease: Option<Duration>,
+    /// The shortest stall after which a key may be free although the test expects it to be busy.
+    pub(crate) shortest_busy_time: Option<Duration>,
+    /// The guardians to watch, each with the time of its timer at the last check.
+    pub(crate) guardians: BTreeMap<i32, Option<Instant>>,
+    /// The URLs of the stores.
+    pub(crate) urls: BTreeSet<String>,
+    /// The logs of the test's own servers, each with the address of the server.
+    pub(crate) logs: BTreeMap<PathBuf, String>,
+    /// When and where the first thread panicked.
+    panic: Option<(Instant, String)>,
+}
+
+/// An attempt that failed.
+pub(crate) struct Failure {
+    pub(crate) started: Instant,
+    /// When it failed. It may have ended much later.
+    pub(crate) at: Instant,
+    /// How it failed, in a few words.
+    pub(crate) description: String,
+    pub(crate) evidence: Evidence,
+}
+
+/// Runs a test until it ends or `limit` is over.
+#[expect(clippy::print_stderr, reason = "a failed test shows this with its other output")]
+pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> Result<(), Failure> {
+    let attempt = Attempt::register();
+    let started = Instant::now();
+    // The channel is closed when the body has returned or panicked.
+    let (alive, end) = mpsc::channel::<()>();
+    let thread_name = CString::new(&*attempt.thread_name).expect("it has no zero byte");
+    let test = thread::Builder::new().name(name.into()).spawn(move || {
+        let _alive = alive;
+        prctl::set_name(&thread_name).expect("a thread can be named");
+        body();
+    });
+    let test = test.expect("a thread starts");
+    let mut hangs = false;
+    while !hangs && end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        attempt.check_guardians();
+        hangs = started.elapsed() > limit;
+    }
+    attempt.check_guardians();
+    let failure = if hangs {
+        let limit = humantime::format_duration(limit);
+        let failure = attempt.notes().panic.clone().unwrap_or((Instant::now(), format!("hung for {limit}")));
+        eprintln!("{name} has not ended after {limit}\n{}", diagnosis::describe(&attempt));
+        diagnosis::kill_processes(&attempt);
+        // A thread cannot be killed. If it still hangs after this, it ends with the process.
+        let _ = end.recv_timeout(CLEAN_UP);
+        Some(failure)
+    } else {
+        test.join().err().map(|_| attempt.notes().panic.clone().unwrap_or((Instant::now(), "failed".into())))
+    };
+    lock(&RUNNING).remove(&attempt.thread_name);
+    let evidence = attempt.notes().evidence.clone();
+    failure.map_or(Ok(()), |(at, description)| Err(Failure { started, at, description, evidence }))
+}
+
+impl Attempt {
+    fn register() -> Arc<Self> {
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        static HOOK: Once = Once::new();
+        HOOK.call_once(note_panics);
+        let thread_name = format!("attempt-{}", COUNT.fetch_add(1, Ordering::Relaxed));
+        let attempt = Arc::new(Self { thread_name: thread_name.clone(), notes: Mutex::default() });
+        lock(&RUNNING).insert(thread_name, Arc::clone(&attempt));
+        attempt
+    }
+
+    /// Returns the attempt that the calling thread belongs to, or `None` in a thread that tests share.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        let thread_name = prctl::get_name().expect("a thread has a name");
+        lock(&RUNNING).get(&*thread_name.to_string_lossy()).cloned()
+    }
+
+    /// Returns a text that no other attempt on this machine has.
+    pub(crate) fn mark(&self) -> String {
+        format!("{}-{}", process::id(), self.thread_name)
+    }
+
+    pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {
+        lock(&self.notes)
+    }
+
+    /// Notes the timers of guardians that have expired since the last check.
+    fn check_guardians(&self) {
+        let Notes { guardians, evidence, .. } = &mut *self.notes();
+        for (guardian, due) in guardians {
+            let now = Instant::now();
+            evidence.deadlines.extend(due.filter(|due| *due <= now));
+            *due = diagnosis::timer_of(*guardian).map(|left| now + left);
+        }
+    }
+}
+
+/// Makes each panic note its time and place in its attempt.
+fn note_panics() {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        if let Some((attempt, place)) = Attempt::current().zip(panic.location()) {
+            let description = format!("failed at {}:{}", place.file(), place.line());
+            attempt.notes().panic.get_or_insert((Instant::now(), description));
+        }
+        print(panic);
+    }));
+}
+
+/// Locks a mutex, even if a test has panicked with it.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
