@@ -49,17 +49,11 @@ fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
 
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 fn the_clocks_of_hosts_do_not_matter(store: &Store) {
-    use crate::support::{command, finish, has};
-    if !has("faketime") {
-        return;
-    }
+    use crate::support::finish;
+    let clock = crate::support::wall_clock::WallClock::new(store);
     let args = |key: &str| ["run", "-n", key, "--once-per", "1h", "--", "echo", "done"].map(str::to_owned);
-    let with_clock = |shift: &str, key: &str| {
-        let mut host = command("faketime");
-        host.args(["-m", "--exclude-monotonic", "-f", shift, DLOCK]).args(args(key)).env("DLOCK_STORE", store.url());
-        finish(&mut host)
-    };
-    for shift in ["-2h", "+2h"] {
+    let with_clock = |shift, key: &str| finish(clock.shift(store.dlock(&[]).args(args(key)), shift));
+    for shift in [-7200, 7200] {
         let (first, second) = (format!("first{shift}"), format!("second{shift}"));
         with_clock(shift, &first).is(0, "done\n", "");
         finish(store.dlock(&[]).args(args(&first))).says(75, &["has succeeded "]);
@@ -96,7 +90,7 @@ fn of_many_hosts_that_try_at_once_one_runs_the_command(store: &Store) {
     let run = || Running::start(&mut store.dlock(&["run", "k", "--once-per", "1h", "--", "sh", "-c", &script]));
     let runs: Vec<Running> = std::iter::repeat_with(run).take(12).collect();
     let codes: Vec<_> = runs.into_iter().map(|run| run.finish().status.code()).collect();
-    assert_eq!(codes.iter().filter(|code| **code == Some(0)).count(), 1, "{codes:?}");
+    assert_rule_eq!(codes.iter().filter(|code| **code == Some(0)).count(), 1, "{codes:?}");
     assert!(codes.iter().all(|code| [Some(0), Some(75)].contains(code)), "{codes:?}");
-    assert_eq!(fs::read_to_string(ran).expect("one run wrote it"), "\n");
+    assert_rule_eq!(fs::read_to_string(ran).expect("one run wrote it"), "\n");
 }

@@ -47,6 +47,8 @@ mod strace;
 mod tcp;
 pub(crate) mod terminal;
 pub(crate) mod tree;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+pub(crate) mod wall_clock;
 
 use std::collections::BTreeMap;
 use std::fs;
