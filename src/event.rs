@@ -1,10 +1,13 @@
 //! The events of a run. They all arrive at one [loop](crate::event_loop).
 
+use std::{fmt, io};
+
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::Deadline;
 use crate::joint_deadline::LeaseNumber;
+use crate::sys;
 
 /// An event of a run.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,4 +56,21 @@ pub enum Status {
     Exited(i32),
     /// It was killed by the signal with this number.
     Killed(i32),
+}
+
+/// A failed system call that dlock needs to guard a command: the step, and the cause.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fault(String);
+
+impl Fault {
+    /// Creates a fault from the words for a step, such as "cannot set a timer", and its error.
+    pub(crate) fn new(step: &str, error: impl Into<io::Error>) -> Self {
+        Self(format!("{step}: {}", sys::words(&error.into())))
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
 }

@@ -5,16 +5,17 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::Duration;
+use std::thread;
 
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
-use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
 use crate::clock::BootInstant;
-use crate::event::Event;
+use crate::event::{Event, Fault};
+use crate::message_code::log_warn;
 use crate::signal::{self, PendingSignal, SignalReader};
+use crate::timer::{TICK, Timer};
 
 /// Sends events from other threads to an [`EventLoop`].
 #[derive(Clone, Debug)]
@@ -53,8 +54,9 @@ pub struct EventLoop {
     sender: EventSender,
     queue: Receiver<Event>,
     signals: Option<SignalReader>,
-    timer: TimerFd,
+    timer: Timer,
     postponed: Vec<(BootInstant, Postponed)>,
+    has_warned: bool,
 }
 
 impl EventLoop {
@@ -65,9 +67,9 @@ impl EventLoop {
     pub fn new() -> io::Result<Self> {
         let (sender, queue) = mpsc::channel();
         let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
+        let timer = Timer::new()?;
         let sender = EventSender { queue: sender, bell: Arc::new(bell) };
-        Ok(Self { sender, queue, signals: None, timer, postponed: Vec::new() })
+        Ok(Self { sender, queue, signals: None, timer, postponed: Vec::new(), has_warned: false })
     }
 
     /// Turns all signals that this process receives into events.
@@ -109,54 +111,110 @@ impl EventLoop {
     }
 
     /// Waits for an event, for one of `others`, or until a point in time. Meanwhile it does what was postponed.
+    ///
+    /// If the kernel refuses the timer or `poll`, this warns once and checks at short intervals instead.
     pub fn wait(&mut self, others: &[(BorrowedFd, PollFlags)], until: Option<BootInstant>) -> Woken {
         loop {
-            self.postponed.retain_mut(|(at, work)| {
-                let next = if at.left().is_zero() { work() } else { Some(*at) };
-                *at = next.unwrap_or(*at);
-                next.is_some()
-            });
-            let next = self.postponed.iter().map(|(at, _)| *at).min();
-            match self.wait_until(others, until.into_iter().chain(next).min()) {
-                Woken::Due if until.is_none_or(|until| !until.left().is_zero()) => {}
-                woken => return woken,
+            let fault = match self.try_wait(others, until) {
+                Ok(woken) => return woken,
+                Err(fault) => fault,
+            };
+            if !std::mem::replace(&mut self.has_warned, true) {
+                log_warn!(SystemError, "{fault}; checking every {} ms instead", TICK.as_millis());
+            }
+            if let Some(event) = self.tick() {
+                return Woken::Event(event);
+            }
+            if let Ok(Some(index)) = self.poll(others, false, PollTimeout::ZERO) {
+                return Woken::Ready(index);
+            }
+            if until.is_some_and(|until| until.left().is_zero()) {
+                return Woken::Due;
             }
         }
     }
 
-    fn wait_until(&mut self, others: &[(BorrowedFd, PollFlags)], until: Option<BootInstant>) -> Woken {
-        if let Some(at) = until {
-            // Zero would disarm the timer.
-            let at = TimeSpec::from(at.as_duration().max(Duration::from_nanos(1)));
-            let set = self.timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME);
-            debug_assert!(set.is_ok(), "the timer accepts every time: {set:?}");
+    /// Does the same as [`EventLoop::wait`], but returns the fault if the kernel refuses the timer or `poll`.
+    pub(crate) fn try_wait(
+        &mut self,
+        others: &[(BorrowedFd, PollFlags)],
+        until: Option<BootInstant>,
+    ) -> Result<Woken, Fault> {
+        loop {
+            let next = self.run_postponed();
+            match self.wait_until(others, until.into_iter().chain(next).min())? {
+                Woken::Due if until.is_none_or(|until| !until.left().is_zero()) => {}
+                woken => return Ok(woken),
+            }
+        }
+    }
+
+    /// Returns the next event, or `None` after a sleep of one [`TICK`]. This needs neither the timer nor `poll`.
+    pub(crate) fn tick(&mut self) -> Option<Event> {
+        self.run_postponed();
+        self.queue_signals();
+        let event = self.queue.try_recv().ok();
+        if event.is_none() {
+            thread::sleep(TICK);
+        }
+        event
+    }
+
+    /// Does the postponed work that is due. Returns when the next work is due.
+    fn run_postponed(&mut self) -> Option<BootInstant> {
+        self.postponed.retain_mut(|(at, work)| {
+            let next = if at.left().is_zero() { work() } else { Some(*at) };
+            *at = next.unwrap_or(*at);
+            next.is_some()
+        });
+        self.postponed.iter().map(|(at, _)| *at).min()
+    }
+
+    fn wait_until(&mut self, others: &[(BorrowedFd, PollFlags)], until: Option<BootInstant>) -> Result<Woken, Fault> {
+        if until.is_some() {
+            self.timer.set(until).map_err(|errno| Fault::new("cannot set a timer", errno))?;
         }
         let mut has_polled = false;
         loop {
             if let Ok(event) = self.queue.try_recv() {
-                return Woken::Event(event);
+                return Ok(Woken::Event(event));
             }
             // What has arrived by that time comes first.
             if std::mem::replace(&mut has_polled, true) && until.is_some_and(|at| at.left().is_zero()) {
-                return Woken::Due;
+                return Ok(Woken::Due);
             }
-            let signals = self.signals.as_ref().map(AsFd::as_fd);
-            let own =
-                [Some(self.sender.bell.as_fd()), signals, until.map(|_| self.timer.as_fd())].into_iter().flatten();
-            let all = others.iter().copied().chain(own.map(|fd| (fd, PollFlags::POLLIN)));
-            let mut fds: Vec<_> = all.map(|(fd, events)| PollFd::new(fd, events)).collect();
-            // An interrupted call leaves no descriptor ready.
-            let _ = poll(&mut fds, PollTimeout::NONE);
-            let ready = fds[..others.len()].iter().position(|fd| fd.any() == Some(true));
-            drop(fds);
+            let ready = self.poll(others, until.is_some(), PollTimeout::NONE);
+            let ready = ready.map_err(|errno| Fault::new("cannot wait for events", errno))?;
             // What the bell announces is in the queue, and the number does not matter.
             let _ = self.sender.bell.read();
-            for signal in self.signals.iter_mut().flat_map(SignalReader::take) {
-                let _ = self.sender.queue.send(Event::Signal(signal));
-            }
+            self.queue_signals();
             if let Some(index) = ready {
-                return Woken::Ready(index);
+                return Ok(Woken::Ready(index));
             }
+        }
+    }
+
+    /// Waits for the descriptors of this loop and for `others`. Returns the index of the first of `others` that is ready.
+    fn poll(
+        &self,
+        others: &[(BorrowedFd, PollFlags)],
+        with_timer: bool,
+        timeout: PollTimeout,
+    ) -> nix::Result<Option<usize>> {
+        let signals = self.signals.as_ref().map(AsFd::as_fd);
+        let own = [Some(self.sender.bell.as_fd()), signals, with_timer.then(|| self.timer.as_fd())];
+        let all = others.iter().copied().chain(own.into_iter().flatten().map(|fd| (fd, PollFlags::POLLIN)));
+        let mut fds: Vec<_> = all.map(|(fd, events)| PollFd::new(fd, events)).collect();
+        match poll(&mut fds, timeout) {
+            // An interrupted call leaves no descriptor ready.
+            Ok(_) | Err(Errno::EINTR) => Ok(fds[..others.len()].iter().position(|fd| fd.any() == Some(true))),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    fn queue_signals(&mut self) {
+        for signal in self.signals.iter_mut().flat_map(SignalReader::take) {
+            self.sender.queue.send(Event::Signal(signal)).expect("this loop has the receiver");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules that every other module except `model` may import.
-const FOUNDATIONS: [&str; 13] = [
+const FOUNDATIONS: [&str; 14] = [
     "clock",
     "damaged_input",
     "event",
@@ -18,6 +18,7 @@ const FOUNDATIONS: [&str; 13] = [
     "stable_ids",
     "stdio",
     "sys",
+    "timer",
     "user_file",
 ];
 

@@ -57,6 +57,7 @@ mod snapshots;
 mod status;
 mod support;
 mod surroundings;
+mod system_errors;
 mod systemd;
 mod terminal;
 mod unlock;

@@ -6,28 +6,28 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::NulError;
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
+use std::{mem, thread};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal::{self, SIGCONT, SIGTERM};
-use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{Pid, getpgid, getpgrp, getppid};
 
 use super::group_signals::{COPIED, GroupSignals};
 use super::launch::Launch;
-use super::message::{GuardianMessage, receive, send};
+use super::message::{GuardianMessage, Report, await_close, is_ready, receive, send};
 use super::{Environment, Policy, Program, process_tree};
 use crate::clock::BootInstant;
-use crate::event::{ChildEvent, Status};
+use crate::event::{ChildEvent, Fault, Status};
+use crate::message_code::log_error;
 use crate::process::GUARDIAN_NAME;
 use crate::sys::{self, SignalState, WaitStatus};
+use crate::timer::{TICK, Timer};
 
 /// The state of the guardian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,9 +42,9 @@ enum Phase {
 
 struct GuardianLoop<'a> {
     dlock: Pid,
-    socket: OwnedFd,
+    socket: &'a OwnedFd,
     signals: GroupSignals,
-    timer: TimerFd,
+    timer: Timer,
     inherited: SignalState,
     policy: Policy,
     phase: Phase,
@@ -56,6 +56,8 @@ struct GuardianLoop<'a> {
     signs_of_life: Vec<OwnedFd>,
     /// Whether dlock was killed while the command was running.
     dlock_killed: bool,
+    /// Whether a system call has failed. The guardian then stops the command, and relies on the clock alone.
+    has_failed: bool,
     /// Tells the user that dlock was killed, and whether all processes of the command were stopped.
     on_dlock_killed: Option<&'a dyn Fn(bool)>,
 }
@@ -64,27 +66,22 @@ struct GuardianLoop<'a> {
 struct Done;
 
 /// Handles messages until the command or all its processes have ended.
-///
-/// # Errors
-/// If the guardian cannot be set up.
 pub(super) fn watch(
-    socket: OwnedFd,
+    socket: &OwnedFd,
     program: &Program,
     policy: Policy,
     inherited: SignalState,
     on_dlock_killed: &dyn Fn(bool),
-) -> io::Result<()> {
-    // The name differs from that of dlock. If a user kills all processes named `dlock`, the guardians survive and stop
-    // their commands.
-    prctl::set_name(GUARDIAN_NAME)?;
-    // `pkill -f 'dlock run'` must signal dlock alone, which forwards the signal.
-    sys::replace_arguments(b"guardian");
-    prctl::set_child_subreaper(true)?;
+) {
+    let (signals, timer) = match set_up() {
+        Ok(parts) => parts,
+        Err(errno) => return refuse_start(socket, Fault::new("the guardian cannot start", errno)),
+    };
     let mut guardian = GuardianLoop {
         dlock: getppid(),
         socket,
-        signals: GroupSignals::receive()?,
-        timer: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?,
+        signals,
+        timer,
         inherited,
         policy,
         phase: Phase::Idle,
@@ -93,6 +90,7 @@ pub(super) fn watch(
         deadline: None,
         signs_of_life: Vec::new(),
         dlock_killed: false,
+        has_failed: false,
         on_dlock_killed: Some(on_dlock_killed),
     };
     let Err(Done) = guardian.serve();
@@ -103,60 +101,101 @@ pub(super) fn watch(
     {
         report(true);
     }
-    Ok(())
+}
+
+/// Turns this process into the guardian.
+fn set_up() -> nix::Result<(GroupSignals, Timer)> {
+    // The name differs from that of dlock. If a user kills all processes named `dlock`, the guardians survive and stop
+    // their commands.
+    prctl::set_name(GUARDIAN_NAME)?;
+    // `pkill -f 'dlock run'` must signal dlock alone, which forwards the signal.
+    sys::replace_arguments(b"guardian");
+    prctl::set_child_subreaper(true)?;
+    Ok((GroupSignals::receive()?, Timer::new()?))
+}
+
+/// Tells dlock why no command is started. dlock reads that when it has the key, and then ends the guardian.
+fn refuse_start(socket: &OwnedFd, fault: Fault) {
+    if send(socket, &Report::NotStarted(fault), &[]).is_ok() {
+        await_close(socket);
+    }
 }
 
 impl GuardianLoop<'_> {
     fn serve(&mut self) -> Result<Infallible, Done> {
         loop {
-            let mut fds = [self.signals.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
-                .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            // A closed socket is always ready.
-            let count = if self.dlock_killed { 2 } else { 3 };
-            if poll(&mut fds[..count], PollTimeout::NONE).is_err() {
-                continue;
-            }
-            let [signals, time, has_message] = fds.map(|fd| fd.any().unwrap_or(false));
-            if time {
-                // Clear the event of the timer. `check_deadlines` decides by the clock what is due.
-                let _ = self.timer.wait();
-            }
-            if signals {
+            let [has_signals, has_message] = self.wait()?;
+            if has_signals {
                 self.signals.drain();
             }
             if has_message {
-                match receive(&self.socket) {
+                match receive(self.socket) {
                     Ok(Some((message, fds))) => self.handle_message(message, fds)?,
-                    _ if self.phase == Phase::Idle => return Err(Done),
+                    Ok(None) if self.phase == Phase::Idle => return Err(Done),
                     // The socket is closed, so dlock was killed.
-                    _ => {
+                    Ok(None) => {
                         self.dlock_killed = true;
-                        if self.phase == Phase::Running {
-                            self.stop(self.policy.kill_after);
-                        }
+                        self.stop(self.policy.kill_after);
                     }
+                    Err(error) => self.fail(Fault::new("the guardian cannot read a message", error))?,
                 }
             }
             // Do this in every iteration, because handling a message may have consumed the SIGCHLD.
             self.reap()?;
             // If this process was frozen, the next message may contain a new deadline, so read it first.
-            if has_message {
-                // The event of the timer may have been cleared above.
-                self.set_timer();
-            } else {
+            if !has_message || self.has_failed {
                 self.check_deadlines()?;
             }
+            self.set_timer()?;
         }
+    }
+
+    /// Waits for a signal, a message or the timer. Returns whether there are signals, and whether there is a message.
+    fn wait(&mut self) -> Result<[bool; 2], Done> {
+        if self.has_failed {
+            thread::sleep(TICK);
+            return Ok([true, !self.dlock_killed && is_ready(self.socket)]);
+        }
+        let mut fds = [self.signals.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
+            .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        // A closed socket is always ready.
+        let count = if self.dlock_killed { 2 } else { 3 };
+        match poll(&mut fds[..count], PollTimeout::NONE) {
+            Ok(_) => {
+                let [has_signals, _, has_message] = fds.map(|fd| fd.any().unwrap_or(false));
+                Ok([has_signals, has_message])
+            }
+            Err(Errno::EINTR) => self.wait(),
+            Err(errno) => self.fail(Fault::new("the guardian cannot wait for events", errno)).map(|()| [false; 2]),
+        }
+    }
+
+    /// Stops the command or refuses its start, and tells the user why. Only the first fault counts.
+    fn fail(&mut self, fault: Fault) -> Result<(), Done> {
+        if mem::replace(&mut self.has_failed, true) {
+            return Ok(());
+        }
+        if self.phase == Phase::Idle {
+            self.signs_of_life.clear();
+            refuse_start(self.socket, fault);
+            return Err(Done);
+        }
+        self.stop(self.policy.kill_after);
+        if send(self.socket, &Report::Stopping(fault.clone()), &[]).is_err() {
+            log_error!(SystemError, "{fault}; stopping the command");
+        }
+        Ok(())
     }
 
     fn handle_message(&mut self, message: GuardianMessage, fds: Vec<OwnedFd>) -> Result<(), Done> {
         match message {
             GuardianMessage::Start(env, deadline) => {
                 self.signs_of_life = fds;
-                self.set_deadline(deadline);
+                self.deadline = deadline.map(BootInstant::since_boot);
+                self.set_timer()?;
                 self.start(env)?;
             }
-            GuardianMessage::Deadline(at) => self.set_deadline(at),
+            GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
             GuardianMessage::Pass(number) => self.forward(number),
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
             GuardianMessage::Kill => return self.kill().map(|never| match never {}),
@@ -165,8 +204,15 @@ impl GuardianLoop<'_> {
     }
 
     /// Asks all processes of the command to end, and schedules the kill of the remaining ones.
+    ///
+    /// Does nothing if they have been asked already.
     fn stop(&mut self, kill_after: Duration) {
-        let all = process_tree::descendants(&[]);
+        if self.phase != Phase::Running {
+            return;
+        }
+        let mut all = process_tree::descendants(&[]);
+        // The command is known even if `/proc` cannot be read.
+        all.extend(self.command);
         sys::from_other_group(|| {
             for (signal, pid) in
                 [SIGTERM, SIGCONT].into_iter().flat_map(|signal| all.iter().map(move |pid| (signal, pid)))
@@ -176,12 +222,6 @@ impl GuardianLoop<'_> {
             }
         });
         self.phase = Phase::Stopping(BootInstant::now().after(kill_after));
-        self.set_timer();
-    }
-
-    fn set_deadline(&mut self, deadline: Option<Duration>) {
-        self.deadline = deadline.map(BootInstant::since_boot);
-        self.set_timer();
     }
 
     fn start(&mut self, env: Environment) -> Result<(), Done> {
@@ -235,7 +275,8 @@ impl GuardianLoop<'_> {
             match sys::wait(None, flags) {
                 Ok(Some((pid, change))) => self.handle_change(pid, change)?,
                 Err(Errno::ECHILD) if self.phase != Phase::Idle => return Err(self.finish(ChildEvent::Gone)),
-                Ok(None) | Err(_) => return Ok(()),
+                Ok(None) | Err(Errno::ECHILD) => return Ok(()),
+                Err(errno) => return self.fail(Fault::new("the guardian cannot wait for the command", errno)),
             }
         }
     }
@@ -277,16 +318,16 @@ impl GuardianLoop<'_> {
     fn kill(&mut self) -> Result<Infallible, Done> {
         if self.phase != Phase::Idle {
             let mut end = None;
-            let (socket, dlock_killed, report) = (&self.socket, self.dlock_killed, &mut self.on_dlock_killed);
+            let (socket, dlock_killed, report) = (self.socket, self.dlock_killed, &mut self.on_dlock_killed);
             let refused = |pid: Pid| {
                 if dlock_killed && let Some(report) = report.take() {
                     super::warn_of_protected(pid);
                     report(false);
                 } else {
-                    let _ = send(socket, &ChildEvent::Protected(pid.as_raw()), &[]);
+                    let _ = send(socket, &Report::Event(ChildEvent::Protected(pid.as_raw())), &[]);
                 }
             };
-            process_tree::kill_all(&[], refused, |pid, status| {
+            process_tree::kill_all(self.command, &[], refused, |pid, status| {
                 if Some(pid) == self.command {
                     end = Some(status);
                 }
@@ -329,21 +370,14 @@ impl GuardianLoop<'_> {
         self.deadline.is_some_and(|deadline| deadline <= BootInstant::now())
     }
 
-    fn set_timer(&self) {
+    /// Sets the timer to the next deadline. This also clears an earlier expiry.
+    fn set_timer(&mut self) -> Result<(), Done> {
         let next = match self.phase {
             Phase::Idle => self.deadline,
             Phase::Running => self.stop_time(),
             Phase::Stopping(at) => Some(self.deadline.map_or(at, |deadline| deadline.min(at))),
         };
-        let set = match next {
-            Some(at) => {
-                // Zero would disarm the timer.
-                let at = TimeSpec::from(at.as_duration().max(Duration::from_nanos(1)));
-                self.timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME)
-            }
-            None => self.timer.unset(),
-        };
-        debug_assert!(set.is_ok(), "the timer accepts every time: {set:?}");
+        self.timer.set(next).or_else(|errno| self.fail(Fault::new("the guardian cannot set its timer", errno)))
     }
 
     /// Sends the report after which dlock releases its keys.
@@ -358,6 +392,6 @@ impl GuardianLoop<'_> {
 
     fn report(&self, event: ChildEvent) {
         // Ignore the error: without dlock there is no receiver.
-        let _ = send(&self.socket, &event, &[]);
+        let _ = send(self.socket, &Report::Event(event), &[]);
     }
 }

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Environment;
+use crate::event::{ChildEvent, Fault};
 use crate::sys;
 
 /// A message from dlock to the guardian.
@@ -28,6 +29,17 @@ pub(super) enum GuardianMessage {
     Stop(Duration),
     /// Kill all processes of the command.
     Kill,
+}
+
+/// A message from the guardian to dlock.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The state of the command has changed.
+    Event(ChildEvent),
+    /// The guardian cannot guard the command any more, and stops it.
+    Stopping(Fault),
+    /// The guardian cannot guard the command, and does not start it.
+    NotStarted(Fault),
 }
 
 /// The maximum length of a message in bytes. The environment changes are only a few keys and ids.
@@ -70,6 +82,16 @@ pub(super) fn receive<T: DeserializeOwned>(socket: &OwnedFd) -> io::Result<Optio
         Ok(fds.map(sys::adopt).collect())
     })?;
     Ok(Some((serde_json::from_slice(&bytes)?, fds)))
+}
+
+/// Discards all messages until the other end of the socket is closed, or reading fails.
+pub(super) fn await_close(socket: &OwnedFd) {
+    while retry(|| recv(socket.as_raw_fd(), &mut [], MsgFlags::MSG_TRUNC)).is_ok_and(|length| length > 0) {}
+}
+
+/// Returns whether [`receive`] would return at once. This does not need `poll`.
+pub(super) fn is_ready(socket: &OwnedFd) -> bool {
+    recv(socket.as_raw_fd(), &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) != Err(Errno::EAGAIN)
 }
 
 /// Calls `receive` until it neither is interrupted nor reports a reset.

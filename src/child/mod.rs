@@ -9,9 +9,10 @@ mod message;
 mod process_tree;
 mod supervise;
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,17 +20,17 @@ use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::poll::PollFlags;
 use nix::sys::prctl;
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
+use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, shutdown, socketpair};
 use nix::sys::stat::Mode;
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
-use self::message::GuardianMessage;
 pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
+use self::message::{GuardianMessage, Report};
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
 use crate::clock::{BootInstant, Deadline};
-use crate::event::{ChildEvent, Event, Status};
+use crate::event::{ChildEvent, Event, Fault, Status};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
 use crate::message_code::log_warn;
@@ -64,6 +65,8 @@ pub struct Guardian {
     /// Whether a command may be running that only the guardian can stop.
     command_may_run: AtomicBool,
     is_reaped: AtomicBool,
+    /// Whether a system call has failed that dlock or the guardian needs to guard the command.
+    has_failed: AtomicBool,
 }
 
 /// The result of a run.
@@ -79,6 +82,17 @@ pub struct Outcome {
     pub orphaned: bool,
     /// Whether the command was started.
     pub started: bool,
+}
+
+/// What ends a wait of dlock while it supervises the command.
+enum News {
+    Event(Event),
+    /// The time has passed.
+    Time,
+    /// A system call of dlock or of the guardian has failed.
+    Fault(Fault),
+    /// The guardian does not start the command.
+    NotStarted(Fault),
 }
 
 impl Guardian {
@@ -104,13 +118,13 @@ impl Guardian {
         let (own_socket, guardian_socket) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
         match sys::fork()? {
             ForkResult::Parent { child } => {
-                let (command_may_run, is_reaped) = Default::default();
-                Ok(Some(Self { socket: own_socket, pid: child, previous_children, policy, command_may_run, is_reaped }))
+                let (command_may_run, is_reaped, has_failed) = Default::default();
+                let (socket, pid) = (own_socket, child);
+                Ok(Some(Self { socket, pid, previous_children, policy, command_may_run, is_reaped, has_failed }))
             }
             ForkResult::Child => {
                 drop(own_socket);
-                // Ignore the error: dlock notices that the guardian has ended, and reports it.
-                let _ = guardian::watch(guardian_socket, program, policy, inherited, on_dlock_killed);
+                guardian::watch(&guardian_socket, program, policy, inherited, on_dlock_killed);
                 Ok(None)
             }
         }
@@ -142,52 +156,99 @@ impl Guardian {
         let mut state = State::new(self.policy, deadlines, BootInstant::now());
         let mut command = None;
         let mut orphaned = false;
+        let mut actions = VecDeque::new();
         loop {
-            let event = match events.wait(&[(self.socket.as_fd(), PollFlags::POLLIN)], state.due()) {
-                Woken::Event(event) => Some(event),
-                Woken::Ready(_) => Some(Event::Child(self.report())),
-                Woken::Due => None,
+            let Some(action) = actions.pop_front() else {
+                let news = self.wait(events, state.due());
+                if let News::Event(Event::Child(ChildEvent::Started(pid))) = news {
+                    command = Some(Pid::from_raw(pid));
+                    release_stdio();
+                }
+                actions.extend(self.decide(&mut state, news));
+                continue;
             };
-            if let Some(Event::Child(ChildEvent::Started(pid))) = event {
-                command = Some(Pid::from_raw(pid));
-                release_stdio();
-            }
-            let actions = match event {
-                Some(event) => state.next(BootInstant::now(), event),
-                None => state.tick(BootInstant::now()),
+            let mut send = |message| {
+                if let Err(fault) = self.send(&message) {
+                    actions.extend(self.decide(&mut state, News::Fault(fault)));
+                }
             };
-            for action in actions {
-                match action {
-                    Action::Announce(reason) => announce(&reason),
-                    Action::Forward(signal) => self.send(&GuardianMessage::Pass(signal as i32)),
-                    Action::SetDeadline(deadline) => self.send(&GuardianMessage::Deadline(self.kill_time(deadline))),
-                    Action::Stop(kill_after) => self.send(&GuardianMessage::Stop(kill_after)),
-                    Action::Kill => self.send(&GuardianMessage::Kill),
-                    Action::KillGuardian => self.kill(),
-                    Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
-                    Action::KillOrphans => {
-                        orphaned = state.status.is_none() && command.is_some();
-                        self.kill();
-                        process_tree::kill_all(&self.previous_children, warn_of_protected, |pid, status| {
-                            if Some(pid) == command {
-                                state.status.get_or_insert(status);
-                            }
-                        });
-                    }
-                    Action::Finish => {
-                        self.command_may_run.store(false, Ordering::Relaxed);
-                        let State { stop_reason: verdict, status, failed, .. } = state;
-                        return Outcome { status, verdict, failed, orphaned, started: command.is_some() };
-                    }
+            match action {
+                Action::Announce(reason) => announce(&reason),
+                Action::Forward(signal) => send(GuardianMessage::Pass(signal as i32)),
+                Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
+                Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
+                Action::Kill => send(GuardianMessage::Kill),
+                Action::KillGuardian => self.kill(),
+                Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
+                Action::KillOrphans => {
+                    orphaned = state.status.is_none() && !self.has_failed();
+                    self.kill();
+                    process_tree::kill_all(None, &self.previous_children, warn_of_protected, |pid, status| {
+                        if Some(pid) == command {
+                            state.status.get_or_insert(status);
+                        }
+                    });
+                }
+                Action::Finish => {
+                    self.command_may_run.store(false, Ordering::Relaxed);
+                    let State { stop_reason: verdict, status, failed, .. } = state;
+                    return Outcome { status, verdict, failed, orphaned, started: command.is_some() };
                 }
             }
         }
     }
 
+    /// Returns whether the command was stopped or not started because the kernel refused a call.
+    ///
+    /// The last [`StopReason`] then has the whole message.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Waits for an event, for a report of the guardian, or until the time `due`.
+    fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>) -> News {
+        // The failed call may be the one that would wake dlock.
+        if self.has_failed() {
+            if message::is_ready(&self.socket) {
+                return self.report();
+            }
+            return events.tick().map_or(News::Time, News::Event);
+        }
+        match events.try_wait(&[(self.socket.as_fd(), PollFlags::POLLIN)], due) {
+            Ok(Woken::Event(event)) => News::Event(event),
+            Ok(Woken::Ready(_)) => self.report(),
+            Ok(Woken::Due) => News::Time,
+            Err(fault) => News::Fault(fault),
+        }
+    }
+
     /// Reads a report of the guardian.
-    fn report(&self) -> ChildEvent {
-        // The socket is closed when the guardian has ended.
-        message::receive(&self.socket).ok().flatten().map_or(ChildEvent::Orphaned, |(event, _)| event)
+    fn report(&self) -> News {
+        match message::receive(&self.socket) {
+            Ok(Some((Report::Event(event), _))) => News::Event(Event::Child(event)),
+            Ok(Some((Report::Stopping(fault), _))) => News::Fault(fault),
+            Ok(Some((Report::NotStarted(fault), _))) => News::NotStarted(fault),
+            Err(error) if !self.has_failed() => News::Fault(Fault::new("cannot read a message of the guardian", error)),
+            // The guardian has ended. Or dlock cannot hear it, and takes over.
+            Ok(None) | Err(_) => News::Event(Event::Child(ChildEvent::Orphaned)),
+        }
+    }
+
+    /// Returns the actions that the news requires. Only the first fault is announced.
+    fn decide(&self, state: &mut State, news: News) -> Vec<Action> {
+        let now = BootInstant::now();
+        let mut fail =
+            |why| if self.has_failed.swap(true, Ordering::Relaxed) { Vec::new() } else { state.fail(now, why) };
+        match news {
+            News::Fault(fault) => fail(format!("{fault}; stopping the command")),
+            News::NotStarted(fault) => {
+                let mut actions = fail(format!("{fault}; the command was not started"));
+                actions.push(Action::Finish);
+                actions
+            }
+            News::Event(event) => state.next(now, event),
+            News::Time => state.tick(now),
+        }
     }
 
     /// Returns when the guardian has to kill the command, as the time since boot. All processes are then gone before
@@ -198,11 +259,20 @@ impl Guardian {
         deadline.map(|deadline| deadline.moment().before(self.policy.margin()).as_duration())
     }
 
-    /// Sends a message to the guardian and ignores errors.
+    /// Sends a message to the guardian.
     ///
-    /// If the guardian is dead, its end of the socket closes. If it is frozen, the next stop times out.
-    fn send(&self, message: &GuardianMessage) {
-        let _ = message::send(&self.socket, message, &[]);
+    /// A guardian that is dead or reads no messages is no fault. In the first case its end of the socket closes. In the
+    /// second case its earlier deadline still applies, and a stop times out.
+    fn send(&self, message: &GuardianMessage) -> Result<(), Fault> {
+        let Err(error) = message::send(&self.socket, message, &[]) else { return Ok(()) };
+        match (error.kind(), message) {
+            (ErrorKind::WouldBlock, GuardianMessage::Pass(number)) => {
+                log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
+                Ok(())
+            }
+            (ErrorKind::WouldBlock | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset, _) => Ok(()),
+            _ => Err(Fault::new("cannot send a message to the guardian", error)),
+        }
     }
 
     fn kill(&self) {
@@ -217,12 +287,13 @@ impl Guardian {
 impl Drop for Guardian {
     /// Ends the guardian. If the command may still be running, the guardian kills it and all its processes first.
     fn drop(&mut self) {
-        if self.command_may_run.load(Ordering::Relaxed) {
-            self.send(&GuardianMessage::Kill);
-            let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
-        } else {
-            self.kill();
+        if !self.command_may_run.load(Ordering::Relaxed) {
+            return self.kill();
         }
+        // If the message cannot be sent, the end of the socket makes the guardian stop the command.
+        let _ = message::send(&self.socket, &GuardianMessage::Kill, &[]);
+        let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Write);
+        let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
     }
 }
 

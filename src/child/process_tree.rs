@@ -1,8 +1,8 @@
 //! Finds and kills the descendants of this process.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
+use std::{fs, mem, thread};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal::SIGKILL;
@@ -10,8 +10,10 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::event::Status;
+use crate::message_code::log_warn;
 use crate::process::{Stat, read_proc};
 use crate::sys::{self, WaitStatus};
+use crate::timer::TICK;
 
 /// Returns the children of this process.
 ///
@@ -47,13 +49,21 @@ pub(super) fn descendants(excluded: &[Pid]) -> BTreeSet<Pid> {
 /// waits for its end.
 ///
 /// This repeats until no descendant is left. The process is a subreaper, so orphaned descendants become its children
-/// and cannot escape.
-pub(super) fn kill_all(excluded: &[Pid], refused: impl FnOnce(Pid), mut ended: impl FnMut(Pid, Status)) {
+/// and cannot escape. While `/proc` cannot be read, it can only kill `command`, a child that has not been waited for.
+pub(super) fn kill_all(
+    mut command: Option<Pid>,
+    excluded: &[Pid],
+    refused: impl FnOnce(Pid),
+    mut ended: impl FnMut(Pid, Status),
+) {
     let mut times_empty = 0;
     let mut refused = Some(refused);
+    let mut has_warned = false;
     // `/proc` may omit a child while another one ends, so an empty list must be confirmed once.
     while times_empty < 2 {
-        let killed = descendants(excluded);
+        let mut killed = descendants(excluded);
+        // After the first round the command may have been waited for, and its id may belong to another process.
+        killed.extend(command.take());
         for pid in &killed {
             if sys::kill(*pid, SIGKILL as i32) == Err(Errno::EPERM)
                 && let Some(refused) = refused.take()
@@ -61,7 +71,14 @@ pub(super) fn kill_all(excluded: &[Pid], refused: impl FnOnce(Pid), mut ended: i
                 refused(*pid);
             }
         }
-        let mut children_left = children().unwrap_or_default();
+        let mut children_left = children().unwrap_or_else(|error| {
+            if !mem::replace(&mut has_warned, true) {
+                let why = sys::words(&error);
+                log_warn!(SystemError, "cannot list the processes of the command: {why}; trying again");
+            }
+            thread::sleep(TICK);
+            Vec::new()
+        });
         children_left.retain(|pid| !excluded.contains(pid));
         if children_left.is_empty() {
             let flags = WaitPidFlag::__WALL | WaitPidFlag::WNOHANG;

@@ -40,7 +40,8 @@ impl Policy {
 /// The reason why dlock stops a command. It takes precedence over the exit status of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// A lease was lost, for this reason. The lease is `None` if it is not known which one.
+    /// A lease was lost, for this reason. The lease is `None` if it is not known which one, or if the kernel refused a call
+    /// that dlock needs to guard the command.
     Lost(Option<LeaseNumber>, String),
     /// The holder was asked to release a lease, by this user if known.
     Revoked(LeaseNumber, Option<String>),
@@ -163,6 +164,15 @@ impl State {
             Event::Renewed(..) | Event::Waited => Vec::new(),
             Event::Child(event) => self.child(now, event),
         }
+    }
+
+    /// Returns the actions after a failed system call, for the reason `why`. The command is stopped whatever the policy.
+    pub(super) fn fail(&mut self, now: BootInstant, why: String) -> Vec<Action> {
+        let stop_reason = StopReason::Lost(None, why);
+        self.stop_reason = Some(stop_reason.clone());
+        let stop = (!self.is_stopping()).then(|| self.stop(now));
+        // The stop comes first: without `poll`, writing a message has no time limit.
+        stop.into_iter().chain([Action::Announce(stop_reason)]).collect()
     }
 
     /// Forwards a signal to the command, which decides itself whether to end.

@@ -1,17 +1,16 @@
 //! Renews a lease in a thread of its own, and reports when the lease is lost or revoked.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{io, mem, thread};
 
 use super::{MAX_BACKOFF, backoff};
 use crate::clock::{BootInstant, Deadline};
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::EventSender;
 use crate::joint_deadline::LeaseNumber;
-use crate::message_code::log_info;
+use crate::message_code::{log_info, log_warn};
 use crate::model::{Key, LeaseId, LevelId, LevelState, OwnerInfo, Renewed};
 use crate::store::{Store, WaitFor};
 use crate::sys;
@@ -82,6 +81,7 @@ impl Heartbeat {
     /// Watches the lease until it is lost. This is for stores that see by themselves whether the holder is alive.
     fn watch(&self) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left());
+        let mut has_warned = false;
         loop {
             let woken = self.store.await_change(&self.key, &WaitFor::Hold(self.level), None);
             if self.is_ending.load(Ordering::Relaxed) {
@@ -97,7 +97,13 @@ impl Heartbeat {
                     return self.send_lost(reason);
                 }
                 // After an error the state of the lease is unknown. That does not mean that it is lost.
-                Err(_) => backoff(MAX_BACKOFF),
+                Err(error) => {
+                    // A temporary error only delays the news.
+                    if !error.is_temporary() && !mem::replace(&mut has_warned, true) {
+                        log_warn!(RenewalFailed, "cannot watch '{}' for an unlock: {error}; trying again", self.key);
+                    }
+                    backoff(MAX_BACKOFF);
+                }
             }
         }
     }

@@ -72,8 +72,9 @@ impl Stream {
             match poll(&mut [PollFd::new(fd, PollFlags::POLLOUT)], left) {
                 Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
                 Err(Errno::EINTR) => continue,
-                result => result?,
-            };
+                // If `poll` itself fails, this text may be the message that says so.
+                Ok(_) | Err(_) => {}
+            }
             match write(fd, rest) {
                 Ok(written) => {
                     rest = &rest[written..];

@@ -42,7 +42,7 @@ pub(crate) mod shared;
 #[cfg(feature = "etcd")]
 pub(crate) mod sockets;
 pub(crate) mod stores;
-mod strace;
+pub(crate) mod strace;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod tcp;
 pub(crate) mod terminal;

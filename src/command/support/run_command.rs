@@ -94,13 +94,15 @@ impl PreparedRun {
             acquire::release_all(leases, &|_| None, false);
             return Err(failure);
         }
-        let outcome = self.guardian.supervise(leases.deadlines().clone(), &mut self.events, |verdict| {
-            announce(plan, &leases, verdict, report);
+        let outcome = self.guardian.supervise(leases.deadlines().clone(), &mut self.events, |verdict| match verdict {
+            StopReason::Lost(_, why) if self.guardian.has_failed() => announce_fault(plan, why, report),
+            _ => announce(plan, &leases, verdict, report),
         });
+        let fault = self.guardian.has_failed().then_some(Code::Os);
         report.set_command_status(outcome.status);
         // If the command never started, `--min-hold` does not apply.
         let is_stopped = self.signals.signal().is_some();
-        let command_exit = outcome.started.then(|| command_exit(&outcome, is_stopped));
+        let command_exit = outcome.started.then(|| command_exit(&outcome, fault, is_stopped));
         let ending = |key: &Key| {
             // A success of the command only counts for the key that names it.
             let also = *key != plan.terms.key;
@@ -108,15 +110,15 @@ impl PreparedRun {
             command_exit.clone().map(|exit| model::CommandExit { also, once_per, ..exit })
         };
         let lost = acquire::release_all(leases, &ending, outcome.verdict.is_some());
-        Ok(conclude(plan, &outcome, lost.as_ref(), report))
+        Ok(fault.map_or_else(|| conclude(plan, &outcome, lost.as_ref(), report), ExitStatus::from))
     }
 }
 
 /// Returns how the command ended, for the history of each key.
 ///
 /// A command that dlock stopped counts as failed, even if it exited with 0.
-fn command_exit(outcome: &Outcome, stopped: bool) -> model::CommandExit {
-    let cut_off = outcome.verdict.as_ref().map(|verdict| stop_code(verdict).number().into());
+fn command_exit(outcome: &Outcome, fault: Option<Code>, stopped: bool) -> model::CommandExit {
+    let cut_off = fault.or(outcome.verdict.as_ref().map(stop_code)).map(|code| code.number().into());
     let (exit, signal) = report::exit_and_signal(outcome.status);
     model::CommandExit { exit: cut_off.or(exit), signal, stopped, ..model::CommandExit::default() }
 }
@@ -160,6 +162,13 @@ fn announce(plan: &RunPlan, leases: &LeaseSet, verdict: &StopReason, report: &mu
     };
     log::error!(code = code; "{message}");
     report.set_outcome(outcome, message);
+}
+
+/// Reports that the command is stopped or not started because the kernel refused a call.
+fn announce_fault(plan: &RunPlan, why: &str, report: &mut RunReport) {
+    let message = format!("'{}': {why}", plan.terms.key);
+    log_error!(SystemError, "{message}");
+    report.set_outcome(report::Outcome::Error, message);
 }
 
 /// Reports how the run ended and returns the exit status. `lost` is a key that was no longer held at the end, if any.
