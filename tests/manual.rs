@@ -323,7 +323,7 @@ fn exactly_two_commands_set_everything_up() {
     assert_eq!(setup, ["cargo run --release -- run hello -- echo \"the lock is mine\"", "tests/run"]);
     let ci = fs::read_to_string(root(".ci/run")).expect(".ci/run is there");
     for command in setup {
-        assert!(ci.contains(command), ".ci/run does not run {command}");
+        assert!(ci.lines().any(|line| line == command), ".ci/run does not run {command}");
     }
 }
 
