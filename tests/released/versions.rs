@@ -11,24 +11,28 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::released;
-use crate::support::{DLOCK, Done, Running, Store, finish, on_released_stores, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, finish, on_all_ordered_stores, on_all_stores, on_stores, wait_for};
 
-on_released_stores![
+on_all_stores![
     each_version_shows_the_holder_of_the_other_and_waits_for_it,
     each_version_can_unlock_a_holder_of_the_other,
     each_version_can_reenter_a_lease_of_the_other,
     each_version_can_renew_check_and_release_a_lease_of_the_other,
     each_version_respects_the_minimum_hold_time_of_the_other,
-    each_version_keeps_a_success_for_the_other,
-    a_pause_keeps_the_released_version_out_and_lets_its_holders_finish,
+    each_version_respects_and_keeps_a_success_of_the_other,
+    each_version_respects_a_pause_of_the_other_and_can_end_it,
+    each_version_shows_the_refusals_and_unlock_notes_of_the_other,
     a_holder_of_the_released_version_survives_all_commands_of_the_new_one,
     both_versions_show_the_same_fence_and_history,
 ];
 
-mod both_versions_use_the_same_queue_and_can_share_a_key {
-    crate::support::on_this_store![
-        file redis postgres nats etcd valkey sentinel cluster ring: both_versions_use_the_same_queue_and_can_share_a_key
-    ];
+on_all_ordered_stores![both_versions_use_the_same_queue_and_can_share_a_key];
+
+// Crowds of clients take all processors.
+mod on_a_calm_machine {
+    use super::{each_version_keeps_the_order_of_a_long_queue_of_the_other, on_stores};
+
+    on_stores![each_version_keeps_the_order_of_a_long_queue_of_the_other];
 }
 
 #[test]
@@ -187,38 +191,88 @@ fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     });
 }
 
-fn each_version_keeps_a_success_for_the_other(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
-    let once = |key| new.run(&["run", "-n", "--once-per", "1h", key, "--", "echo", "again"]);
-    old.run(&["run", "a", "--", "true"]).is(0, "", "");
-    once("a").says(75, &["'a' has succeeded "]);
-    new.run(&["run", "b", "--", "true"]).is(0, "", "");
-    for _ in 0..17 {
-        old.run(&["run", "b", "--", "false"]).is(1, "", "");
-    }
-    once("b").says(75, &["'b' has succeeded "]);
+fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let once = |version: Version| version.run(&["run", "-n", "--once-per", "1h", key, "--", "echo", "ran"]);
+        once(first).is(0, "ran\n", "");
+        once(second).says(75, &["has succeeded "]);
+        // These runs push the success out of the events.
+        for _ in 0..17 {
+            second.run(&["run", key, "--", "false"]).is(1, "", "");
+        }
+        for version in [first, second] {
+            once(version).says(75, &["has succeeded "]);
+        }
+    });
 }
 
-fn a_pause_keeps_the_released_version_out_and_lets_its_holders_finish(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
-    let holder = old.hold("k", &["--ttl", "2s"]);
-    let before = store.status("k")["holders"][0]["until"].clone();
-    new.run(&["pause", "*", "--for", "1h"]).says(0, &["'k' is still held"]);
-    if store.beats() {
-        wait_for("a renewal", || store.status("k")["holders"][0]["until"] != before);
-    }
-    let waiter = old.wait("k", &[]);
-    holder.finish().is(0, "", "");
-    old.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for 59m "]);
-    // A key that the released version has used first is paused for the new one.
-    old.run(&["run", "-n", "late", "--", "true"]).is(0, "", "");
-    new.run(&["run", "-n", "late", "--", "true"]).says(75, &["'late' is paused for 59m "]);
-    assert_eq!(old.run(&["status"]).status.code(), Some(0));
-    new.run(&["resume", "*"]).is(0, "", "");
-    waiter.finish().is(0, "in\n", "");
-    new.run(&["run", "-n", "late", "--", "echo", "free"]).is(0, "free\n", "");
+fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
+        let holder = second.hold(&held, &["--ttl", "2s"]);
+        first.run(&["pause", &pattern, &exact, "--for", "1h", "--note", "INC-42"]).says(0, &["is still held"]);
+        let end = || store.status(&held)["holders"][0]["until"].clone();
+        let before = end();
+        if store.beats() {
+            wait_for("a renewal", || end() != before);
+        }
+        let waiter = second.wait(&held, &[]);
+        holder.finish().is(0, "", "");
+        for key in [&held, &unused, &exact] {
+            second.run(&["run", "-n", key, "--", "true"]).says(75, &["is paused for 59m ", "'INC-42'"]);
+        }
+        let status = second.json(&["status", "--json"]);
+        assert_eq!(status["pauses"].as_array().map(Vec::len), Some(2), "{status}");
+        second.run(&["resume", &pattern, &exact]).is(0, "", "");
+        waiter.finish().is(0, "in\n", "");
+        for key in [&held, &unused, &exact] {
+            first.run(&["run", "-n", key, "--", "echo", "free"]).is(0, "free\n", "");
+        }
+    });
+}
+
+fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let holder = second.hold(key, &[]);
+        first.run(&["run", "-n", "--note", "nightly", key, "--", "true"]).says(75, &["is held by"]);
+        let history = second.json(&["history", "--json", key]);
+        let refused = &history["refused"][0];
+        assert_eq!((&refused["reason"], &refused["note"]), (&"held".into(), &"nightly".into()), "{history}");
+        store.await_listening(&holder);
+        first.run(&["unlock", "--yes", "-w", "20s", "--note", "INC-7", key]).is(0, "", "");
+        holder.finish().says(76, &["'INC-7'"]);
+        let table = second.run(&["history", key]).stdout;
+        assert!(table.contains("'INC-7'"), "{table}");
+    });
+}
+
+/// Waiters of the first version fill the record. Behind them, in the tail or the overflow queue, the versions alternate.
+fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
+    // A record in a database has the most room for waiters. Long notes fill the space before the tail of a file.
+    const RECORD: usize = 64;
+    const LATE: usize = 6;
+    let note = "n".repeat(600);
+    both_ways(store, |first, second, key| {
+        let holder = second.hold(key, &[]);
+        let mut waiters: Vec<Running> = (0..RECORD).map(|_| first.start(key, &["--note", &note], "true")).collect();
+        store.await_waiting(key, RECORD);
+        let order = store.path(key);
+        for (number, version) in [second, first].into_iter().cycle().take(LATE).enumerate() {
+            waiters.push(version.start(key, &[], &format!("echo {number} >>{}", order.display())));
+            store.await_waiting(key, waiters.len());
+        }
+        let [seen, shown] = [first, second].map(|version| {
+            let status = version.json(&["status", "--json", key]);
+            let queue = status["keys"][0]["queue"].as_array().expect("status names the queue");
+            queue.iter().map(|waiter| waiter["pid"].clone()).collect::<Vec<_>>()
+        });
+        assert_eq!((seen.len(), &seen), (RECORD + LATE, &shown));
+        holder.finish().is(0, "", "");
+        for waiter in waiters {
+            waiter.finish().is(0, "", "");
+        }
+        assert_eq!(fs::read_to_string(order).expect("a file"), "0\n1\n2\n3\n4\n5\n");
+    });
 }
 
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {

@@ -70,8 +70,8 @@ use tempfile::TempDir;
 use self::shared::start_shared;
 pub(crate) use self::stores::on_a_calm_machine;
 pub(crate) use self::stores::{
-    on_all_ordered_stores, on_all_stores, on_file_and_redis, on_released_stores, on_stores, on_stores_and_quorum,
-    on_this_store, through_a_pooler,
+    on_all_ordered_stores, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, on_this_store,
+    through_a_pooler,
 };
 
 /// The timeout of every wait. No condition takes this long unless it never comes true.

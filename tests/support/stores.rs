@@ -140,16 +140,6 @@ macro_rules! on_all_stores {
 }
 pub(crate) use on_all_stores;
 
-/// Creates tests on all stores that the released version has, too.
-macro_rules! on_released_stores {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis postgres nats etcd valkey sentinel cluster ring quorum: $promise];
-        })+
-    };
-}
-pub(crate) use on_released_stores;
-
 /// Repeats tests behind a PostgreSQL pooler that gives each transaction to another session.
 ///
 /// Meant for tests that depend on sessions or notifications. `DLOCK_TEST_POOLER=all` runs the others there as well.
