@@ -1,11 +1,17 @@
-//! Compatibility with the release at commit e6c9f06: its binary beside the new one, its data, its command lines and its
-//! public Rust names. `tests/run --all` also runs the tests of that release against the new binary.
+//! Compatibility with the releases 0.1.0 (commit e6c9f06) and 0.2.0 (commit d865ae4): their data, their command lines and
+//! their public Rust names.
+//!
+//! Only `binary` and `versions` need the binary of the latest release. `tests/run --all` builds it, and also runs the tests
+//! of that release against the new binary.
 
+mod binary;
 mod command_lines;
 mod data;
+mod ids;
 // A build without a kind of store has fewer names.
 #[cfg(all(feature = "etcd", feature = "nats", feature = "postgres", feature = "redis"))]
 mod names;
+mod urls;
 mod versions;
 
 use std::path::PathBuf;

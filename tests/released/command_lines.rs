@@ -1,22 +1,14 @@
-//! The command-line interface of the released version still works: arguments, variables, settings, URLs, exit codes,
-//! JSON fields and metrics.
+//! The command lines of the released versions still work: arguments, variables, settings and exit codes.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Stdio;
 
-use dlock::store::Url;
-use serde_json::Value;
-
-use super::released;
 use crate::support::{DLOCK, Done, Store, command, finish};
 
-/// Lines of shell scripts with their exit codes.
+/// Lines of shell scripts for version 0.1.0, with their exit codes.
 ///
-/// `dlock` runs in an empty directory on this machine, and `job` is a command in the PATH. Another test checks that
-/// these lines contain every released flag.
-const LINES: &[(i32, &str)] = &[
+/// `dlock` runs in an empty directory on this machine.
+const LINES_0_1_0: &[(i32, &str)] = &[
     // Exit codes.
     (0, "dlock run k -- true"),
     (3, "dlock run k -- sh -c 'exit 3'"),
@@ -111,12 +103,80 @@ const LINES: &[(i32, &str)] = &[
     ),
 ];
 
-/// The released subcommands.
-const VERBS: &str =
-    "run status unlock fence acquire renew release check guard history metrics doctor setup keys completions man";
+/// Lines for what version 0.2.0 has added or changed.
+const LINES_0_2_0: &[(i32, &str)] = &[
+    // Flags of `run`.
+    (75, "dlock run --once-per 1h k -- true && dlock run --once-per 1h k -- true"),
+    (0, "dlock run --once-per 1h k -- false; dlock run --once-per 1h k -- true"),
+    (0, "dlock run --once-per 1h k -- true && dlock run --once-per 1h -E 0 k -- false"),
+    (64, "dlock run --once-per 31d k -- true"),
+    (0, "dlock run a --also b --also c -- sh -c 'dlock status b && dlock status c'"),
+    (75, "dlock acquire b >id && dlock run -n a --also b -- true"),
+    (0, "dlock run --wait-for-background k -- sh -c '(sleep 0.2; touch late) >&- 2>&- &' && test -e late"),
+    (0, "dlock run --note $(printf %02000d 0) k -- true"),
+    // Pauses.
+    (75, "dlock pause k --for 1h && dlock run -n k -- true"),
+    (75, "dlock pause 'a/*' b --for 30d --note n && dlock acquire -n a/k"),
+    (64, "dlock pause k"),
+    (64, "dlock pause k --for 31d"),
+    (0, "dlock pause 'a/*' b --for 1h && dlock resume 'a/*' b --note n && dlock run -n a/k -- true"),
+    (0, "dlock pause '*' --for 1h && dlock resume k && dlock run -n k -- true"),
+    (1, "dlock resume k"),
+    (1, "dlock pause k --for 1h || exit 9; dlock status"),
+    (1, "dlock pause k --for 1h || exit 9; dlock unlock --yes k"),
+    // Other subcommands.
+    (0, "dlock acquire k >id && dlock unlock --yes --note INC-7 k && dlock history k | grep -q INC-7"),
+    (0, "dlock doctor --accept in-memory --accept no-directory --json | tr -d ' ' | grep -q '\"accepted\":true'"),
+    (0, "dlock man pause && dlock man resume"),
+    // Variables.
+    (0, "dlock run k -- sh -c '[ -n \"$DLOCK_HELD_BY\" ]'"),
+    (75, "dlock run k -- env -u DLOCK_HELD dlock run k -- true"),
+    (0, "dlock acquire k >id && SUDO_USER=alice dlock unlock --yes k && dlock history k | grep -q alice"),
+    (0, "NO_COLOR=1 dlock run k -- dlock status"),
+    (
+        0,
+        "unset DLOCK_STORE DLOCK_CONFIG; mkdir -p xdg/dlock; echo 'store = \"file:x\"' >xdg/dlock/config.toml
+         XDG_CONFIG_HOME=$PWD/xdg dlock run k -- test -e xdg/dlock/x/k.lock",
+    ),
+    (78, "DLOCK_STORE_FILE=url dlock run k -- true"),
+    (78, "DLOCK_STORE= dlock run k -- true"),
+    // Settings.
+    (
+        0,
+        "echo 'accept = [\"no-directory\"]' >config.toml
+         dlock --config config.toml doctor --json | tr -d ' ' | grep -q '\"accepted\":true'",
+    ),
+    (0, "printf 'store = \"file:x\"\\npinned = true\\n' >config.toml && dlock --config config.toml run k -- true"),
+    (78, "echo 'pinned = true' >config.toml && dlock --config config.toml run k -- true"),
+    (78, "unset DLOCK_STORE; : >config.toml; dlock --config config.toml status"),
+    (0, "echo file:$PWD/other | dlock --store-file /dev/stdin run k -- dlock run inner -- test -e other/inner.lock"),
+    (0, "echo file:other | iconv -f UTF-8 -t UTF-16 >url && dlock --store-file url run k -- test -e other/k.lock"),
+    // Stores.
+    (0, "dlock -S FILE:other run k -- test -e other/k.lock"),
+    (78, "dlock -S 'file:$HOME/locks' run k -- true"),
+];
+
+/// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
+const SERVER_LINES_0_2_0: &[(bool, i32, &str)] = &[
+    (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
+    (cfg!(feature = "mysql"), 69, "dlock -S 'mysql://u@/d?socket=socket' --store-timeout 0.1 run k -- true"),
+    (cfg!(feature = "mysql"), 0, "dlock -S 'mariadb://u@/d?socket=socket' setup --print | grep -q dlock_life"),
+    (
+        cfg!(feature = "postgres"),
+        0,
+        "PGHOST=$PWD PGPORT=7 dlock -S postgres://u@/d --store-timeout 0.1 status 2>&1 | grep -q \"$PWD/.s.PGSQL.7\"",
+    ),
+];
+
+/// Returns the lines of all released versions that this build can run. Another test checks that they contain every flag.
+pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
+    let old = LINES_0_1_0.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
+    let servers = SERVER_LINES_0_2_0.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
+    old.chain(LINES_0_2_0).copied().chain(servers)
+}
 
 /// Runs a script in a new directory, where `dlock` is this binary.
-fn run(binary: &str, script: &str) -> Done {
+pub(super) fn run(binary: &str, script: &str) -> Done {
     let store = Store::new();
     symlink(binary, store.path("dlock")).expect("a link to dlock");
     let path = std::env::var("PATH").unwrap_or_default();
@@ -126,182 +186,16 @@ fn run(binary: &str, script: &str) -> Done {
     finish(shell.stdin(Stdio::null()))
 }
 
+/// Checks the exit codes of all lines with a binary.
+pub(super) fn check_exit_codes(binary: &str) {
+    for (code, line) in lines() {
+        let done = run(binary, line);
+        // The shell converts a command's death by a signal into an exit code.
+        assert_eq!(done.status.code(), Some(code), "{line}\n{done:#?}");
+    }
+}
+
 #[test]
 fn released_command_lines_keep_their_exit_codes() {
-    let lines = LINES.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
-    for (code, line) in lines {
-        let done = run(DLOCK, line);
-        // The shell converts a command's death by a signal into an exit code.
-        assert_eq!(done.status.code(), Some(*code), "{line}\n{done:#?}");
-    }
-}
-
-/// Returns the flags that a help text lists, for example `-n` and `--nonblock`.
-fn flags(help: &str) -> BTreeSet<&str> {
-    let lines = help.lines().filter(|line| line.trim_start().starts_with('-'));
-    let names = |line| {
-        let words = str::split_whitespace(line).take_while(|word| word.starts_with('-'));
-        words.map(|word| word.trim_end_matches(','))
-    };
-    lines.flat_map(names).collect()
-}
-
-#[test]
-fn each_released_flag_is_tested_in_a_command_line() {
-    let Some(old) = released() else { return };
-    let help_flags = ["-h", "--help"];
-    let mut missing = Vec::new();
-    for verb in VERBS.split(' ') {
-        let help = finish(command(old).args([verb, "--help"])).stdout;
-        let (own, global) = help.split_once("Global options:").expect("a help text ends with the global options");
-        // The global options and `--help` are the same for all subcommands.
-        let named = if verb == "run" { &flags(own) | &flags(global) } else { flags(own) };
-        let lines: Vec<&str> = LINES.iter().map(|(_, line)| *line).filter(|line| line.contains(verb)).collect();
-        let is_there = |flag: &str| lines.iter().any(|line| line.split([' ', '\'']).any(|word| word == flag));
-        missing.extend(
-            named
-                .into_iter()
-                .filter(|flag| !is_there(flag) && !help_flags.contains(flag))
-                .map(|flag| format!("{verb} {flag}")),
-        );
-    }
-    assert_eq!(missing, Vec::<String>::new());
-}
-
-/// URLs from the manual, and the identity of the store for each. A run inside another run finds its lease by this
-/// identity.
-const URLS: &[(&str, &str)] = &[
-    ("file:/var/lib/locks", "file:/var/lib/locks"),
-    ("file:locks", "file:/here/locks"),
-    ("file:///var/lib/locks", "file:/var/lib/locks"),
-    ("redis://redis.example", "redis://redis.example:6379/0?prefix=dlock"),
-    ("redis://:secret@redis.example:6380/2", "redis://redis.example:6380/2?prefix=dlock"),
-    ("redis://user:se%40cret@Redis.Example/0?prefix=jobs", "redis://redis.example:6379/0?prefix=jobs"),
-    ("rediss://redis.example?ca=/ca.pem&cert=/c.pem&key=/k.pem", "redis://redis.example:6379/0?prefix=dlock"),
-    ("redis+unix:///run/redis.sock?db=3&user=u&password=p", "redis+unix:///run/redis.sock?db=3&prefix=dlock"),
-    (
-        "redis+sentinel://s1.example,s2.example:26380/locks",
-        "redis+sentinel://s1.example:26379,s2.example:26380/locks/0?prefix=dlock",
-    ),
-    (
-        "redis+sentinel://u:p@s1,s2,s3/locks/4?sentinel_user=s&sentinel_password=q",
-        "redis+sentinel://s1:26379,s2:26379,s3:26379/locks/4?prefix=dlock",
-    ),
-    ("rediss+sentinel://s1,s2/locks?sentinel_tls=no", "redis+sentinel://s1:26379,s2:26379/locks/0?prefix=dlock"),
-    ("redis+cluster://n1,n2:7000", "redis+cluster://n1:6379,n2:7000?prefix=dlock"),
-    ("rediss+cluster://u:p@n1,n2?wait_replicas=1", "redis+cluster://n1:6379,n2:6379?prefix=dlock"),
-    ("redis+ring://n1,n2:6380/1", "redis+ring://n1:6379,n2:6380/1?prefix=dlock"),
-    ("redis+ring://u:p@n1,v:q@n2", "redis+ring://n1:6379,n2:6379/0?prefix=dlock"),
-    ("redis+quorum://r1,r2,r3", "redis+quorum://r1:6379,r2:6379,r3:6379/0?prefix=dlock"),
-    ("rediss+quorum://u:p@r3,r2,r1/2?ca=/ca.pem", "redis+quorum://r1:6379,r2:6379,r3:6379/2?prefix=dlock"),
-    ("postgres://db.example/locks", "postgres://db.example:5432/locks?prefix=dlock"),
-    ("postgresql://user:secret@db.example:5433/locks?sslmode=require", "postgres://db.example:5433/locks?prefix=dlock"),
-    (
-        "postgres://user@h1,h2:5433/locks?target_session_attrs=read-write&prefix=ops.jobs",
-        "postgres://h1:5432,h2:5433/locks?prefix=ops.jobs",
-    ),
-    (
-        "postgres://user@/locks?host=/var/run/postgresql&port=5434",
-        "postgres:///var/run/postgresql/.s.PGSQL.5434/locks?prefix=dlock",
-    ),
-    (
-        "postgres://user@h/d?sslmode=verify-full&sslrootcert=/ca&sslcert=/c&sslkey=/k&channel_binding=disable&application_name=x&options=-cfoo%3D1&passfile=/p&connect_timeout=3&keepalives=1&gssencmode=disable",
-        "postgres://h:5432/d?prefix=dlock",
-    ),
-    ("nats://nats.example", "nats://nats.example:4222?prefix=dlock"),
-    (
-        "nats://user:secret@n1,n2:4223?replicas=3&prefix=jobs&domain=hub&storage=file",
-        "nats://n1:4222,n2:4223?prefix=jobs&domain=hub",
-    ),
-    ("nats://token@nats.example", "nats://nats.example:4222?prefix=dlock"),
-    ("nats://nats.example?creds=/user.creds", "nats://nats.example:4222?prefix=dlock"),
-    ("nats://nats.example?nkey=/user.nk", "nats://nats.example:4222?prefix=dlock"),
-    ("etcd://e1.example,e2.example:2380", "etcd://e1.example:2379,e2.example:2380?prefix=dlock"),
-    ("etcd://user:secret@e1?prefix=/team/locks", "etcd://e1:2379?prefix=/team/locks"),
-    ("etcds://e1?ca=/ca.pem&cert=/c.pem&key=/k.pem", "etcd://e1:2379?prefix=dlock"),
-    (
-        "rediss+sentinel://s1,s2/locks?sentinel_tls=yes&sentinel_ca=/a&sentinel_cert=/b&sentinel_key=/c",
-        "redis+sentinel://s1:26379,s2:26379/locks/0?prefix=dlock",
-    ),
-];
-
-#[test]
-fn released_urls_keep_their_identities() {
-    let features = [
-        ("redis", cfg!(feature = "redis")),
-        ("postgres", cfg!(feature = "postgres")),
-        ("nats", cfg!(feature = "nats")),
-        ("etcd", cfg!(feature = "etcd")),
-    ];
-    let is_known = |url: &str| features.iter().all(|(scheme, is_there)| *is_there || !url.starts_with(scheme));
-    for (url, identity) in URLS.iter().filter(|(url, _)| is_known(url)) {
-        let parsed = Url::parse(url, Path::new("/here")).unwrap_or_else(|error| panic!("{url}: {error}"));
-        assert_eq!(parsed.identity(), *identity, "{url}");
-    }
-}
-
-/// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
-/// hold time, and for runs.
-const DOCUMENTS: &str = "
-    dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
-    dlock acquire --json --note n held
-    dlock run --note n held -- true &
-    until dlock status held | grep -q waiting; do sleep 0.01; done
-    dlock status --json
-    timeout 1 dlock status --watch --json held
-    dlock unlock --yes held; wait
-    dlock history --json held
-    dlock history --json cooling
-    dlock run -n --report busy cooling -- true; cat busy
-    dlock run --report ran free -- true; cat ran
-    dlock run -v --log-format json free -- true 2>&1
-    dlock doctor --json
-";
-
-/// Adds the paths of all values in a JSON document to `found`, each with its type.
-fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
-    let kind = match value {
-        Value::Object(fields) => {
-            return fields.iter().for_each(|(name, value)| shape(value, &format!("{place}.{name}"), found));
-        }
-        Value::Array(items) => return items.iter().for_each(|item| shape(item, &format!("{place}[]"), found)),
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(_) => "number",
-        Value::String(_) => "text",
-    };
-    found.insert(format!("{place}: {kind}"));
-}
-
-#[test]
-fn all_released_json_fields_still_exist() {
-    let Some(old) = released() else { return };
-    let [old, new] = [old, DLOCK].map(|binary| {
-        let done = run(binary, DOCUMENTS);
-        let documents = serde_json::Deserializer::from_str(&done.stdout).into_iter::<Value>();
-        let shape = |document: serde_json::Result<Value>| {
-            let mut found = BTreeSet::new();
-            shape(&document.unwrap_or_else(|error| panic!("{error}: {done:#?}")), "", &mut found);
-            found
-        };
-        documents.map(shape).collect::<Vec<_>>()
-    });
-    assert_eq!((old.len(), new.len()), (10, 10));
-    for (old, new) in old.iter().zip(&new) {
-        let missing: Vec<&String> = old.difference(new).collect();
-        assert!(missing.is_empty(), "{missing:?} of {old:#?}");
-    }
-}
-
-#[test]
-fn all_released_metrics_still_exist() {
-    let Some(old) = released() else { return };
-    let [old, new] = [old, DLOCK].map(|binary| {
-        let done = run(binary, "dlock run k -- true; dlock acquire k >id; dlock metrics");
-        let name =
-            |line: &str| line.rsplit_once(' ').filter(|_| !line.starts_with("# HELP")).map(|(name, _)| name.to_owned());
-        done.stdout.lines().filter_map(name).collect::<BTreeSet<_>>()
-    });
-    assert!(old.len() > 20, "{old:#?}");
-    assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
+    check_exit_codes(DLOCK);
 }

@@ -1,0 +1,139 @@
+//! Compares the new binary with that of the latest release: its flags, its JSON fields and its metrics.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::command_lines::{check_exit_codes, lines, run};
+use super::released;
+use crate::support::{DLOCK, command, finish};
+
+/// The released subcommands.
+const VERBS: &str = "run status unlock pause resume fence acquire renew release check guard history metrics doctor setup \
+                     keys completions man";
+
+#[test]
+fn the_command_lines_are_those_of_the_released_version() {
+    if let Some(old) = released() {
+        check_exit_codes(old);
+    }
+}
+
+/// Returns the flags that a help text lists, for example `-n` and `--nonblock`.
+fn flags(help: &str) -> BTreeSet<&str> {
+    let lines = help.lines().filter(|line| line.trim_start().starts_with('-'));
+    let names = |line| {
+        let words = str::split_whitespace(line).take_while(|word| word.starts_with('-'));
+        words.map(|word| word.trim_end_matches(','))
+    };
+    lines.flat_map(names).collect()
+}
+
+#[test]
+fn each_released_flag_is_tested_in_a_command_line() {
+    let Some(old) = released() else { return };
+    let help_flags = ["-h", "--help"];
+    let mut missing = Vec::new();
+    for verb in VERBS.split(' ') {
+        let help = finish(command(old).args([verb, "--help"])).stdout;
+        let (own, global) = help.split_once("Global options:").expect("a help text ends with the global options");
+        // The global options and `--help` are the same for all subcommands.
+        let named = if verb == "run" { &flags(own) | &flags(global) } else { flags(own) };
+        let lines: Vec<&str> = lines().map(|(_, line)| line).filter(|line| line.contains(verb)).collect();
+        let is_there = |flag: &str| lines.iter().any(|line| line.split([' ', '\'']).any(|word| word == flag));
+        missing.extend(
+            named
+                .into_iter()
+                .filter(|flag| !is_there(flag) && !help_flags.contains(flag))
+                .map(|flag| format!("{verb} {flag}")),
+        );
+    }
+    assert_eq!(missing, Vec::<String>::new());
+}
+
+/// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
+/// hold time, for pauses, refusals and successes, and for runs. It contains what version 0.1.0 had, too.
+const DOCUMENTS: &str = "
+    dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
+    dlock acquire --json --note n held
+    dlock run --note n held -- true &
+    until dlock status held | grep -q waiting; do sleep 0.01; done
+    dlock status --json
+    timeout 1 dlock status --watch --json held
+    dlock run -n --note n held -- true
+    dlock history --json held
+    SUDO_USER=alice dlock unlock --yes --note n held; wait
+    dlock history --json held
+    dlock history --json cooling
+    dlock run -n --report busy cooling -- true; cat busy
+    dlock run --report ran free -- true; cat ran
+    dlock run -v --log-format json free -- true 2>&1
+    dlock run -n --log-format json cooling -- true 2>&1
+    dlock doctor --json
+    dlock -S file:new doctor --json --accept no-directory
+    dlock -S file:/dev/null/locks doctor --json
+    dlock run --report also free --also other -- sh -c 'kill $$'; cat also
+    dlock run --report done --once-per 1h free -- true; cat done
+    dlock history --json free
+    dlock acquire --slots 2 slots >id
+    SUDO_USER=alice dlock pause 'f*' --for 1h --note n
+    dlock status --all --json
+    dlock run -n --report paused free -- true; cat paused
+    dlock resume 'f*' --note n
+    dlock history --json free
+";
+
+/// The number of documents that this script prints.
+const DOCUMENT_COUNT: usize = 20;
+
+/// The fields whose values are fixed words.
+const WORDS: [&str; 8] = ["code", "event", "id", "level", "mode", "outcome", "reason", "severity"];
+
+/// Adds the paths of all values in a JSON document to `found`, each with its type or its fixed word.
+fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
+    let kind = match value {
+        Value::Object(fields) => {
+            return fields.iter().for_each(|(name, value)| shape(value, &format!("{place}.{name}"), found));
+        }
+        Value::Array(items) => return items.iter().for_each(|item| shape(item, &format!("{place}[]"), found)),
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(word) if WORDS.iter().any(|name| place.ends_with(&format!(".{name}"))) => word,
+        Value::String(_) => "text",
+    };
+    found.insert(format!("{place}: {kind}"));
+}
+
+#[test]
+fn all_released_json_fields_still_exist() {
+    let Some(old) = released() else { return };
+    let [old, new] = [old, DLOCK].map(|binary| {
+        let done = run(binary, DOCUMENTS);
+        let documents = serde_json::Deserializer::from_str(&done.stdout).into_iter::<Value>();
+        let shape = |document: serde_json::Result<Value>| {
+            let mut found = BTreeSet::new();
+            shape(&document.unwrap_or_else(|error| panic!("{error}: {done:#?}")), "", &mut found);
+            found
+        };
+        documents.map(shape).collect::<Vec<_>>()
+    });
+    assert_eq!((old.len(), new.len()), (DOCUMENT_COUNT, DOCUMENT_COUNT));
+    for (old, new) in old.iter().zip(&new) {
+        let missing: Vec<&String> = old.difference(new).collect();
+        assert!(missing.is_empty(), "{missing:?} of {old:#?}");
+    }
+}
+
+#[test]
+fn all_released_metrics_still_exist() {
+    let Some(old) = released() else { return };
+    let [old, new] = [old, DLOCK].map(|binary| {
+        let done = run(binary, "dlock run k -- true; dlock acquire k >id; dlock run -n k -- true; dlock metrics");
+        let name =
+            |line: &str| line.rsplit_once(' ').filter(|_| !line.starts_with("# HELP")).map(|(name, _)| name.to_owned());
+        done.stdout.lines().filter_map(name).collect::<BTreeSet<_>>()
+    });
+    assert!(old.iter().any(|name| name.contains("reason=\"held\"")), "{old:#?}");
+    assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
+}
