@@ -137,3 +137,10 @@ fn all_released_metrics_still_exist() {
     assert!(old.iter().any(|name| name.contains("reason=\"held\"")), "{old:#?}");
     assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
 }
+
+/// Creates the dumps in `tests/released/data/` with the released binary.
+#[test]
+#[ignore = "it overwrites the dumps"]
+fn write_dumps() {
+    super::data::write::write_all(released().expect("the released binary"));
+}

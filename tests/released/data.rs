@@ -1,26 +1,39 @@
-//! The new version reads all data that the released version has stored.
+//! The new version reads all data that the released versions have stored.
 //!
-//! `tests/released/data/` contains a dump of one store of each kind. When it was taken, some keys were held, some had
-//! waiters, and one was in its minimum hold time. Each dump also contains what the released binary printed then.
+//! `tests/released/data/VERSION/` contains a dump of one store of each kind. When it was taken, some keys were held, some
+//! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
+//! queue. Each dump also contains what the released binary printed then.
 
 mod dump;
+mod file;
+mod time;
+pub(super) mod write;
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Stdio;
 
 use dlock::model::{Key, Record};
 use serde_json::{Value, json};
 
-use self::dump::Dump;
-use super::released;
-use crate::support::{Running, finish};
+use self::dump::{Clients, Dump, items, text};
+use crate::support::Store;
 
-/// The length of the leases in the dumps.
-const LONG: &str = "50years";
+/// The latest released version.
+const LATEST: &str = "0.2.0";
 
-fn path(kind: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/released/data").join(kind).with_extension("json")
+/// The keys whose histories are in the dumps of that version.
+const HISTORIES: [&str; 6] = ["past", "held", "readers", "cooling", "also", "night/used"];
+
+/// The fields of holders, waiters and pauses that change as time passes. In etcd, ends come from the remaining time.
+const CHANGING: [&str; 4] = ["held_ms", "waiting_ms", "hold_until", "until"];
+
+fn path(version: &str, dump: &Dump) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/data/{version}/{}.json", dump.kind))
+}
+
+fn read(version: &str, dump: &Dump) -> Value {
+    let text = fs::read_to_string(path(version, dump)).expect("the dump is there");
+    serde_json::from_str(&text).expect("a dump is JSON")
 }
 
 /// Returns whether `new` contains all of `old`. It may have additional fields and list items.
@@ -36,92 +49,188 @@ fn contains_all(new: &Value, old: &Value) -> bool {
     }
 }
 
-/// Restores a dump, and checks that the new version finds everything in it.
-fn restores_completely(dump: &Dump) {
-    let Some(store) = (dump.start)() else { return };
-    let text = fs::read_to_string(path(dump.kind)).expect("the dump is there");
-    let data: Value = serde_json::from_str(&text).expect("a dump is JSON");
-    (dump.restore)(&store, &data["kept"]);
-    for record in (dump.records)(&store, &data["kept"]) {
-        let written: Value = serde_json::from_str(&record).expect("a record is JSON");
-        let key = Key::parse(written["key"].as_str().expect("a record contains its key")).expect("a key");
-        let read = Record::decode(&key, record.as_bytes()).expect("the record is valid");
-        let written_again = serde_json::from_slice(&read.encode()).expect("a record is JSON");
-        assert!(contains_all(&written_again, &written), "{written:#} {written_again:#}");
-    }
-    let told = &data["told"];
-    for (key, events) in told["history"].as_object().expect("the history is an object") {
-        let now: Value = serde_json::from_str(&store.run(&["history", "--json", key]).stdout).expect("JSON");
-        assert!(contains_all(&now["events"], events), "{key}: {events:#} {now:#}");
-    }
-    for key in ["held", "readers", "slots", "cooling", "deploy/prod é%"] {
-        let keys = told["status"]["keys"].as_array().expect("the status lists keys");
-        let mut before = keys.iter().find(|known| known["key"] == key).expect("the key was held").clone();
-        // These times have changed. In NATS, they start again when the messages are published again.
-        for holder in before["holders"].as_array_mut().expect("holders") {
-            holder
-                .as_object_mut()
-                .expect("a holder")
-                .retain(|name, _| !["held_ms", "hold_until", "until"].contains(&&**name));
-        }
-        let now = store.status(key);
-        assert!(contains_all(&now, &before), "{before:#} {now:#}");
-        store.run(&["run", "-n", key, "--", "true"]).says(75, &[key]);
-    }
-    let (lease, fence) = (told["lease"].as_str().expect("a lease id"), store.run(&["fence", "held"]).stdout);
-    store.run(&["renew", "held", lease]).is(0, "", "");
-    store.run(&["release", "held", lease]).is(0, "", "");
-    let next = store.run(&["run", "-n", "held", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
-    let number = |text: &str| text.trim().parse::<u64>().ok();
-    assert!(number(&next.stdout) > number(&fence), "{fence} {next:#?}");
+/// A store with the content of a dump.
+struct Restored {
+    /// What the released binary has printed.
+    told: Value,
+    _clients: Clients,
+    store: Store,
 }
 
-/// Creates tests that run a check on the dump of each kind of server.
-macro_rules! on_each_server {
-    ($check:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn redis() {
-            super::$check(&super::dump::REDIS);
+impl Restored {
+    /// Restores a dump, and checks that its records can be written again without a loss.
+    ///
+    /// Returns `None` if the server is not installed.
+    fn new(version: &str, dump: &Dump) -> Option<Self> {
+        let store = (dump.start)()?;
+        let mut data = read(version, dump);
+        time::move_to_present(&mut data);
+        let clients = (dump.restore)(&store, &data["kept"]);
+        for record in (dump.records)(&store, &data["kept"]) {
+            let written: Value = serde_json::from_str(&record).expect("a record is JSON");
+            let key = serde_json::from_value::<Key>(written["key"].clone()).expect("a record contains its key");
+            let read = Record::decode(&key, record.as_bytes()).expect("the record is valid");
+            let written_again = serde_json::from_slice(&read.encode()).expect("a record is JSON");
+            assert!(contains_all(&written_again, &written), "{written:#} {written_again:#}");
         }
+        Some(Self { told: data["told"].take(), _clients: clients, store })
+    }
 
-        #[cfg(feature = "postgres")]
-        #[test]
-        fn postgres() {
-            super::$check(&super::dump::POSTGRES);
+    fn json(&self, args: &[&str]) -> Value {
+        let done = self.store.run(args);
+        serde_json::from_str(&done.stdout).unwrap_or_else(|error| panic!("{error}: {done:#?}"))
+    }
+
+    fn check_histories(&self) {
+        for (key, before) in self.told["history"].as_object().expect("the history is an object") {
+            // The dumps of 0.1.0 contain only the events.
+            let before = if before.is_array() { json!({ "events": before }) } else { before.clone() };
+            let now = self.json(&["history", "--json", key]);
+            assert!(contains_all(&now, &before), "{key}: {before:#} {now:#}");
         }
+    }
 
-        #[cfg(feature = "nats")]
-        #[test]
-        fn nats() {
-            super::$check(&super::dump::NATS);
+    /// Checks the holders and waiters of all keys, and the pauses.
+    fn check_status(&self) {
+        let mut before = self.told["status"].clone();
+        before.as_object_mut().expect("an object").remove("store");
+        remove_changing_fields(&mut before);
+        let now = self.json(&["status", "--json"]);
+        assert!(contains_all(&now, &before), "{before:#} {now:#}");
+    }
+
+    /// Checks that the leases keep others out, and that a script can go on with its lease.
+    fn check_leases(&self) {
+        let store = &self.store;
+        for key in ["held", "readers", "slots", "cooling", "running", "deploy/prod é%"] {
+            store.run(&["run", "-n", key, "--", "true"]).says(75, &[key]);
         }
+        let (lease, fence) = (text(&self.told, "lease"), store.run(&["fence", "held"]).stdout);
+        store.run(&["renew", "held", lease]).is(0, "", "");
+        store.run(&["release", "held", lease]).is(0, "", "");
+        let next = store.run(&["run", "-n", "held", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
+        let number = |text: &str| text.trim().parse::<u64>().ok();
+        assert!(number(&next.stdout) > number(&fence), "{fence} {next:#?}");
+    }
 
-        #[cfg(feature = "etcd")]
+    /// Checks the facts that are no longer among the events of the key `done`.
+    fn check_success_and_unlock(&self) {
+        let history = self.json(&["history", "--json", "done"]);
+        let unlock = json!({ "event": "evicted", "by": { "note": "INC-3", "sudo_user": "alice" } });
+        assert!(
+            contains_all(&history, &json!({ "events": [unlock], "refused": [{ "reason": "done" }] })),
+            "{history:#}"
+        );
+        let once = |key| self.store.run(&["run", "-n", "--once-per", "30d", key, "--", "echo", "again"]);
+        once("done").says(75, &["'done' has succeeded "]);
+        // The success of a run does not count for a key of `--also`.
+        once("also").is(0, "again\n", "");
+    }
+
+    fn check_pauses(&self) {
+        let run = |key| self.store.run(&["run", "-n", key, "--", "echo", "free"]);
+        for (key, note) in [("paused", "'exact'"), ("night/used", "'pattern'"), ("night/new", "'pattern'")] {
+            run(key).says(75, &["is paused for 29days ", note]);
+        }
+        self.store.run(&["resume", "night/*", "paused"]).is(0, "", "");
+        for key in ["paused", "night/used", "night/new"] {
+            run(key).is(0, "free\n", "");
+        }
+    }
+
+    /// Checks that a change of the record keeps all waiters, and that no newcomer passes them.
+    fn check_long_queue(&self, dump: &Dump) {
+        let leases = || {
+            let status = self.store.status("queue");
+            items(&status["queue"]).iter().map(|waiter| waiter["lease"].clone()).collect::<Vec<_>>()
+        };
+        let (lease, before) = (text(&self.told, "queue_lease"), leases());
+        assert_eq!(before.len(), dump.queue.0);
+        self.store.run(&["renew", "--ttl", "60years", "queue", lease]).is(0, "", "");
+        assert_eq!(leases(), before);
+        self.store.run(&["release", "queue", lease]).is(0, "", "");
+        self.store.run(&["run", "-n", "queue", "--", "true"]).says(75, &["'queue'"]);
+    }
+}
+
+fn remove_changing_fields(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_changing_fields),
+        Value::Object(fields) => {
+            fields.retain(|name, _| !CHANGING.contains(&&**name));
+            fields.values_mut().for_each(remove_changing_fields);
+        }
+        _ => {}
+    }
+}
+
+fn reads_all_of_0_1_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.1.0", dump) else { return };
+    restored.check_histories();
+    restored.check_status();
+    restored.check_leases();
+}
+
+fn reads_all_of_0_2_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.2.0", dump) else { return };
+    restored.check_histories();
+    restored.check_status();
+    restored.check_leases();
+    restored.check_success_and_unlock();
+    restored.check_pauses();
+    restored.check_long_queue(dump);
+}
+
+/// Creates tests that run a check on the dumps of these servers.
+macro_rules! on_servers {
+    ($check:ident: $($server:ident)+) => { $(on_servers!(@$server $check);)+ };
+    (@redis $check:ident) => { on_servers!(@"redis" redis REDIS $check); };
+    (@postgres $check:ident) => { on_servers!(@"postgres" postgres POSTGRES $check); };
+    (@mysql $check:ident) => { on_servers!(@"mysql" mysql MYSQL $check); };
+    (@nats $check:ident) => { on_servers!(@"nats" nats NATS $check); };
+    (@etcd $check:ident) => { on_servers!(@"etcd" etcd ETCD $check); };
+    (@$feature:literal $name:ident $dump:ident $check:ident) => {
+        #[cfg(feature = $feature)]
         #[test]
-        fn etcd() {
-            super::$check(&super::dump::ETCD);
+        fn $name() {
+            super::$check(&super::dump::$dump);
         }
     };
 }
 
-mod what_the_released_version_stored_opens_whole {
-    #[test]
-    fn file() {
-        super::restores_completely(&super::dump::FILE);
-    }
+/// Creates tests that run a check on the dump of a lock directory.
+macro_rules! on_files {
+    ($check:ident) => {
+        #[test]
+        fn file() {
+            super::$check(&super::file::FILE);
+        }
 
-    on_each_server!(restores_completely);
+        #[test]
+        fn file_of_another_boot() {
+            super::$check(&super::file::FILE_OF_ANOTHER_BOOT);
+        }
+    };
+}
+
+mod what_version_0_1_0_stored_opens_whole {
+    on_files!(reads_all_of_0_1_0);
+    on_servers!(reads_all_of_0_1_0: redis postgres nats etcd);
+}
+
+mod what_version_0_2_0_stored_opens_whole {
+    on_files!(reads_all_of_0_2_0);
+    on_servers!(reads_all_of_0_2_0: redis postgres mysql nats etcd);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 fn reports_newer_records(dump: &Dump) {
     let Some(store) = (dump.start)() else { return };
-    let text = fs::read_to_string(path(dump.kind)).expect("the dump is there");
-    let mut data: Value = serde_json::from_str(&text).expect("a dump is JSON");
+    let mut data = read(LATEST, dump);
+    time::move_to_present(&mut data);
     raise_layout(&mut data["kept"]);
-    (dump.restore)(&store, &data["kept"]);
+    let _clients = (dump.restore)(&store, &data["kept"]);
     for args in [&["status"][..], &["status", "--json"], &["status", "held"], &["metrics"], &["doctor"]] {
         let done = store.run(args);
         let words = done.stdout.clone() + &done.stderr;
@@ -150,48 +259,5 @@ fn raise_layout(kept: &mut Value) {
 
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod what_a_later_version_stored_is_not_taken_for_nothing {
-    on_each_server!(reports_newer_records);
-}
-
-/// Creates the dumps with the released binary.
-#[test]
-#[ignore = "it overwrites the dumps"]
-fn write_dumps() {
-    let dumps = [
-        &dump::FILE,
-        #[cfg(feature = "redis")]
-        &dump::REDIS,
-        #[cfg(feature = "postgres")]
-        &dump::POSTGRES,
-        #[cfg(feature = "nats")]
-        &dump::NATS,
-        #[cfg(feature = "etcd")]
-        &dump::ETCD,
-    ];
-    for dump in dumps {
-        let store = (dump.start)().expect("its server is installed");
-        let old = released().expect("the released binary");
-        let run = |args: &[&str]| finish(store.dlock_of(old, args).stdin(Stdio::null())).stdout;
-        let start = |args: &[&str]| Running::start(&mut store.dlock_of(old, args));
-        run(&["run", "past", "--", "sh", "-c", "exit 3"]);
-        run(&["run", "--note", "déjà \"vu\"", "past", "--", "sh", "-c", "kill $$"]);
-        run(&["acquire", "past"]);
-        run(&["unlock", "--yes", "past"]);
-        let lease = run(&["acquire", "--ttl", LONG, "--note", "held", "held"]);
-        for options in [["-s", "readers"], ["-s", "readers"], ["--slots=3", "slots"], ["-q", "deploy/prod é%"]] {
-            run(&[&["acquire", "--ttl", LONG], &options[..]].concat());
-        }
-        run(&["run", "--min-hold", LONG, "cooling", "--", "true"]);
-        let mut holder = start(&["run", "running", "--", "sh", "-c", "echo ready; cat >/dev/null"]);
-        holder.await_line("ready");
-        let _waiter = start(&["run", "running", "--", "true"]);
-        store.await_waiting("running", 1);
-        let json = |args: &[&str]| serde_json::from_str::<Value>(&run(args)).expect("JSON");
-        let events = |key: &str| json(&["history", "--json", key])["events"].clone();
-        let history: Value =
-            ["past", "held", "readers", "cooling"].map(|key| (key.to_owned(), events(key))).into_iter().collect();
-        let told = json!({ "lease": lease.trim(), "status": json(&["status", "--json"]), "history": history });
-        let data = json!({ "told": told, "kept": (dump.save)(&store) });
-        fs::write(path(dump.kind), format!("{data:#}\n")).expect("the dump can be written");
-    }
+    on_servers!(reports_newer_records: redis postgres mysql nats etcd);
 }

@@ -1,15 +1,17 @@
-//! Saves the content of a store as JSON, and restores it.
+//! Saves the content of a store on a server as JSON, and restores it.
 
-use std::fs;
-use std::os::unix::fs::FileExt as _;
+use std::any::Any;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
+#[cfg(any(feature = "etcd", feature = "nats", feature = "redis"))]
+use serde_json::json;
 
 use crate::support::Store;
 #[cfg(any(feature = "etcd", feature = "nats", feature = "redis"))]
 use crate::support::has;
+
+/// The open files or connections that show a store that the clients in a dump are alive.
+pub(super) type Clients = Box<dyn Any>;
 
 /// The functions that save and restore one kind of store.
 pub(super) struct Dump {
@@ -20,57 +22,23 @@ pub(super) struct Dump {
     /// Returns the whole content of a store.
     pub(super) save: fn(&Store) -> Value,
     /// Writes this content to an empty store.
-    pub(super) restore: fn(&Store, &Value),
+    pub(super) restore: fn(&Store, &Value) -> Clients,
     /// Returns the JSON texts of all records, or nothing for stores with another record format.
     pub(super) records: fn(&Store, &Value) -> Vec<String>,
+    /// The number of waiters in the long queue, and the length of their notes.
+    pub(super) queue: (usize, usize),
+    /// Returns whether some waiters in this content are kept apart from the record.
+    pub(super) has_overflow: fn(&Value) -> bool,
 }
 
 /// Returns a field that is a text.
-fn text<'a>(value: &'a Value, name: &str) -> &'a str {
+pub(super) fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_else(|| panic!("there is no {name} in {value}"))
 }
 
-fn items(value: &Value) -> &[Value] {
+pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().expect("a list")
 }
-
-/// A lock directory. The dump contains the newest page of each file: a binary header, and the record as text.
-pub(super) const FILE: Dump = Dump {
-    kind: "file",
-    start: || Some(Store::new()),
-    save: |store| {
-        const HEADER: usize = 48;
-        let entries = fs::read_dir(store.path("locks")).expect("there are locks");
-        let page = |entry: std::io::Result<fs::DirEntry>| {
-            let path = entry.expect("it can be listed").path();
-            let bytes = fs::read(&path).expect("a key's file");
-            let slots = [0, 1 << 20].into_iter().filter(|at| bytes.get(at + 8..at + 16).is_some());
-            let generation = |at: &usize| u64::from_le_bytes(bytes[at + 8..at + 16].try_into().expect("8 bytes"));
-            let at = slots.max_by_key(generation).expect("it was written");
-            let length = u32::from_le_bytes(bytes[at + 40..at + 44].try_into().expect("4 bytes")) as usize;
-            let record = &bytes[at + HEADER..at + HEADER + length];
-            json!({
-                "file": path.file_name().expect("a name").to_str().expect("UTF-8"),
-                "at": at,
-                "header": BASE64_STANDARD.encode(&bytes[at..at + HEADER]),
-                "record": String::from_utf8_lossy(record),
-            })
-        };
-        let mut pages: Vec<Value> = entries.map(page).collect();
-        pages.sort_by_key(|page| page["file"].to_string());
-        pages.into()
-    },
-    restore: |store, kept| {
-        fs::create_dir(store.path("locks")).expect("an empty store");
-        for page in items(kept) {
-            let file = fs::File::create(store.path("locks").join(text(page, "file"))).expect("a file");
-            let mut bytes = BASE64_STANDARD.decode(text(page, "header")).expect("base64");
-            bytes.extend(text(page, "record").as_bytes());
-            file.write_all_at(&bytes, page["at"].as_u64().expect("a number")).expect("there is room");
-        }
-    },
-    records: |_, kept| items(kept).iter().map(|page| text(page, "record").to_owned()).collect(),
-};
 
 /// A Redis server. The dump contains each key with its type and its content.
 #[cfg(feature = "redis")]
@@ -107,9 +75,12 @@ pub(super) const REDIS: Dump = Dump {
             }
             store.server().ask(&[&[command, text(content, "key")], &words[..]].concat());
         }
+        Box::new(())
     },
     // The lock script stores a record as the fields of a hash.
     records: |_, _| Vec::new(),
+    queue: (3, 1),
+    has_overflow: |kept| items(kept).iter().any(|content| content["key"] == "dlock:{queue}:queue"),
 };
 
 /// A PostgreSQL database. The dump contains the statements that create its tables.
@@ -130,9 +101,53 @@ pub(super) const POSTGRES: Dump = Dump {
     restore: |store, kept| {
         let lines: Vec<&str> = items(kept).iter().filter_map(Value::as_str).collect();
         store.postgres().ask(&lines.join("\n"));
+        Box::new(())
     },
     records: |store, _| store.sql("SELECT record FROM TABLE").lines().map(str::to_owned).collect(),
+    queue: (67, 1),
+    has_overflow: |kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'")),
 };
+
+/// A `MySQL` database. The dump contains the statements that create its tables.
+#[cfg(feature = "mysql")]
+pub(super) const MYSQL: Dump = Dump {
+    kind: "mysql",
+    start: || {
+        use crate::support::mysql::{Server, has_mysql};
+        has_mysql().then(|| Store::on_own_mysql(Server::start(&[])))
+    },
+    save: |store| {
+        let ask = |sql: &str| {
+            let done = crate::support::finish(store.mysql_client().args(["--raw", UTF_8, "-e", sql]));
+            assert!(done.status.success(), "{done:#?}");
+            done.stdout
+        };
+        let mut statements = Vec::new();
+        for (table, columns) in [("dlock", "version, QUOTE(record)"), ("dlock_life", "QUOTE(lease), until")] {
+            let creation = ask(&format!("SHOW CREATE TABLE {table}"));
+            statements.push(creation.split_whitespace().skip(1).collect::<Vec<_>>().join(" "));
+            let rows = ask(&format!("SELECT CONCAT_WS(', ', QUOTE(name), {columns}) FROM {table}"));
+            statements.extend(rows.lines().map(|row| format!("INSERT INTO {table} VALUES ({row})")));
+        }
+        statements.into()
+    },
+    restore: |store, kept| {
+        let statements: Vec<&str> = items(kept).iter().filter_map(Value::as_str).collect();
+        crate::support::finish(store.mysql_client().args([UTF_8, "-e", &statements.join(";\n")])).is(0, "", "");
+        Box::new(())
+    },
+    records: |store, _| {
+        let done =
+            crate::support::finish(store.mysql_client().args(["--raw", UTF_8, "-e", "SELECT record FROM dlock"]));
+        done.stdout.lines().map(str::to_owned).collect()
+    },
+    queue: (67, 1),
+    has_overflow: |kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'")),
+};
+
+/// The option that keeps the client of `MySQL` from choosing a character set by the locale.
+#[cfg(feature = "mysql")]
+const UTF_8: &str = "--default-character-set=utf8mb4";
 
 /// A NATS bucket. The dump contains its settings and its messages.
 #[cfg(feature = "nats")]
@@ -143,6 +158,7 @@ pub(super) const NATS: Dump = Dump {
         has(NATS).then(|| Store::on_own_nats(Server::start(NATS, "")))
     },
     save: |store| {
+        use base64::prelude::{BASE64_STANDARD, Engine as _};
         let bucket = store.bucket();
         let mut client = bucket.client();
         let info = client.api(&format!("STREAM.INFO.{}", bucket.stream()), &json!({}));
@@ -169,12 +185,31 @@ pub(super) const NATS: Dump = Dump {
             let kept = client.publish(text(message, "subject"), &headers, text(message, "payload").as_bytes());
             assert!(kept["seq"].is_u64(), "{kept}");
         }
+        Box::new(listen_as_waiters(store, kept))
     },
     records: |_, kept| {
         let records = items(&kept["messages"]).iter().filter(|message| text(message, "subject").contains(".key."));
         records.map(|message| text(message, "payload").to_owned()).collect()
     },
+    queue: (19, 1),
+    has_overflow: |kept| items(&kept["messages"]).iter().any(|message| text(message, "subject").contains(".more.")),
 };
+
+/// Returns a connection for each waiter in an overflow queue. It listens on the subjects where the waiter has listened.
+#[cfg(feature = "nats")]
+fn listen_as_waiters(store: &Store, kept: &Value) -> Vec<impl Any + use<>> {
+    use sha2::{Digest as _, Sha256};
+    let entries = items(&kept["messages"]).iter().filter(|message| text(message, "subject").contains(".more."));
+    let waiters = entries.filter_map(|entry| serde_json::from_str(text(entry, "payload").split_once(' ')?.1).ok());
+    let listen = |waiter: Value| {
+        let digest = Sha256::digest(text(&waiter, "lease"));
+        let name = u128::from_be_bytes(digest[..16].try_into().expect("16 bytes"));
+        let mut client = store.bucket().client();
+        client.subscribe(&format!("dlock.dlock.to.{name:032x}.*"));
+        client
+    };
+    waiters.map(listen).collect()
+}
 
 /// A prefix in etcd. The dump contains the keys, each with the remaining time of its lease.
 #[cfg(feature = "etcd")]
@@ -198,13 +233,18 @@ pub(super) const ETCD: Dump = Dump {
         use crate::support::etcd::client::{ask, encoded};
         let host = store.etcd().host();
         for entry in items(kept) {
-            let lease = entry["ttl"].as_str().map(|ttl| ask(host, "lease/grant", &json!({ "TTL": ttl }))["ID"].clone());
+            let ttl = entry["ttl"].as_str().map(|ttl| ttl.parse().expect("seconds"));
+            let ttl = ttl.map(|ttl: u64| ttl.max(super::time::RESPITE.as_secs()));
+            let lease = ttl.map(|ttl| ask(host, "lease/grant", &json!({ "TTL": ttl }))["ID"].clone());
             let (key, value) = (encoded(text(entry, "key")), encoded(text(entry, "value")));
             ask(host, "kv/put", &json!({ "key": key, "value": value, "lease": lease.unwrap_or(json!(0)) }));
         }
+        Box::new(())
     },
     records: |_, kept| {
         let records = items(kept).iter().filter(|entry| text(entry, "key").ends_with("/record"));
         records.map(|entry| text(entry, "value").to_owned()).collect()
     },
+    queue: (11, 1),
+    has_overflow: |kept| items(kept).iter().any(|entry| text(entry, "key").contains("/overflow/")),
 };

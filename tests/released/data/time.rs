@@ -1,0 +1,73 @@
+//! Moves the times in a dump to the present, so that its age does not matter.
+//!
+//! A pause and a success count for at most 30 days, and a waiter for seconds. Only digits change, and no text changes its
+//! length.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::Value;
+
+/// The number of digits of a timestamp in microseconds, until the year 2286.
+const DIGITS: usize = 16;
+
+/// The time that a slow machine may need for a test. Waiters and running holders in a dump live longer by this time.
+pub(super) const RESPITE: Duration = Duration::from_secs(3600);
+
+/// No event in a dump is later than its last request by this time, and nothing that lives ends sooner.
+const LAST_EVENT: Duration = Duration::from_secs(5);
+
+/// Smaller numbers than the time this long before a dump are no timestamps. They are durations, for example.
+const FIRST_EVENT: Duration = Duration::from_secs(86_400);
+
+/// Changes a dump as if it had just been taken. Fencing tokens are timestamps, so they change, too.
+pub(super) fn move_to_present(data: &mut Value) {
+    let keys = data["told"]["status"]["keys"].as_array().expect("the status lists keys");
+    let clients = keys.iter().flat_map(|key| [&key["holders"], &key["queue"]]).filter_map(Value::as_array).flatten();
+    let requests = clients.filter_map(|client| humantime::parse_rfc3339(client["since"].as_str()?).ok());
+    let taken = since_epoch(requests.max().expect("a key was held"));
+    // Whole seconds keep the fractions that the released binary has printed.
+    let [then, now] = [taken + LAST_EVENT, since_epoch(SystemTime::now())].map(|time| time.as_secs());
+    let moved = |time: Duration| {
+        let since_first = time.checked_sub(Duration::from_secs(then).saturating_sub(FIRST_EVENT))?;
+        let ends_soon = (taken + LAST_EVENT..taken + RESPITE).contains(&time);
+        let respite = if ends_soon { RESPITE } else { Duration::ZERO };
+        Some(Duration::from_secs(now).saturating_sub(FIRST_EVENT) + since_first + respite)
+    };
+    replace_times(data, &moved);
+}
+
+fn since_epoch(time: SystemTime) -> Duration {
+    time.duration_since(UNIX_EPOCH).expect("it is after 1970")
+}
+
+/// Replaces all times in a value. `moved` returns `None` for a number that is no time.
+fn replace_times(value: &mut Value, moved: &dyn Fn(Duration) -> Option<Duration>) {
+    let micros = |number: u64| u64::try_from(moved(Duration::from_micros(number))?.as_micros()).ok();
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| replace_times(item, moved)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| replace_times(field, moved)),
+        Value::Number(number) => {
+            if let Some(new) = number.as_u64().and_then(micros) {
+                *number = new.into();
+            }
+        }
+        Value::String(text) => {
+            *text = match humantime::parse_rfc3339(text).ok().map(since_epoch).and_then(moved) {
+                Some(time) => humantime::format_rfc3339_millis(UNIX_EPOCH + time).to_string(),
+                None => replace_timestamps(text, &micros),
+            };
+        }
+        Value::Null | Value::Bool(_) => {}
+    }
+}
+
+/// Replaces the words of a text that are timestamps. They may have leading zeros.
+fn replace_timestamps(text: &str, micros: &dyn Fn(u64) -> Option<u64>) -> String {
+    let is_separator = |character: char| !character.is_ascii_alphanumeric();
+    let replace = |part: &str| {
+        let word = part.trim_end_matches(is_separator);
+        let new = word.parse().ok().filter(|_| word.trim_start_matches('0').len() == DIGITS).and_then(micros);
+        new.map_or_else(|| part.to_owned(), |new| format!("{new:0width$}{}", &part[word.len()..], width = word.len()))
+    };
+    text.split_inclusive(is_separator).map(replace).collect()
+}

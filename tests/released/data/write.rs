@@ -1,0 +1,153 @@
+//! Fills a store of each kind with the released binary, and writes the dumps.
+
+use std::fs;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+
+use super::dump::Dump;
+use super::{HISTORIES, LATEST, file, path};
+use crate::support::{Running, Store, finish};
+
+/// The length of the leases in the dumps.
+const LONG: &str = "50years";
+
+/// The number of runs whose events fill a history.
+const RUNS_IN_HISTORY: usize = 16;
+
+/// The length from which on a list or an object in a dump has a line for each entry.
+const LONG_LINE: usize = 600;
+
+/// The released binary on a store.
+struct Release<'a> {
+    store: &'a Store,
+    binary: &'a str,
+}
+
+/// Overwrites the dumps of the latest release. `binary` is the binary of that release.
+pub(in crate::released) fn write_all(binary: &str) {
+    let dumps = [
+        &file::FILE,
+        #[cfg(feature = "redis")]
+        &super::dump::REDIS,
+        #[cfg(feature = "postgres")]
+        &super::dump::POSTGRES,
+        #[cfg(feature = "mysql")]
+        &super::dump::MYSQL,
+        #[cfg(feature = "nats")]
+        &super::dump::NATS,
+        #[cfg(feature = "etcd")]
+        &super::dump::ETCD,
+    ];
+    for dump in dumps {
+        let store = (dump.start)().expect("its server is installed");
+        let release = Release { store: &store, binary };
+        assert_eq!(release.run(0, &["--version"]), format!("dlock {LATEST}\n"));
+        let data = release.fill_and_save(dump);
+        fs::write(path(LATEST, dump), format(&data, "") + "\n").expect("the dump can be written");
+    }
+}
+
+impl Release<'_> {
+    /// Returns what the binary prints for a full store (`told`), and the content of that store (`kept`).
+    fn fill_and_save(&self, dump: &Dump) -> Value {
+        self.write_histories();
+        let lease = self.write_leases();
+        self.write_pauses();
+        let queue_lease = self.run(0, &["acquire", "--ttl", LONG, "queue"]);
+        let _clients = self.start_clients(dump.queue);
+        let json = |args: &[&str]| serde_json::from_str::<Value>(&self.run(0, args)).expect("JSON");
+        let mut status = json(&["status", "--json"]);
+        let keys = status["keys"].as_array_mut().expect("the status lists keys");
+        let long = keys.iter_mut().find(|key| key["key"] == "queue").expect("the key is held");
+        // These fields tell the waiters apart. The key `running` has a waiter with all fields.
+        for waiter in long["queue"].as_array_mut().expect("a queue") {
+            waiter.as_object_mut().expect("a waiter").retain(|name, _| ["lease", "since"].contains(&&**name));
+        }
+        let histories = HISTORIES.map(|key| {
+            let mut history = json(&["history", "--json", key]);
+            history.as_object_mut().expect("an object").remove("store");
+            (key, history)
+        });
+        let history: Value = histories.into_iter().collect();
+        let told =
+            json!({ "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history });
+        let kept = (dump.save)(self.store);
+        assert!((dump.has_overflow)(&kept), "the queue in {} is too short", dump.kind);
+        json!({ "told": told, "kept": kept })
+    }
+
+    fn write_histories(&self) {
+        self.run(3, &["run", "past", "--", "sh", "-c", "exit 3"]);
+        let killed = ["run", "--note", "déjà \"vu\"", "past", "--", "sh", "-c", "kill $$"];
+        finish(self.store.dlock_of(self.binary, &killed).stdin(Stdio::null()));
+        self.run(0, &["acquire", "past"]);
+        self.run(0, &["unlock", "--yes", "--note", "INC-1", "past"]);
+        self.run(0, &["pause", "past", "--for", "1h"]);
+        self.run(0, &["resume", "past", "--note", "INC-2"]);
+        // Failed runs push the unlock and the success out of the events, so that they are only in their own fields.
+        self.run(0, &["acquire", "done"]);
+        self.run(0, &["unlock", "--yes", "--note", "INC-3", "done"]);
+        self.run(0, &["run", "--once-per", "30d", "done", "--also", "also", "--", "true"]);
+        for _ in 0..RUNS_IN_HISTORY {
+            self.run(1, &["run", "done", "--", "false"]);
+        }
+        self.run(75, &["run", "--once-per", "30d", "done", "--", "true"]);
+    }
+
+    /// Returns the id of the lease of the key `held`.
+    fn write_leases(&self) -> String {
+        let lease = self.run(0, &["acquire", "--ttl", LONG, "--note", "held", "held"]);
+        self.run(75, &["run", "-n", "--note", "refused", "held", "--", "true"]);
+        for options in [["-s", "readers"], ["-s", "readers"], ["--slots=3", "slots"], ["-q", "deploy/prod é%"]] {
+            self.run(0, &[&["acquire", "--ttl", LONG], &options[..]].concat());
+        }
+        self.run(0, &["run", "--min-hold", LONG, "cooling", "--", "true"]);
+        lease
+    }
+
+    fn write_pauses(&self) {
+        self.run(0, &["run", "night/used", "--", "true"]);
+        self.run(0, &["pause", "night/*", "--for", "30d", "--note", "pattern"]);
+        self.run(0, &["pause", "paused", "--for", "30d", "--note", "exact"]);
+        self.run(75, &["run", "-n", "night/used", "--", "true"]);
+    }
+
+    /// Starts a holder with one waiter, and the waiters of the long queue.
+    fn start_clients(&self, (waiters, note_length): (usize, usize)) -> Vec<Running> {
+        let start = |args: &[&str]| Running::start(&mut self.store.dlock_of(self.binary, args));
+        let mut holder = start(&["run", "running", "--", "sh", "-c", "echo ready; cat >/dev/null"]);
+        holder.await_line("ready");
+        let mut clients = vec![holder, start(&["run", "running", "--", "true"])];
+        self.store.await_waiting("running", 1);
+        let note = "n".repeat(note_length);
+        for count in 1..=waiters {
+            clients.push(start(&["run", "queue", "--note", &note, "--", "true"]));
+            self.store.await_waiting("queue", count);
+        }
+        clients
+    }
+
+    /// Runs the binary as a user behind sudo, checks its exit code, and returns its stdout.
+    #[track_caller]
+    fn run(&self, code: i32, args: &[&str]) -> String {
+        let done = finish(self.store.dlock_of(self.binary, args).env("SUDO_USER", "alice").stdin(Stdio::null()));
+        assert_eq!(done.status.code(), Some(code), "{args:?}: {done:#?}");
+        done.stdout
+    }
+}
+
+/// Returns a value as JSON, with about one entry in each line.
+fn format(value: &Value, indent: &str) -> String {
+    let (compact, inner) = (value.to_string(), format!("{indent} "));
+    let (entries, [open, close]): (Vec<String>, _) = match value {
+        _ if compact.len() < LONG_LINE => return compact,
+        Value::Array(items) => (items.iter().map(|item| format(item, &inner)).collect(), ['[', ']']),
+        Value::Object(fields) => {
+            let field = |(name, field): (&String, _)| format!("{}:{}", json!(name), format(field, &inner));
+            (fields.iter().map(field).collect(), ['{', '}'])
+        }
+        _ => return compact,
+    };
+    format!("{open}\n{inner}{}\n{indent}{close}", entries.join(&format!(",\n{inner}")))
+}
