@@ -243,9 +243,8 @@ fn the_example_query_on_the_table_returns_the_holder() {
     }
     let store = Store::on_postgres();
     let _holder = store.hold("k");
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux has it");
     let question = sql("json_array_length").replace("FROM dlock", "FROM TABLE");
-    assert_eq!(store.sql(&question), format!("k|{}", host.trim()));
+    assert_eq!(store.sql(&question), format!("k|{}", crate::support::host_name()));
 }
 
 #[cfg(feature = "mysql")]
@@ -256,9 +255,8 @@ fn the_example_query_on_the_table_of_mysql_returns_the_holder() {
     }
     let store = Store::on_mysql();
     let _holder = store.hold("k");
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux has it");
     let question = sql("JSON_LENGTH").replace("FROM dlock", "FROM $T");
-    assert_eq!(store.mysql_sql(&question), format!("k\t{}", host.trim()));
+    assert_eq!(store.mysql_sql(&question), format!("k\t{}", crate::support::host_name()));
 }
 
 #[cfg(feature = "redis")]

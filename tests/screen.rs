@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Running, Store, command, on_all_ordered_stores, on_file_and_redis};
+use crate::support::{DLOCK, Running, Store, command, host_name, on_all_ordered_stores, on_file_and_redis};
 
 on_all_ordered_stores![status_watch_updates_its_table,];
 
@@ -28,10 +28,15 @@ fn on_terminal(store: &Store, columns: u16, args: &[&str]) -> Terminal {
     Terminal::start_sized(store, dlock.args(args), 24, columns)
 }
 
+/// Returns the width of a terminal that has this many columns beside the name of this host.
+fn beside_host(columns: u16) -> u16 {
+    columns + u16::try_from(host_name().len()).expect("a host name is short")
+}
+
 fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store) {
     let holder = store.holding("deploy", &["--note", "build 41"], "echo ready; cat >/dev/null");
     let other = store.waiting("deploy", &[], "true");
-    let mut terminal = on_terminal(store, 120, &["run", "deploy", "--", "echo", "got it"]);
+    let mut terminal = on_terminal(store, beside_host(120), &["run", "deploy", "--", "echo", "got it"]);
     let line = terminal.await_screen(|screen| screen.contains("waiting 1s"));
     let holder_text = format!("pid {} (", holder.child.id());
     assert!(line.starts_with("dlock: held by "), "{line}");
@@ -48,7 +53,7 @@ fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store
 
 fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     let holder = store.holding("deploy/prod", &["--note", &"long ".repeat(30)], "echo ready; cat >/dev/null");
-    let mut terminal = on_terminal(store, 80, &["run", "deploy/prod", "--", "true"]);
+    let mut terminal = on_terminal(store, beside_host(80), &["run", "deploy/prod", "--", "true"]);
     let one_row = |screen: &str| screen.lines().filter(|line| !line.is_empty()).count() == 1;
     // Who holds the key comes first. The note is cut.
     let is_complete =
@@ -59,24 +64,24 @@ fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     let narrow =
         terminal.await_screen(|screen| screen.lines().all(|line| line.chars().count() < 40) && one_row(screen));
     assert!(narrow.starts_with("dlock: held by "), "{narrow}");
-    terminal.resize(24, 80);
+    terminal.resize(24, beside_host(80));
     terminal.await_screen(is_complete);
 }
 
 fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     let holder = store.hold("k");
     // The wait ends with a signal, with its time limit, and with the grant of the key.
-    let mut terminal = on_terminal(store, 80, &["run", "k", "--", "true"]);
+    let mut terminal = on_terminal(store, beside_host(80), &["run", "k", "--", "true"]);
     terminal.await_screen(|screen| screen.contains("waiting"));
     terminal.types("\u{3}");
     terminal.ends();
     assert!(matches!(&*terminal.screen(), "" | "^C"), "{}", terminal.screen());
-    let mut terminal = on_terminal(store, 160, &["run", "-w", "2s", "k", "--", "true"]);
+    let mut terminal = on_terminal(store, beside_host(160), &["run", "-w", "2s", "k", "--", "true"]);
     terminal.await_screen(|screen| screen.contains("waiting"));
     assert_rule_eq!(terminal.ends().code(), Some(75));
     let screen = terminal.screen();
     assert!(screen.starts_with("dlock: 'k' is held by ") && screen.lines().count() == 1, "{screen}");
-    let mut terminal = on_terminal(store, 80, &["acquire", "k"]);
+    let mut terminal = on_terminal(store, beside_host(80), &["acquire", "k"]);
     terminal.await_screen(|screen| screen.contains("waiting"));
     holder.finish().is(0, "", "");
     assert!(terminal.ends().success());
@@ -86,10 +91,12 @@ fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
 
 fn the_progress_line_respects_quiet_json_and_dumb_terminals(store: &Store) {
     let holder = store.hold("k");
-    let mut quiet = on_terminal(store, 80, &["run", "-q", "k", "--", "true"]);
-    let mut json = on_terminal(store, 80, &["run", "--log-format", "json", "k", "--", "true"]);
+    let mut quiet = on_terminal(store, beside_host(80), &["run", "-q", "k", "--", "true"]);
+    let mut json = on_terminal(store, beside_host(80), &["run", "--log-format", "json", "k", "--", "true"]);
     let mut dumb = Terminal::start(store, command(DLOCK).args(["run", "k", "--", "true"]).env("TERM", "dumb"));
-    let mut plain = Terminal::start(store, command(DLOCK).args(["run", "k", "--", "true"]).env("NO_COLOR", "1"));
+    let mut plain = command(DLOCK);
+    plain.args(["run", "k", "--", "true"]).env("NO_COLOR", "1");
+    let mut plain = Terminal::start_sized(store, &mut plain, 24, beside_host(80));
     store.await_waiting("k", 4);
     plain.await_screen(|screen| screen.contains("waiting 1s"));
     holder.finish().is(0, "", "");

@@ -78,9 +78,8 @@ fn mask(text: &str, start: &str, matches: fn(char) -> bool, mask: &str) -> Strin
 
 /// Masks hosts, process ids, users, durations, leases, fences and stores in messages.
 fn masked_line(store: &Store, line: &str) -> String {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux has it");
     let user = std::env::var("USER").ok().filter(|user| !user.is_empty());
-    let line = line.replace(&format!("{} pid", host.trim()), "HOST pid");
+    let line = line.replace(&format!("{} pid", crate::support::host_name()), "HOST pid");
     let line = mask(&line, "HOST pid ", |c| c.is_ascii_digit(), "PID");
     let line = mask(&line, "PID (", |c| c != ')', "USER");
     let line = user.map_or(line.clone(), |user| line.replace(&format!("({user})"), "(USER)"));

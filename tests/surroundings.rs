@@ -80,8 +80,10 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
     let accounts = fs::read_to_string("/etc/passwd").expect("there are accounts");
     fs::write(store.path("passwd"), format!("{accounts}sudoer:*:{ALICE}:{ALICE}::/:/bin/sh\n")).expect("a file");
     fs::write(store.path("sudoers"), "sudoer ALL=(ALL) NOPASSWD: ALL\n").expect("a file");
+    // sudo looks up the name of the host, and complains if it is unknown.
+    fs::write(store.path("hosts"), format!("127.0.0.1 localhost {}\n", crate::support::host_name())).expect("a file");
     let script = "mount --make-rprivate / && mount --bind passwd /etc/passwd && mount --bind sudoers /etc/sudoers &&
-        exec \"$@\"";
+        mount --bind hosts /etc/hosts && exec \"$@\"";
     let user = crate::users::user(store, ALICE, ALICE, args);
     let mut unshared = command("unshare");
     // The first two words set the parent-death signal.

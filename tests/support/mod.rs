@@ -64,7 +64,7 @@ use assert_cmd::assert::Assert;
 use harness::observe;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, gethostname};
 use tempfile::TempDir;
 
 use self::shared::start_shared;
@@ -582,6 +582,11 @@ pub(crate) fn await_number(path: &Path) -> i32 {
         number.is_some()
     });
     number.expect("the condition was met")
+}
+
+/// Returns the name of this host.
+pub(crate) fn host_name() -> String {
+    gethostname().expect("a host has a name").to_string_lossy().into_owned()
 }
 
 /// Returns whether a process exists and still runs. Zombies and exiting processes do not count.
