@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 
-use crate::released::released;
+use crate::released::version_0_1_0;
 use crate::support::journal::Journal;
 use crate::support::mysql::{Server as Mysql, has_mysql};
 use crate::support::nats::{NATS, Server as Nats};
@@ -76,7 +76,7 @@ macro_rules! on_each_store {
 
 mod on_a_calm_machine {
     use super::{
-        clients_of_the_released_version_do_not_leave_others_behind, readers_of_a_very_long_queue_share_the_key, store,
+        clients_of_0_1_0_do_not_leave_others_behind, readers_of_a_very_long_queue_share_the_key, store,
         the_last_living_waiters_of_a_very_long_queue_get_the_key, waiters_of_a_very_long_queue_get_the_key_in_order,
         waiters_that_die_or_leave_do_not_delay_a_very_long_queue,
     };
@@ -89,9 +89,10 @@ mod on_a_calm_machine {
     ];
 
     #[test]
-    fn clients_of_both_versions_share_a_very_long_queue() {
+    #[ignore = "it needs version 0.1.0"]
+    fn clients_of_0_1_0_share_a_very_long_queue() {
         for kind in ["postgres", "nats"] {
-            store(kind).iter().for_each(clients_of_the_released_version_do_not_leave_others_behind);
+            store(kind).iter().for_each(clients_of_0_1_0_do_not_leave_others_behind);
         }
     }
 
@@ -165,9 +166,9 @@ fn readers_of_a_very_long_queue_share_the_key(store: &Store) {
     }
 }
 
-/// Clients of the released version do not know the overflow queue, and move no waiter from there to the record.
-fn clients_of_the_released_version_do_not_leave_others_behind(store: &Store) {
-    let Some(old) = released() else { return };
+/// Clients of version 0.1.0 do not know the overflow queue, and move no waiter from there to the record.
+fn clients_of_0_1_0_do_not_leave_others_behind(store: &Store) {
+    let old = version_0_1_0();
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, old, ("old", RECORD));

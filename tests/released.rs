@@ -1,7 +1,7 @@
 //! Compatibility with the releases 0.1.0 (commit e6c9f06) and 0.2.0 (commit d865ae4): their data, their command lines and
 //! their public Rust names.
 //!
-//! Only `binary` and `versions` need the binary of the latest release. `tests/run --all` builds it, and also runs the tests
+//! Only `binary` and `versions` need the binary of the latest release. `tests/run --rest` builds it, and also runs the tests
 //! of that release against the new binary.
 
 mod binary;
@@ -30,7 +30,13 @@ static RELEASED: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Returns the released binary. If it was not built, the test is skipped by name.
-pub(crate) fn released() -> Option<&'static str> {
+fn released() -> Option<&'static str> {
     let binary = RELEASED.as_str();
     (!binary.is_empty() || skipped("the released binary was not built: 'tests/run --all' does that")).then_some(binary)
+}
+
+/// Returns the binary of version 0.1.0, which knows no overflow queues. The tests that need it only run by name.
+#[cfg(any(feature = "etcd", feature = "nats", all(feature = "mysql", feature = "postgres")))]
+pub(crate) fn version_0_1_0() -> &'static str {
+    std::env::var("DLOCK_0_1_0").expect("DLOCK_0_1_0 is the path of a dlock of commit e6c9f06").leak()
 }

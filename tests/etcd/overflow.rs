@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::released::released;
+use crate::released::version_0_1_0;
 use crate::support::etcd::ETCD;
 use crate::support::etcd::client::all_under;
 use crate::support::{DLOCK, Running, Store, has, wait_for};
@@ -119,12 +119,16 @@ fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
 }
 
 #[test]
-fn waiters_move_up_although_the_released_version_does_not_move_them() {
-    let Some(old) = released().filter(|_| has(ETCD)) else { return };
+#[ignore = "it needs version 0.1.0"]
+fn waiters_move_up_although_0_1_0_does_not_move_them() {
+    if !has(ETCD) {
+        return;
+    }
+    let old = version_0_1_0();
     let store = Store::on_etcd(ETCD);
     let holder = store.hold("k");
     let mut waiters = Vec::new();
-    // If more of them start at once on a slow machine, the released version gives up.
+    // If more of them start at once on a slow machine, version 0.1.0 gives up.
     while waiters.len() < ROOM {
         waiters.extend(wait(&store, old, 4));
         store.await_waiting("k", waiters.len());

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 
-use crate::released::released;
+use crate::released::version_0_1_0;
 use crate::support::nats::{NATS, Server};
 use crate::support::terminal::Terminal;
 use crate::support::{Running, Store, has, wait_for};
@@ -82,8 +82,10 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
     }
 }
 
-fn clients_of_the_released_version_do_not_pass_a_waiter_for_ever() {
-    let (Some(store), Some(old)) = (store(""), released()) else { return };
+#[test]
+#[ignore = "it needs version 0.1.0"]
+fn clients_of_0_1_0_do_not_pass_a_waiter_for_ever() {
+    let (Some(store), old) = (store(""), version_0_1_0()) else { return };
     // The first three entries belong to clients that have left, so the last waiter is none of those that ask each second.
     let mut runs = queue(&store, RECORD + 4, &[]);
     for run in runs.drain(RECORD + 1..RECORD + 4) {
@@ -97,7 +99,4 @@ fn clients_of_the_released_version_do_not_pass_a_waiter_for_ever() {
 }
 
 // After a signal, a waiter has less than half a second to leave.
-crate::support::on_a_calm_machine![
-    observers_see_waiters_join_and_leave,
-    clients_of_the_released_version_do_not_pass_a_waiter_for_ever
-];
+crate::support::on_a_calm_machine![observers_see_waiters_join_and_leave];

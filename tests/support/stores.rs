@@ -158,7 +158,7 @@ pub(crate) use through_a_pooler;
 
 /// Creates tests that other load on the machine could break, because they measure the timing of a cluster or of a kill.
 ///
-/// `tests/run --all` runs them after all others, one at a time.
+/// `tests/run --rest` runs them after all others, one at a time.
 macro_rules! on_a_calm_machine {
     ($($test:ident),+ $(,)?) => {
         mod on_a_calm_machine {
