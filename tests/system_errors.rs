@@ -3,10 +3,14 @@
 use std::{fs, thread};
 
 use nix::sys::signal::Signal::{SIGKILL, SIGWINCH};
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 
 use crate::support::schema::assert_schema;
 use crate::support::strace::Injection;
-use crate::support::{Done, Running, Store, child_of, is_alive, on_file_and_redis, wait_for};
+use crate::support::{
+    DLOCK, Done, Running, Store, await_number, child_of, command, is_alive, on_file_and_redis, wait_for,
+};
 
 on_file_and_redis![
     no_command_starts_if_the_guardian_cannot_guard_it,
@@ -123,4 +127,80 @@ fn a_guardian_that_is_killed_before_its_first_report_is_reported() {
     let fault = ["-f", "-e", "inject=dup2,dup3:signal=KILL"];
     let Some(done) = Store::new().under_strace(&fault, &["run", "k", "--", "sleep", "60"]) else { return };
     assert_eq!(done.stderr, "dlock: 'k': the guardian was killed, and the command with it\n");
+}
+
+#[test]
+fn a_guardian_that_cannot_read_its_signals_stops_the_command() {
+    let store = Store::new();
+    let (holder, guardian, job) = stubborn(&store, "k", &[], "");
+    let Some(injection) = Injection::start(guardian, "read", "ENOMEM") else { return };
+    kill(Pid::from_raw(guardian), SIGWINCH).expect("it runs");
+    wait_for("a failed call", || injection.count() > 0);
+    drop(injection);
+    holder.finish().says(71, &["the guardian cannot read its signals: out of memory; stopping the command"]);
+    assert_rule!(!is_alive(job));
+}
+
+#[test]
+fn a_guardian_that_cannot_report_stops_the_processes_of_a_killed_command() {
+    let store = Store::new();
+    let (holder, guardian, job) = stubborn(&store, "k", &[], "sleep 1000 &");
+    let Some(_injection) = Injection::start(guardian, "sendmsg", "ENOMEM") else { return };
+    kill(Pid::from_raw(job), SIGKILL).expect("it runs");
+    // The output ends only with the background process.
+    let done = holder.finish();
+    assert!(done.stderr.starts_with("dlock: the guardian cannot send a message: out of memory;"), "{done:#?}");
+}
+
+#[test]
+fn a_process_that_a_security_module_protects_is_named() {
+    let store = Store::new();
+    let (holder, guardian, job) = stubborn(&store, "k", &[], "");
+    let Some(injection) = Injection::start(guardian, "kill", "EACCES") else { return };
+    holder.signal(SIGKILL);
+    wait_for("a failed call", || injection.count() > 0);
+    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held"]);
+    kill(Pid::from_raw(job), SIGKILL).expect("it runs");
+    let done = holder.finish();
+    assert!(done.stderr.contains(&format!("cannot stop 'sh' (process {job})")), "{done:#?}");
+}
+
+/// dlock has a child from before its start, which it must not kill. So it needs `/proc` to know that the others have ended.
+#[test]
+fn the_key_stays_taken_while_dlock_cannot_list_the_processes_of_a_killed_guardian() {
+    let store = Store::new();
+    let script = r#"cat <&3 >/dev/null 2>&1 & exec "$0" run k -- sh -c 'sleep 1000 & echo $! >left; echo ready; echo $PPID; wait'"#;
+    let mut shell = command("sh");
+    shell.args(["-c", &format!("exec 3<&0; {script}"), DLOCK]).env("DLOCK_STORE", store.url());
+    let mut holder = Running::start(shell.current_dir(store.dir.path()));
+    holder.await_line("ready");
+    let guardian = holder.read_line().and_then(|line| line.parse().ok()).expect("it prints a process id");
+    let left = await_number(&store.path("left"));
+    let Some(injection) = Injection::start(holder.pid().as_raw(), "openat", "ENFILE") else { return };
+    kill(Pid::from_raw(guardian), SIGKILL).expect("it runs");
+    wait_for("many attempts", || injection.count() > 50 || !is_alive(holder.pid().as_raw()));
+    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held"]);
+    drop(injection);
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    assert_rule!(!is_alive(left));
+}
+
+#[test]
+fn a_run_that_cannot_hear_its_guardian_counts_as_started() {
+    let store = Store::new();
+    let run = ["run", "--min-hold", "1h", "k", "--", "sleep", "60"];
+    let Some(done) = store.under_strace(&["-e", "inject=recvmsg:error=ENOMEM"], &run) else { return };
+    done.says(71, &["cannot read a message of the guardian: out of memory; stopping the command"]);
+    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["stays taken"]);
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn a_lease_that_is_over_before_the_start_is_no_fault_of_the_guardian() {
+    crate::support::redis::on_the_usual_servers(|store| {
+        let delay = ["-e", "inject=sendmsg:delay_enter=1500000:when=1"];
+        let Some(done) = store.under_strace(&delay, &["run", "--ttl", "1s", "k", "--", "echo", "ran"]) else { return };
+        done.says(76, &["lost 'k'"]);
+        assert_eq!(done.stdout, "");
+    });
 }

@@ -45,7 +45,7 @@ impl GroupSignals {
 
     /// Forgets all signals that have arrived.
     pub(super) fn forget(&mut self) {
-        self.drain();
+        let _ = self.drain();
         self.received.clear();
     }
 
@@ -56,7 +56,7 @@ impl GroupSignals {
 
     /// Returns whether this process has received a signal, and forgets it.
     pub(super) fn take_copy(&mut self, signal: Signal) -> bool {
-        self.drain();
+        let _ = self.drain();
         let oldest = BootInstant::now().before(GROUP_SIGNAL_TTL);
         self.received.retain(|(_, at)| *at > oldest);
         let index = self.received.iter().position(|(received, _)| *received == signal);
@@ -78,8 +78,12 @@ impl GroupSignals {
         }
     }
 
-    pub(super) fn drain(&mut self) {
-        while let Ok(Some(info)) = self.signals.read_signal() {
+    /// Reads and remembers the signals that have arrived.
+    ///
+    /// # Errors
+    /// If they cannot be read. They stay pending then, so the loop of the guardian gets the error, too.
+    pub(super) fn drain(&mut self) -> nix::Result<()> {
+        while let Some(info) = self.signals.read_signal()? {
             let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed()) else { continue };
             // A stop signal discards a pending SIGCONT, and SIGCONT discards pending stop signals. dlock may have
             // received the discarded signal, so remember it too.
@@ -92,6 +96,7 @@ impl GroupSignals {
             let now = BootInstant::now();
             self.received.extend([Some(signal), discarded].into_iter().flatten().map(|signal| (signal, now)));
         }
+        Ok(())
     }
 }
 

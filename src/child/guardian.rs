@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::ffi::NulError;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
-use std::{mem, thread};
+use std::{io, mem, thread};
 
 use nix::errno::Errno;
 use nix::libc;
@@ -20,7 +20,7 @@ use nix::unistd::{Pid, getpgid, getpgrp, getppid};
 
 use super::group_signals::{COPIED, GroupSignals};
 use super::launch::Launch;
-use super::message::{GuardianMessage, Report, await_close, is_ready, receive, send};
+use super::message::{GuardianMessage, Report, await_close, is_ready, is_unheard, receive, send};
 use super::{Environment, Policy, Program, process_tree};
 use crate::clock::BootInstant;
 use crate::event::{ChildEvent, Fault, Status};
@@ -75,7 +75,7 @@ pub(super) fn watch(
 ) {
     let (signals, timer) = match set_up() {
         Ok(parts) => parts,
-        Err(errno) => return refuse_start(socket, Fault::new("the guardian cannot start", errno)),
+        Err(errno) => return refuse_start(socket, &Fault::new("the guardian cannot start", errno)),
     };
     let mut guardian = GuardianLoop {
         dlock: getppid(),
@@ -115,9 +115,10 @@ fn set_up() -> nix::Result<(GroupSignals, Timer)> {
 }
 
 /// Tells dlock why no command is started. dlock reads that when it has the key, and then ends the guardian.
-fn refuse_start(socket: &OwnedFd, fault: Fault) {
-    if send(socket, &Report::NotStarted(fault), &[]).is_ok() {
-        await_close(socket);
+fn refuse_start(socket: &OwnedFd, fault: &Fault) {
+    match send(socket, &Report::NotStarted(fault.clone()), &[]) {
+        Ok(()) => await_close(socket),
+        Err(_) => log_error!(SystemError, "{fault}; the command was not started"),
     }
 }
 
@@ -125,8 +126,8 @@ impl GuardianLoop<'_> {
     fn serve(&mut self) -> Result<Infallible, Done> {
         loop {
             let [has_signals, has_message] = self.wait()?;
-            if has_signals {
-                self.signals.drain();
+            if has_signals && let Err(errno) = self.signals.drain() {
+                self.fail("the guardian cannot read its signals", errno)?;
             }
             if has_message {
                 match receive(self.socket) {
@@ -137,7 +138,7 @@ impl GuardianLoop<'_> {
                         self.dlock_killed = true;
                         self.stop(self.policy.kill_after);
                     }
-                    Err(error) => self.fail(Fault::new("the guardian cannot read a message", error))?,
+                    Err(error) => self.fail("the guardian cannot read a message", error)?,
                 }
             }
             // Do this in every iteration, because handling a message may have consumed the SIGCHLD.
@@ -166,18 +167,19 @@ impl GuardianLoop<'_> {
                 Ok([has_signals, has_message])
             }
             Err(Errno::EINTR) => self.wait(),
-            Err(errno) => self.fail(Fault::new("the guardian cannot wait for events", errno)).map(|()| [false; 2]),
+            Err(errno) => self.fail("the guardian cannot wait for events", errno).map(|()| [false; 2]),
         }
     }
 
-    /// Stops the command or refuses its start, and tells the user why. Only the first fault counts.
-    fn fail(&mut self, fault: Fault) -> Result<(), Done> {
+    /// Stops the command or refuses its start, and tells the user which `step` has failed. Only the first fault counts.
+    fn fail(&mut self, step: &str, error: impl Into<io::Error>) -> Result<(), Done> {
         if mem::replace(&mut self.has_failed, true) {
             return Ok(());
         }
+        let fault = Fault::new(step, error);
         if self.phase == Phase::Idle {
             self.signs_of_life.clear();
-            refuse_start(self.socket, fault);
+            refuse_start(self.socket, &fault);
             return Err(Done);
         }
         self.stop(self.policy.kill_after);
@@ -276,7 +278,7 @@ impl GuardianLoop<'_> {
                 Ok(Some((pid, change))) => self.handle_change(pid, change)?,
                 Err(Errno::ECHILD) if self.phase != Phase::Idle => return Err(self.finish(ChildEvent::Gone)),
                 Ok(None) | Err(Errno::ECHILD) => return Ok(()),
-                Err(errno) => return self.fail(Fault::new("the guardian cannot wait for the command", errno)),
+                Err(errno) => return self.fail("the guardian cannot wait for the command", errno),
             }
         }
     }
@@ -377,7 +379,7 @@ impl GuardianLoop<'_> {
             Phase::Running => self.stop_time(),
             Phase::Stopping(at) => Some(self.deadline.map_or(at, |deadline| deadline.min(at))),
         };
-        self.timer.set(next).or_else(|errno| self.fail(Fault::new("the guardian cannot set its timer", errno)))
+        self.timer.set(next).or_else(|errno| self.fail("the guardian cannot set its timer", errno))
     }
 
     /// Sends the report after which dlock releases its keys.
@@ -390,8 +392,13 @@ impl GuardianLoop<'_> {
         Done
     }
 
-    fn report(&self, event: ChildEvent) {
-        // Ignore the error: without dlock there is no receiver.
-        let _ = send(self.socket, &Report::Event(event), &[]);
+    /// Tells dlock of an event. If dlock is dead or frozen, it does not need the report.
+    fn report(&mut self, event: ChildEvent) {
+        if let Err(error) = send(self.socket, &Report::Event(event), &[])
+            && !is_unheard(&error)
+        {
+            // The result is `Done` only before the start of the command, where each report is the last one anyway.
+            let _ = self.fail("the guardian cannot send a message", error);
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The messages between dlock and the guardian, and the socket that carries them.
 
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
@@ -59,6 +59,11 @@ pub(super) fn send<T: Serialize>(socket: &OwnedFd, message: &T, fds: &[OwnedFd])
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&bytes)], &control, flags, None)?;
     Ok(())
+}
+
+/// Returns whether an error of [`send`] only means that the receiver is dead or reads no messages.
+pub(super) fn is_unheard(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
 }
 
 /// Waits for a message and its file descriptors. Returns `None` if the other end of the socket is closed.

@@ -145,8 +145,8 @@ impl Guardian {
 
     /// Supervises the command until it has ended. If dlock stops it, until all its processes have ended.
     ///
-    /// The leases last until their `deadlines` unless they are renewed. `announce` is called once for each [`StopReason`],
-    /// before dlock acts on it.
+    /// The leases last until their `deadlines` unless they are renewed. `announce` is called once for each [`StopReason`].
+    /// A command that can no longer be guarded is stopped with [`StopReason::Lost`], whatever the policy.
     pub fn supervise(
         &self,
         deadlines: JointDeadline,
@@ -156,6 +156,7 @@ impl Guardian {
         let mut state = State::new(self.policy, deadlines, BootInstant::now());
         let mut command = None;
         let mut orphaned = false;
+        let mut is_refused = false;
         let mut actions = VecDeque::new();
         loop {
             let Some(action) = actions.pop_front() else {
@@ -164,6 +165,7 @@ impl Guardian {
                     command = Some(Pid::from_raw(pid));
                     release_stdio();
                 }
+                is_refused |= matches!(news, News::NotStarted(_));
                 actions.extend(self.decide(&mut state, news));
                 continue;
             };
@@ -181,7 +183,9 @@ impl Guardian {
                 Action::KillGuardian => self.kill(),
                 Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
                 Action::KillOrphans => {
-                    orphaned = state.status.is_none() && !self.has_failed();
+                    // A guardian that has a reason not to start the command ends by itself.
+                    let has_refused = command.is_none() && state.stop_reason.is_some();
+                    orphaned = state.status.is_none() && !has_refused && !self.has_failed();
                     self.kill();
                     process_tree::kill_all(None, &self.previous_children, warn_of_protected, |pid, status| {
                         if Some(pid) == command {
@@ -192,7 +196,9 @@ impl Guardian {
                 Action::Finish => {
                     self.command_may_run.store(false, Ordering::Relaxed);
                     let State { stop_reason: verdict, status, failed, .. } = state;
-                    return Outcome { status, verdict, failed, orphaned, started: command.is_some() };
+                    // After a fault, dlock may have missed the report of the start.
+                    let started = command.is_some() || self.has_failed() && !is_refused && failed.is_none();
+                    return Outcome { status, verdict, failed, orphaned, started };
                 }
             }
         }
@@ -270,15 +276,23 @@ impl Guardian {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
                 Ok(())
             }
-            (ErrorKind::WouldBlock | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset, _) => Ok(()),
+            _ if message::is_unheard(&error) => Ok(()),
             _ => Err(Fault::new("cannot send a message to the guardian", error)),
         }
+    }
+
+    /// Closes the socket for sending. The guardian then stops the command, if there is one, and ends.
+    fn hang_up(&self) {
+        // Ignore the error: the guardian has closed its end already.
+        let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Write);
     }
 
     fn kill(&self) {
         // After a successful wait the process id may belong to another process.
         if !self.is_reaped.swap(true, Ordering::Relaxed) {
-            let _ = sys::kill(self.pid, libc::SIGKILL);
+            if sys::kill(self.pid, libc::SIGKILL).is_err() {
+                self.hang_up();
+            }
             let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
         }
     }
@@ -290,9 +304,9 @@ impl Drop for Guardian {
         if !self.command_may_run.load(Ordering::Relaxed) {
             return self.kill();
         }
-        // If the message cannot be sent, the end of the socket makes the guardian stop the command.
-        let _ = message::send(&self.socket, &GuardianMessage::Kill, &[]);
-        let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Write);
+        if message::send(&self.socket, &GuardianMessage::Kill, &[]).is_err() {
+            self.hang_up();
+        }
         let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
     }
 }
@@ -302,8 +316,8 @@ fn warn_of_protected(pid: Pid) {
     let name = process::program(pid.as_raw()).unwrap_or_else(|| "?".into());
     log_warn!(
         NotStopped,
-        "cannot stop '{name}' (process {pid}), which belongs to another user; the key stays taken until it has ended, \
-         or until the lease ends"
+        "cannot stop '{name}' (process {pid}), which belongs to another user or is protected; the key stays taken until it \
+         has ended, or until the lease ends"
     );
 }
 

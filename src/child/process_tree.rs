@@ -9,7 +9,7 @@ use nix::sys::signal::Signal::SIGKILL;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
-use crate::event::Status;
+use crate::event::{Fault, Status};
 use crate::message_code::log_warn;
 use crate::process::{Stat, read_proc};
 use crate::sys::{self, WaitStatus};
@@ -45,8 +45,8 @@ pub(super) fn descendants(excluded: &[Pid]) -> BTreeSet<Pid> {
 
 /// Kills all descendants except `excluded`, and calls `ended` with the status of each child.
 ///
-/// A process of another user, say one that `sudo` has started, cannot be killed. Calls `refused` with the first one, and
-/// waits for its end.
+/// A process of another user, say one that `sudo` has started, cannot be killed. A security module may refuse that, too.
+/// Calls `refused` with the first such process, and waits for its end.
 ///
 /// This repeats until no descendant is left. The process is a subreaper, so orphaned descendants become its children
 /// and cannot escape. While `/proc` cannot be read, it can only kill `command`, a child that has not been waited for.
@@ -59,40 +59,53 @@ pub(super) fn kill_all(
     let mut times_empty = 0;
     let mut refused = Some(refused);
     let mut has_warned = false;
+    let mut retry_after = |fault: &Fault| {
+        if !mem::replace(&mut has_warned, true) {
+            log_warn!(SystemError, "{fault}; trying again");
+        }
+        thread::sleep(TICK);
+    };
+    let flags = WaitPidFlag::__WALL | WaitPidFlag::WNOHANG;
     // `/proc` may omit a child while another one ends, so an empty list must be confirmed once.
     while times_empty < 2 {
         let mut killed = descendants(excluded);
         // After the first round the command may have been waited for, and its id may belong to another process.
         killed.extend(command.take());
         for pid in &killed {
-            if sys::kill(*pid, SIGKILL as i32) == Err(Errno::EPERM)
+            if sys::kill(*pid, SIGKILL as i32).is_err_and(|errno| errno != Errno::ESRCH)
                 && let Some(refused) = refused.take()
             {
                 refused(*pid);
             }
         }
-        let mut children_left = children().unwrap_or_else(|error| {
-            if !mem::replace(&mut has_warned, true) {
-                let why = sys::words(&error);
-                log_warn!(SystemError, "cannot list the processes of the command: {why}; trying again");
+        let mut children_left = match children() {
+            Ok(children) => children,
+            Err(error) => {
+                retry_after(&Fault::new("cannot list the processes of the command", error));
+                // Collect those that have ended. Without children, the next search needs no `/proc`.
+                if excluded.is_empty()
+                    && let Ok(Some((pid, WaitStatus::Ended(status)))) = sys::wait(None, flags)
+                {
+                    ended(pid, status);
+                }
+                continue;
             }
-            thread::sleep(TICK);
-            Vec::new()
-        });
+        };
         children_left.retain(|pid| !excluded.contains(pid));
         if children_left.is_empty() {
-            let flags = WaitPidFlag::__WALL | WaitPidFlag::WNOHANG;
             match if excluded.is_empty() { sys::wait(None, flags) } else { Err(Errno::ECHILD) } {
                 Ok(Some((pid, WaitStatus::Ended(status)))) => ended(pid, status),
-                Err(Errno::ECHILD) => times_empty += 1,
+                Err(_) => times_empty += 1,
                 _ => {}
             }
         }
         // Wait for all killed children before the next search: one search for each child would take quadratic time.
         // Children that appeared since the last search have not been killed yet, so do not wait for those.
         for pid in children_left.into_iter().filter(|pid| killed.contains(pid)) {
-            if let Ok(Some((pid, WaitStatus::Ended(status)))) = sys::wait(Some(pid), WaitPidFlag::__WALL) {
-                ended(pid, status);
+            match sys::wait(Some(pid), WaitPidFlag::__WALL) {
+                Ok(Some((pid, WaitStatus::Ended(status)))) => ended(pid, status),
+                Ok(_) | Err(Errno::EINTR | Errno::ECHILD) => {}
+                Err(errno) => retry_after(&Fault::new("cannot wait for the processes of the command", errno)),
             }
         }
     }

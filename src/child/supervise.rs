@@ -40,8 +40,9 @@ impl Policy {
 /// The reason why dlock stops a command. It takes precedence over the exit status of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// A lease was lost, for this reason. The lease is `None` if it is not known which one, or if the kernel refused a call
-    /// that dlock needs to guard the command.
+    /// A lease was lost, for this reason. The lease is `None` if it is not known which one.
+    ///
+    /// All leases also count as lost if the kernel refuses a call that dlock needs to guard the command.
     Lost(Option<LeaseNumber>, String),
     /// The holder was asked to release a lease, by this user if known.
     Revoked(LeaseNumber, Option<String>),

@@ -72,6 +72,7 @@ impl Stream {
             match poll(&mut [PollFd::new(fd, PollFlags::POLLOUT)], left) {
                 Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
                 Err(Errno::EINTR) => continue,
+                Err(_) if Instant::now() >= until => return Err(io::ErrorKind::TimedOut.into()),
                 // If `poll` itself fails, this text may be the message that says so.
                 Ok(_) | Err(_) => {}
             }
