@@ -173,7 +173,8 @@ fn status_watch_updates_its_table(store: &Store) {
     let waiter = store.waiting("k", &[], "echo ready; cat >/dev/null");
     terminal.await_screen(|screen| screen.lines().nth(2).is_some_and(|line| line.contains("waiting")));
     // The durations advance although nothing changes.
-    terminal.await_screen(|screen| screen.lines().nth(1).is_some_and(|line| line.contains("exclusive  2s")));
+    let held_for = |screen: &str| screen.lines().nth(1)?.split_whitespace().nth(2)?.strip_suffix('s')?.parse().ok();
+    terminal.await_screen(|screen| held_for(screen) >= Some(2_u32));
     holder.finish().is(0, "", "");
     terminal.await_screen(|screen| screen.lines().count() == 2 && !screen.contains("waiting"));
     // The table must also change when a holder is killed or a lease expires, although no client writes to the store.

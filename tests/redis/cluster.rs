@@ -9,7 +9,8 @@ use crate::support::{Store, has, wait_for};
 #[test]
 fn holders_keep_their_leases_while_a_slot_moves_slowly() {
     on_each(|program| {
-        let cluster = Cluster::start(program, &Setup::default());
+        // A failover would end the move.
+        let cluster = Cluster::start(program, &Setup { down_after: Duration::from_secs(60), ..Setup::default() });
         let store = Store::new().at(&cluster.url());
         let slot = cluster.slot_of("dlock:{k}:record");
         let from = cluster.owner_of(slot);
