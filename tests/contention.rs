@@ -105,7 +105,7 @@ fn killed_waiters_at_the_head_of_a_long_queue_do_not_delay_the_others() {
     for mut run in runs {
         run.wait().expect("it is a child");
     }
-    assert_eq!(journal.entered(), others);
+    assert_eq!((journal.entered(), journal.most_at_once()), (others, 1));
 }
 
 fn slots_admit_exactly_that_many_holders(store: &Store) {

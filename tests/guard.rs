@@ -160,7 +160,7 @@ fn concurrent_guards_run_one_at_a_time_in_fence_order() {
     assert_eq!(journal.most_at_once(), 1);
     let entries = journal.lines().into_iter().filter(|line| line[0] == "enter");
     let fences: Vec<u64> = entries.map(|line| line[2].parse().expect("a fence is a number")).collect();
-    assert!(fences.is_sorted(), "{fences:?}");
+    assert_rule!(fences.is_sorted(), "{fences:?}");
     assert_eq!(fences.len() as u64, ran);
     assert!(ran > 10 && ran < PROCESSES * TIMES, "{ran} ran: some pass and some are refused");
 }

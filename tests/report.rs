@@ -98,7 +98,7 @@ fn a_busy_run_reports_the_holders_of_the_key(store: &Store) {
     let holder = store.holding("k", &["--note", "mine"], "echo ready; cat >/dev/null");
     for (options, code) in [(&["-n"][..], 75), (&["-n", "-q", "-E", "0"], 0), (&["-w", "0.3"], 75)] {
         let (done, report) = reported(store, &[options, &["k", "--", "true"]].concat());
-        assert_eq!((&report["outcome"], &report["exit"]), (&"busy".into(), &code.into()));
+        assert_rule_eq!((&report["outcome"], &report["exit"]), (&"busy".into(), &code.into()));
         let hold = &report["holders"][0];
         assert_eq!((&hold["pid"], &hold["note"]), (&holder.child.id().into(), &"mine".into()));
         assert_eq!((&report["lease"], &report["program"]), (&Value::Null, &"true".into()));

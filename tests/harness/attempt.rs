@@ -36,10 +36,6 @@ pub(crate) struct Attempt {
 #[derive(Default)]
 pub(crate) struct Notes {
     pub(crate) evidence: Evidence,
-    /// The shortest lease that ends by time.
-    pub(crate) shortest_lease: Option<Duration>,
-    /// The shortest stall after which a key may be free although the test expects it to be busy.
-    pub(crate) shortest_busy_time: Option<Duration>,
     /// The guardians to watch, each with the time of its timer at the last check.
     pub(crate) guardians: BTreeMap<i32, Option<Instant>>,
     /// The URLs of the stores.
@@ -50,19 +46,27 @@ pub(crate) struct Notes {
     panic: Option<(Instant, String)>,
 }
 
+/// How an attempt has ended.
+pub(crate) enum End {
+    Passed,
+    Failed(Failure),
+    /// It has not ended within its limit.
+    Hung,
+}
+
 /// An attempt that failed.
 pub(crate) struct Failure {
     pub(crate) started: Instant,
     /// When it failed. It may have ended much later.
     pub(crate) at: Instant,
-    /// How it failed, in a few words.
+    /// Where it failed, and the beginning of the message.
     pub(crate) description: String,
     pub(crate) evidence: Evidence,
 }
 
 /// Runs a test until it ends or `limit` is over.
 #[expect(clippy::print_stderr, reason = "a failed test shows this with its other output")]
-pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> Result<(), Failure> {
+pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> End {
     let attempt = Attempt::register();
     let started = Instant::now();
     // The channel is closed when the body has returned or panicked.
@@ -74,26 +78,32 @@ pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> Result<(), Failure
         body();
     });
     let test = test.expect("a thread starts");
-    let mut hangs = false;
-    while !hangs && end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    // A stall adds only one interval to this time.
+    let mut waited = Duration::ZERO;
+    while waited < limit && end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         attempt.check_guardians();
-        hangs = started.elapsed() > limit;
+        waited += INTERVAL;
     }
     attempt.check_guardians();
-    let failure = if hangs {
-        let limit = humantime::format_duration(limit);
-        let failure = attempt.notes().panic.clone().unwrap_or((Instant::now(), format!("hung for {limit}")));
-        eprintln!("{name} has not ended after {limit}\n{}", diagnosis::describe(&attempt));
+    let end = if waited >= limit {
+        eprintln!(
+            "{name} has not ended after {}\n{}",
+            humantime::format_duration(limit),
+            diagnosis::describe(&attempt)
+        );
         diagnosis::kill_processes(&attempt);
         // A thread cannot be killed. If it still hangs after this, it ends with the process.
         let _ = end.recv_timeout(CLEAN_UP);
-        Some(failure)
+        End::Hung
+    } else if test.join().is_ok() {
+        End::Passed
     } else {
-        test.join().err().map(|_| attempt.notes().panic.clone().unwrap_or((Instant::now(), "failed".into())))
+        let Notes { panic, evidence, .. } = &*attempt.notes();
+        let (at, description) = panic.clone().unwrap_or((Instant::now(), "an unknown place".into()));
+        End::Failed(Failure { started, at, description, evidence: evidence.clone() })
     };
     lock(&RUNNING).remove(&attempt.thread_name);
-    let evidence = attempt.notes().evidence.clone();
-    failure.map_or(Ok(()), |(at, description)| Err(Failure { started, at, description, evidence }))
+    end
 }
 
 impl Attempt {
@@ -138,7 +148,10 @@ fn note_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         if let Some((attempt, place)) = Attempt::current().zip(panic.location()) {
-            let description = format!("failed at {}:{}", place.file(), place.line());
+            let payload = panic.payload();
+            let message = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref().copied());
+            let beginning: String = message.unwrap_or_default().chars().take_while(|c| *c != '\n').take(80).collect();
+            let description = format!("{}:{}: {beginning}", place.file(), place.line());
             attempt.notes().panic.get_or_insert((Instant::now(), description));
         }
         print(panic);

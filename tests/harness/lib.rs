@@ -22,6 +22,7 @@ use std::{env, panic, thread};
 
 pub use dlock_harness_attribute::test;
 
+use self::attempt::End;
 pub use self::diagnosis::{describe_test, mark, timer_of};
 use self::verdict::Verdict;
 
@@ -42,19 +43,25 @@ pub fn run(body: fn()) {
     let limit = env::var("DLOCK_TEST_LIMIT")
         .map_or(LIMIT, |text| humantime::parse_duration(&text).expect("DLOCK_TEST_LIMIT is a time, such as 10m"));
     for repeats in 0.. {
-        let Err(failure) = attempt::run(&name, body, limit) else { return };
+        let failure = match attempt::run(&name, body, limit) {
+            End::Passed => return,
+            End::Failed(failure) => failure,
+            // Some stall falls into any long time. A repeat would hide a rare deadlock.
+            End::Hung => break,
+        };
         let stalls = meter.between(failure.started, failure.at);
         match verdict::judge(&failure.evidence, &stalls) {
             Verdict::Repeat(stall) if repeats < MAX_REPEATS => {
-                add_to_summary(&format!("{name} {} after a stall of {stall:.1?}\n", failure.description));
+                add_to_summary(&format!("{name} failed after a stall of {stall:.1?} at {}\n", failure.description));
                 continue;
             }
             Verdict::Repeat(_) => eprintln!("not repeated: it failed {} times", MAX_REPEATS + 1),
             Verdict::NoStall => eprintln!("not repeated: the machine did not stall"),
             Verdict::Violation(what) => eprintln!("not repeated: {what}, which no stall explains"),
         }
-        panic::resume_unwind(Box::new(()));
+        break;
     }
+    panic::resume_unwind(Box::new(()));
 }
 
 /// Appends a line to the file in `DLOCK_TEST_REPEATS`, which `tests/run` prints at its end. Without one, prints the line.

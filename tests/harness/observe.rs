@@ -5,14 +5,14 @@
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::process::ExitStatus;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::attempt::{Attempt, Notes, lock};
 use crate::diagnosis::SHARED_LOGS;
 use crate::verdict::Violation;
 
 /// The options that say how long a key is busy.
-const SPANS: [&str; 5] = ["--ttl", "--min-hold", "--for", "--once-per", "--max-run"];
+const SPANS: [&str; 4] = ["--ttl", "--min-hold", "--for", "--once-per"];
 
 /// The exit code of dlock for a busy key.
 const BUSY: i32 = 75;
@@ -21,19 +21,20 @@ const BUSY: i32 = 75;
 pub fn command(url: &str, arguments: &[&str]) {
     // An argument may be a script that starts another dlock.
     let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.split([' ', '='])).collect();
-    // In a directory, the lease of `dlock run` has no deadline.
-    let has_deadline = !url.starts_with("file:") || words.contains(&"acquire") || words.contains(&"renew");
-    let shorten = |least: &mut Option<Duration>, span| *least = Some(least.unwrap_or(span).min(span));
-    note(|notes| {
-        notes.urls.insert(url.into());
+    let is_of_script = words.contains(&"acquire") || words.contains(&"renew");
+    let now = Instant::now();
+    note(|Notes { urls, evidence, .. }| {
+        urls.insert(url.into());
         for pair in words.windows(2).filter(|pair| SPANS.contains(&pair[0])) {
-            let is_lease = pair[0] == "--ttl";
-            let Some(span) = parse_span(pair[1]).filter(|_| has_deadline || !is_lease) else { continue };
-            if is_lease {
-                shorten(&mut notes.shortest_lease, span);
+            let Some(span) = parse_span(pair[1]) else { continue };
+            let is_ttl = pair[0] == "--ttl";
+            // In a directory, the lease of `dlock run` has no deadline.
+            if is_ttl && (is_of_script || !url.starts_with("file:")) {
+                evidence.leases.entry(span).or_insert(now);
             }
-            // A part of the time has passed before the stall, and a holder gives up its lease well before the deadline.
-            shorten(&mut notes.shortest_busy_time, span / 3);
+            if is_of_script || !is_ttl {
+                evidence.busy_times.extend(now.checked_add(span).map(|end| now..end));
+            }
         }
     });
 }
@@ -79,13 +80,9 @@ pub fn fences(fences: &[u64]) {
 /// A success is a violation if the test expects a busy key, or a command that is left out.
 pub fn expectation((code, expected): (i32, &str), (status, output): (ExitStatus, &str)) {
     let is_unexpected = code == BUSY || expected.is_empty() && !output.is_empty();
-    if !(status.success() && is_unexpected) {
-        return;
+    if status.success() && is_unexpected {
+        add_violation("a run that had to be refused got the key", true);
     }
-    note(|notes| {
-        let explained_by = notes.shortest_busy_time;
-        notes.evidence.violations.push(Violation { what: "a run that had to be refused got the key", explained_by });
-    });
 }
 
 /// Calls `check`, and notes a violation of the lock rules if it panics. [`assert_rule`](crate::assert_rule) calls this.
@@ -98,7 +95,11 @@ pub fn lock_rule(check: impl FnOnce()) {
 
 /// Notes that holders overlapped, a fence fell, or a job ran twice.
 pub fn violation(what: &'static str) {
-    note(|notes| notes.evidence.violations.push(Violation { what, explained_by: notes.shortest_lease }));
+    add_violation(what, false);
+}
+
+fn add_violation(what: &'static str, is_grant: bool) {
+    note(|notes| notes.evidence.violations.push(Violation { what, at: Instant::now(), is_grant }));
 }
 
 fn note(change: impl FnOnce(&mut Notes)) {

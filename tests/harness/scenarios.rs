@@ -78,8 +78,8 @@ fn a_failure_without_a_stall_is_not_repeated() {
 fn a_failure_after_a_stall_is_repeated_and_named_in_the_summary() {
     let played = play("once stall fail", "1m");
     assert!(played.passed && played.attempts == 2, "{played:#?}");
-    assert!(played.summary.starts_with("scenarios::scenario failed at "), "{played:#?}");
-    assert!(played.summary.contains(" after a stall of ") && played.summary.lines().count() == 1, "{played:#?}");
+    assert!(played.summary.starts_with("scenarios::scenario failed after a stall of "), "{played:#?}");
+    assert!(played.summary.ends_with(": on purpose\n") && played.summary.lines().count() == 1, "{played:#?}");
 }
 
 #[crate::test]
@@ -102,10 +102,10 @@ fn a_violation_of_the_lock_rules_is_repeated_only_after_a_stall_beyond_the_deadl
 #[crate::test]
 fn a_test_that_hangs_fails_with_its_name_its_processes_and_its_logs() {
     // The output ends only when all processes have ended.
-    let played = play("log orphan wait park", "1s");
-    assert!(!played.passed, "{played:#?}");
+    let played = play("stall log orphan wait park", "2s");
+    assert!(!played.passed && played.attempts == 1, "{played:#?}");
     for words in
-        ["scenarios::scenario has not ended after 1s", "   sleep 1234\n", " sleep 4321\n", "  workspace = true\n"]
+        ["scenarios::scenario has not ended after 2s", "   sleep 1234\n", " sleep 4321\n", "  workspace = true\n"]
     {
         assert!(played.output.contains(words), "{words:?} is missing: {played:#?}");
     }

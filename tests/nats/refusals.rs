@@ -203,7 +203,7 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
         store.bucket().delete("key.k");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
         let after = fence();
-        assert!(before < after);
+        assert_rule!(before < after);
         let purge = format!("STREAM.PURGE.{}", store.bucket().stream());
         assert_eq!(store.bucket().client().api(&purge, &json!({}))["success"], true);
         assert_rule!(after < fence());

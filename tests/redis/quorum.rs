@@ -257,7 +257,7 @@ fn fences_rise_in_the_order_of_grants_while_nodes_lose_leases() {
         assert_rule_eq!(fences.len(), RUNS * PROCESSES, "no fence was given twice");
         for (_, earlier, granted) in &grants {
             for (asked, later, _) in &grants {
-                assert!(granted >= asked || earlier < later, "{earlier} was granted before {later} was asked for");
+                assert_rule!(granted >= asked || earlier < later, "{earlier} was granted before {later} was asked for");
             }
         }
     });

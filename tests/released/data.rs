@@ -110,7 +110,7 @@ impl Restored {
         store.run(&["release", "held", lease]).is(0, "", "");
         let next = store.run(&["run", "-n", "held", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
         let number = |text: &str| text.trim().parse::<u64>().ok();
-        assert!(number(&next.stdout) > number(&fence), "{fence} {next:#?}");
+        assert_rule!(number(&next.stdout) > number(&fence), "{fence} {next:#?}");
     }
 
     /// Checks the facts that are no longer among the events of the key `done`.

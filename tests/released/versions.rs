@@ -306,7 +306,7 @@ fn both_versions_show_the_same_fence_and_history(store: &Store) {
         let fence = first.fence(key);
         assert_eq!(fence, second.fence(key));
         second.run(&["run", "--if-fence", &fence.to_string(), key, "--", "true"]).is(0, "", "");
-        assert!(first.fence(key) > fence);
+        assert_rule!(first.fence(key) > fence);
         let [seen, shown] = [first, second].map(|version| version.json(&["history", "--json", key]));
         assert_eq!(seen["events"], shown["events"]);
         assert!(seen["events"].as_array().is_some_and(|events| events.len() >= 6), "{seen}");
