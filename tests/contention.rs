@@ -258,12 +258,16 @@ fn a_holder_whose_key_file_was_deleted_never_exits_with_success() {
     let hold = |(name, done): &(String, Done)| {
         let code = done.status.code();
         assert!(code == Some(0) || code == Some(76) && done.stderr.contains("lost 'k'"), "{name}: {done:#?}");
+        // A run that lasts for half a second notices the deletion, and stops its command.
+        if code == Some(76) && find("leave", name).is_none() {
+            return None;
+        }
         let file = lines.iter().find(|line| line[0] == "file" && line[1] == *name).expect("each names its file");
         assert_eq!(file.len(), 3, "one file of the store is open: {file:?}");
         let (enter, leave) = (find("enter", name).expect("it entered"), find("leave", name).expect("it left"));
-        Holder { file: file[2].clone(), enter, leave, code }
+        Some(Holder { file: file[2].clone(), enter, leave, code })
     };
-    let holds: Vec<Holder> = outcomes.iter().flat_map(|(dones, _)| dones).map(hold).collect();
+    let holds: Vec<Holder> = outcomes.iter().flat_map(|(dones, _)| dones).filter_map(hold).collect();
     for hold in &holds {
         let deleted = find("deleted", &hold.file);
         // A run must exit with 76 if its file was deleted before it ended, and must not if its file was never deleted.
@@ -272,8 +276,8 @@ fn a_holder_whose_key_file_was_deleted_never_exits_with_success() {
     }
     for (at, one) in holds.iter().enumerate() {
         for other in holds[at + 1..].iter().filter(|other| one.enter < other.leave && other.enter < one.leave) {
-            assert_ne!(one.file, other.file, "two hold the same file");
-            assert!([one.code, other.code].contains(&Some(76)), "both exited with success: {one:?} {other:?}");
+            assert_rule!(one.file != other.file, "two hold the same file");
+            assert_rule!([one.code, other.code].contains(&Some(76)), "both exited with success: {one:?} {other:?}");
         }
     }
     assert!(holds.iter().any(|hold| hold.code == Some(76)), "no file was deleted while its key was held");

@@ -33,14 +33,19 @@ fn beside_host(columns: u16) -> u16 {
     columns + u16::try_from(host_name().len()).expect("a host name is short")
 }
 
+/// Returns whether a progress line shows for how long dlock has waited. It does so after a second.
+fn shows_waiting_time(screen: &str) -> bool {
+    screen.split("; waiting ").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
 fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store) {
     let holder = store.holding("deploy", &["--note", "build 41"], "echo ready; cat >/dev/null");
     let other = store.waiting("deploy", &[], "true");
     let mut terminal = on_terminal(store, beside_host(120), &["run", "deploy", "--", "echo", "got it"]);
-    let line = terminal.await_screen(|screen| screen.contains("waiting 1s"));
+    let line = terminal.await_screen(shows_waiting_time);
     let holder_text = format!("pid {} (", holder.child.id());
     assert!(line.starts_with("dlock: held by "), "{line}");
-    for part in [&holder_text, ") sh 'build 41' for ", "; waiting 1s for 'deploy', 1 ahead"] {
+    for part in [&holder_text, ") sh 'build 41' for ", "s for 'deploy', 1 ahead"] {
         assert!(line.contains(part), "{part:?} is not in {line}");
     }
     other.signal(Signal::SIGTERM);
@@ -98,7 +103,7 @@ fn the_progress_line_respects_quiet_json_and_dumb_terminals(store: &Store) {
     plain.args(["run", "k", "--", "true"]).env("NO_COLOR", "1");
     let mut plain = Terminal::start_sized(store, &mut plain, 24, beside_host(80));
     store.await_waiting("k", 4);
-    plain.await_screen(|screen| screen.contains("waiting 1s"));
+    plain.await_screen(shows_waiting_time);
     holder.finish().is(0, "", "");
     for terminal in [&mut quiet, &mut json, &mut dumb] {
         assert!(terminal.ends().success());
@@ -165,26 +170,37 @@ fn status_tables_fit_the_terminal(store: &Store) {
     }
 }
 
+/// Waits until the table of `status --watch` meets a condition.
+///
+/// If dlock was stopped and continued, it has begun a new table below the old one. Only then the old one may remain.
+#[track_caller]
+fn await_table(terminal: &mut Terminal, condition: impl Fn(&str) -> bool) {
+    terminal.await_screen(|screen| {
+        let last = ["KEY ", "no key is held"].into_iter().filter_map(|start| screen.rfind(start)).max();
+        condition(screen) || harness::has_stalled() && last.is_some_and(|last| condition(&screen[last..]))
+    });
+}
+
 fn status_watch_updates_its_table(store: &Store) {
     let mut terminal = on_terminal(store, 160, &["status", "--watch"]);
-    terminal.await_screen(|screen| screen == "no key is held");
+    await_table(&mut terminal, |screen| screen == "no key is held");
     let holder = store.hold("k");
-    terminal.await_screen(|screen| screen.lines().count() == 2 && screen.contains("exclusive"));
+    await_table(&mut terminal, |screen| screen.lines().count() == 2 && screen.contains("exclusive"));
     let waiter = store.waiting("k", &[], "echo ready; cat >/dev/null");
-    terminal.await_screen(|screen| screen.lines().nth(2).is_some_and(|line| line.contains("waiting")));
+    await_table(&mut terminal, |screen| screen.lines().nth(2).is_some_and(|line| line.contains("waiting")));
     // The durations advance although nothing changes.
     let held_for = |screen: &str| screen.lines().nth(1)?.split_whitespace().nth(2)?.strip_suffix('s')?.parse().ok();
-    terminal.await_screen(|screen| held_for(screen) >= Some(2_u32));
+    await_table(&mut terminal, |screen| held_for(screen) >= Some(2_u32));
     holder.finish().is(0, "", "");
-    terminal.await_screen(|screen| screen.lines().count() == 2 && !screen.contains("waiting"));
+    await_table(&mut terminal, |screen| screen.lines().count() == 2 && !screen.contains("waiting"));
     // The table must also change when a holder is killed or a lease expires, although no client writes to the store.
     kill(waiter.pid(), Signal::SIGKILL).expect("it runs");
     if !store.beats() {
-        terminal.await_screen(|screen| screen == "no key is held");
+        await_table(&mut terminal, |screen| screen == "no key is held");
     }
     store.run(&["acquire", "short", "--ttl", "1s"]);
-    terminal.await_screen(|screen| screen.contains("short"));
-    terminal.await_screen(|screen| !screen.contains("short"));
+    await_table(&mut terminal, |screen| screen.contains("short"));
+    await_table(&mut terminal, |screen| !screen.contains("short"));
     terminal.types("\u{3}");
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&terminal.ends()), Some(Signal::SIGINT as i32));
 }

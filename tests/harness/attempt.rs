@@ -29,6 +29,8 @@ static RUNNING: Mutex<BTreeMap<String, Arc<Attempt>>> = Mutex::new(BTreeMap::new
 /// One run of a test.
 pub(crate) struct Attempt {
     pub(crate) thread_name: String,
+    pub(crate) started: Instant,
+    pub(crate) is_repeat: bool,
     notes: Mutex<Notes>,
 }
 
@@ -66,9 +68,8 @@ pub(crate) struct Failure {
 
 /// Runs a test until it ends or `limit` is over.
 #[expect(clippy::print_stderr, reason = "a failed test shows this with its other output")]
-pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> End {
-    let attempt = Attempt::register();
-    let started = Instant::now();
+pub(crate) fn run(name: &str, body: fn(), limit: Duration, is_repeat: bool) -> End {
+    let attempt = Attempt::register(is_repeat);
     // The channel is closed when the body has returned or panicked.
     let (alive, end) = mpsc::channel::<()>();
     let thread_name = CString::new(&*attempt.thread_name).expect("it has no zero byte");
@@ -100,19 +101,24 @@ pub(crate) fn run(name: &str, body: fn(), limit: Duration) -> End {
     } else {
         let Notes { panic, evidence, .. } = &*attempt.notes();
         let (at, description) = panic.clone().unwrap_or((Instant::now(), "an unknown place".into()));
-        End::Failed(Failure { started, at, description, evidence: evidence.clone() })
+        End::Failed(Failure { started: attempt.started, at, description, evidence: evidence.clone() })
     };
     lock(&RUNNING).remove(&attempt.thread_name);
     end
 }
 
 impl Attempt {
-    fn register() -> Arc<Self> {
+    fn register(is_repeat: bool) -> Arc<Self> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         static HOOK: Once = Once::new();
         HOOK.call_once(note_panics);
         let thread_name = format!("attempt-{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let attempt = Arc::new(Self { thread_name: thread_name.clone(), notes: Mutex::default() });
+        let attempt = Arc::new(Self {
+            thread_name: thread_name.clone(),
+            started: Instant::now(),
+            is_repeat,
+            notes: Mutex::default(),
+        });
         lock(&RUNNING).insert(thread_name, Arc::clone(&attempt));
         attempt
     }

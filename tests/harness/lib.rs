@@ -17,12 +17,12 @@ extern crate self as harness;
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, panic, thread};
 
 pub use dlock_harness_attribute::test;
 
-use self::attempt::End;
+use self::attempt::{Attempt, End};
 pub use self::diagnosis::{describe_test, mark, timer_of};
 use self::verdict::Verdict;
 
@@ -43,7 +43,7 @@ pub fn run(body: fn()) {
     let limit = env::var("DLOCK_TEST_LIMIT")
         .map_or(LIMIT, |text| humantime::parse_duration(&text).expect("DLOCK_TEST_LIMIT is a time, such as 10m"));
     for repeats in 0.. {
-        let failure = match attempt::run(&name, body, limit) {
+        let failure = match attempt::run(&name, body, limit, repeats > 0) {
             End::Passed => return,
             End::Failed(failure) => failure,
             // Some stall falls into any long time. A repeat would hide a rare deadlock.
@@ -62,6 +62,19 @@ pub fn run(body: fn()) {
         break;
     }
     panic::resume_unwind(Box::new(()));
+}
+
+/// Returns whether the calling test is being repeated.
+#[must_use]
+pub fn is_repeat() -> bool {
+    Attempt::current().is_some_and(|attempt| attempt.is_repeat)
+}
+
+/// Returns whether the machine has stalled since the calling test started.
+#[must_use]
+pub fn has_stalled() -> bool {
+    Attempt::current()
+        .is_some_and(|attempt| stall::meter().between(attempt.started, Instant::now()).longest().is_some())
 }
 
 /// Appends a line to the file in `DLOCK_TEST_REPEATS`, which `tests/run` prints at its end. Without one, prints the line.

@@ -39,6 +39,10 @@ pub(crate) fn enter() {
     if thread::current().name().is_none() || SLOT.with_borrow(Option::is_some) {
         return;
     }
+    // A test that is repeated has waited for its turn already.
+    if harness::is_repeat() {
+        return SLOT.set(Some(Slot::new()));
+    }
     let _start = start_lock();
     // Starts in any case after the last sample.
     let _ = (0..MAX_SAMPLES).any(|_| is_below_minimum() || idle_fraction() > 0.4);
