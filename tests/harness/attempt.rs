@@ -38,6 +38,8 @@ pub(crate) struct Attempt {
 #[derive(Default)]
 pub(crate) struct Notes {
     pub(crate) evidence: Evidence,
+    /// Whether the test has shared holders or slots.
+    pub(crate) shares_keys: bool,
     /// The guardians to watch, each with the time of its timer at the last check.
     pub(crate) guardians: BTreeMap<i32, Option<Instant>>,
     /// The URLs of the stores.

@@ -23,7 +23,8 @@ pub fn command(url: &str, arguments: &[&str]) {
     let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.split([' ', '='])).collect();
     let is_of_script = words.contains(&"acquire") || words.contains(&"renew");
     let now = Instant::now();
-    note(|Notes { urls, evidence, .. }| {
+    note(|Notes { urls, evidence, shares_keys, .. }| {
+        *shares_keys |= words.iter().any(|word| ["-s", "--shared", "--slots"].contains(word));
         urls.insert(url.into());
         for pair in words.windows(2).filter(|pair| SPANS.contains(&pair[0])) {
             let Some(span) = parse_span(pair[1]) else { continue };
@@ -64,6 +65,13 @@ pub fn output(text: &str) {
 /// Notes the highest number of commands that held a key at once.
 pub fn holders(count: usize) {
     if count > 1 {
+        violation("holders overlapped");
+    }
+}
+
+/// Notes that two commands ran at once. That is a violation unless the test shares a key.
+pub fn commands_at_once() {
+    if Attempt::current().is_some_and(|attempt| !attempt.notes().shares_keys) {
         violation("holders overlapped");
     }
 }

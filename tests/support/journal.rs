@@ -1,8 +1,9 @@
 //! A journal that commands write while they hold a lock, and helpers for the queue of a key.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
+use std::thread;
 
 use harness::observe;
 
@@ -11,18 +12,21 @@ use super::{Running, Store, wait_for};
 /// A file to which commands append lines in the order of events.
 ///
 /// A command writes `enter NAME FENCE` first and `leave NAME` last.
-pub(crate) struct Journal(PathBuf);
+pub(crate) struct Journal {
+    path: PathBuf,
+    reader: File,
+}
 
 impl Journal {
     pub(crate) fn new(store: &Store) -> Self {
         let path = store.path("journal");
         File::create(&path).expect("the test's directory is writable");
-        Self(path)
+        Self { reader: File::open(&path).expect("the journal is there"), path }
     }
 
     /// Returns a script that writes the enter line, runs `body`, and writes the leave line.
     pub(crate) fn visit(&self, name: &str, body: &str) -> String {
-        let path = self.0.display();
+        let path = self.path.display();
         format!("echo \"enter {name} $DLOCK_FENCE\" >>'{path}'; {body}; echo 'leave {name}' >>'{path}'")
     }
 
@@ -33,13 +37,13 @@ impl Journal {
 
     /// Appends a line from the test itself.
     pub(crate) fn write(&self, line: &str) {
-        let mut file = OpenOptions::new().append(true).open(&self.0).expect("the journal is there");
+        let mut file = OpenOptions::new().append(true).open(&self.path).expect("the journal is there");
         file.write_all(format!("{line}\n").as_bytes()).expect("the journal is writable");
     }
 
     /// Returns the lines so far, each split into words.
     pub(crate) fn lines(&self) -> Vec<Vec<String>> {
-        let text = fs::read_to_string(&self.0).expect("the journal is there");
+        let text = fs::read_to_string(&self.path).expect("the journal is there");
         text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
     }
 
@@ -81,6 +85,26 @@ impl Journal {
     /// Returns the highest number of commands that were under the lock at once.
     pub(crate) fn most_at_once(&self) -> usize {
         self.inside().iter().map(Vec::len).max().unwrap_or(0)
+    }
+}
+
+impl Drop for Journal {
+    /// Tells the harness of overlapping holders, because a test may fail for another reason before it looks for them.
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            return;
+        }
+        // The directory of the test may be deleted by now, but the file is still open.
+        let text = io::read_to_string(&self.reader).unwrap_or_default();
+        let mut last_entered = None;
+        for (event, name) in text.lines().filter_map(|line| line.split_once(' ')) {
+            match event {
+                "enter" => last_entered = name.split(' ').next(),
+                // A command that was stopped writes no such line, so this one was still running when another one entered.
+                "leave" if last_entered != Some(name) => return observe::commands_at_once(),
+                _ => {}
+            }
+        }
     }
 }
 
