@@ -123,9 +123,16 @@ impl Store {
         let mut args = vec!["run", key];
         args.extend(options);
         args.extend(["--", "sh", "-c", script]);
-        let waiter = Running::start(&mut self.dlock(&args));
+        let mut waiter = Running::start(&mut self.dlock(&args));
         let pid = waiter.pid().as_raw();
-        wait_for(&format!("{pid} in the queue of {key}"), || self.queue(key).contains(&pid));
+        wait_for(&format!("{pid} in the queue of {key}"), || {
+            if let Some(status) = waiter.child.try_wait().expect("the process is a child") {
+                // A success means that it got the key without waiting.
+                observe::expectation((75, ""), (status, ""));
+                panic!("the waiter has ended with {status}");
+            }
+            self.queue(key).contains(&pid)
+        });
         waiter
     }
 }
