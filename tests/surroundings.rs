@@ -111,24 +111,37 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("killed"), "{done:#?}");
 }
 
-/// Starts a waiter for `k` whose standard streams are pipes. `redirection` is one of the shell.
-fn waiter_on_pipes(store: &Store, redirection: &str) -> Child {
+/// Starts a waiter for `k` whose standard streams are pipes. `wrapper` and `redirection` are words for the shell.
+fn waiter_on_pipes(store: &Store, wrapper: &str, redirection: &str) -> Child {
     let mut shell = command("sh");
-    shell.args(["-c", &format!("exec {DLOCK} run k -- touch got {redirection}")]).env("DLOCK_STORE", store.url());
+    let script = format!("exec {wrapper} {DLOCK} run k -- touch got {redirection}");
+    shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir(store.dir.path());
     shell.spawn().expect("sh starts")
 }
 
-#[test]
-fn a_waiter_ends_if_its_streams_have_lost_their_other_ends() {
+fn check_that_a_waiter_ends_with_its_streams(wrapper: &str) {
     let store = Store::new();
     let holder = store.hold("k");
-    let mut waiter = waiter_on_pipes(&store, "");
+    let mut waiter = waiter_on_pipes(&store, wrapper, "");
     store.await_waiting("k", 1);
     drop((waiter.stdin.take(), waiter.stdout.take(), waiter.stderr.take()));
-    assert_eq!(waiter.wait().expect("it is a child").signal(), Some(Signal::SIGHUP as i32));
     store.await_waiting("k", 0);
+    assert_eq!(waiter.wait().expect("it is a child").signal(), Some(Signal::SIGHUP as i32));
     holder.finish().is(0, "", "");
+}
+
+#[test]
+fn a_waiter_ends_if_its_streams_have_lost_their_other_ends() {
+    check_that_a_waiter_ends_with_its_streams("");
+}
+
+#[test]
+fn a_waiter_ends_if_its_streams_lose_their_other_ends_while_it_joins_the_queue() {
+    if Store::new().under_strace(&[], &["--version"]).is_some() {
+        // A waiter starts a thread right after its first request.
+        check_that_a_waiter_ends_with_its_streams("strace -D -qq -o /dev/null -e inject=clone,clone3:delay_enter=1s");
+    }
 }
 
 #[test]
@@ -136,7 +149,7 @@ fn a_waiter_goes_on_if_its_output_may_still_be_read() {
     let store = Store::new();
     for redirection in ["2>/dev/null", "</dev/null", "2>&1"] {
         let holder = store.hold("k");
-        let mut waiter = waiter_on_pipes(&store, redirection);
+        let mut waiter = waiter_on_pipes(&store, "", redirection);
         if redirection == "2>&1" {
             // cron closes stdin before the job begins, and `head -1` ends both others.
             drop(waiter.stdin.take());

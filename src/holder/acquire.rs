@@ -118,6 +118,8 @@ pub fn acquire(
 ) -> Result<Acquired, StoreError> {
     let store = &Arc::clone(held.store());
     let started = BootInstant::now();
+    // The streams may lose their other ends during the first request.
+    let mut stdio = StdioWatch::new();
     let mut requester = Requester { store: &**store, key, request, unanswered_since: None, failed_since: None };
     let first = requester.acquire(FIRST_TIMEOUT.min(timeouts.store));
     let wait = Arc::new(SharedWait::default());
@@ -138,7 +140,6 @@ pub fn acquire(
     spawn_waiter(&requester, store, (limits, unreachable_since), &wait, events.sender())?;
     let mut progress = None;
     let mut wait_until = timeouts.wait.map(|timeout| started.after(timeout));
-    let mut stdio = StdioWatch::new();
     loop {
         // Progress needs a connection of its own. It starts after the request is queued, so that it cannot take the last
         // free connection of the server from the waiter.
