@@ -8,10 +8,10 @@ use nix::sys::signal::Signal;
 
 use super::requester::{DatedResult, Requester, needs_renewal};
 use super::{
-    Acquired, Lease, LeaseSet, MAX_BACKOFF, RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts, WaitProgress, backoff, release,
-    timed_out,
+    Acquired, Lease, LeaseSet, MAX_BACKOFF, RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts, WaitProgress, backoff,
+    backoff_after_refusals, release, timed_out,
 };
-use crate::clock::{BootInstant, Deadline};
+use crate::clock::{BootInstant, Deadline, jitter};
 use crate::event::Event;
 use crate::event_loop::{EventLoop, EventSender, Woken};
 use crate::joint_deadline::LeaseNumber;
@@ -262,7 +262,7 @@ fn wait_for_key(
     let store_timeout = limits.store;
     let mut was_queued = wait.lock().queued;
     // An acquire request may succeed although the store refuses to notify this process.
-    let mut refused_since = None;
+    let (mut refused_since, mut refusals) = (None, 0);
     let mut last_error = wait.lock().first_error.take();
     let (mut crowded_since, mut crowded_backoff) = (None, CROWDED_BACKOFF.0);
     let is_over = |since: BootInstant| since.after(store_timeout).left().is_zero();
@@ -315,7 +315,7 @@ fn wait_for_key(
         match result {
             Ok((AcquireResult::Queued(ahead), _)) => {
                 was_queued = true;
-                crowded_since = None;
+                (crowded_since, refusals) = (None, 0);
                 state.set_queued(ahead);
                 drop(state);
                 if unreachable_since.take().is_some() {
@@ -356,8 +356,10 @@ fn wait_for_key(
                     wait.lock().result = Some(Err(timed_out(error, tried)));
                     return;
                 }
-                let pause = if is_busy { crowded_backoff } else { MAX_BACKOFF };
-                backoff(pause.min(time.saturating_sub(MIN_TIMEOUT)));
+                refusals = if error.is_temporary() { 0 } else { refusals + 1 };
+                let pause = if is_busy { crowded_backoff } else { backoff_after_refusals(refusals) };
+                // The last request should be sent in time, without many others right before it.
+                thread::sleep((pause / 2 + jitter(pause / 2)).min(time.saturating_sub(MIN_TIMEOUT)));
             }
             result => {
                 state.result = Some(result);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use super::{MAX_BACKOFF, backoff};
+use super::{MAX_BACKOFF, backoff, backoff_after_refusals};
 use crate::clock::{BootInstant, Deadline};
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::EventSender;
@@ -112,7 +112,7 @@ impl Heartbeat {
     fn renew(&self, mut deadline: Deadline) {
         let stop_at = |deadline| self.stop_at(deadline);
         let mut last_renewal = deadline.moment().before(self.ttl);
-        let mut failed = 0;
+        let (mut failed, mut refused) = (0, 0);
         loop {
             if failed == 0 {
                 self.sleep(last_renewal.after(self.interval));
@@ -124,7 +124,7 @@ impl Heartbeat {
             let timeout = self.timeout(failed).min(stop_at(deadline).left());
             match self.store.renew(&self.key, self.level, self.ttl, timeout) {
                 Ok(Renewed::Until(_)) => {
-                    failed = 0;
+                    (failed, refused) = (0, 0);
                     last_renewal = sent;
                     deadline = Deadline::of_lease(sent, self.ttl);
                     self.events.send(Event::Renewed(self.number, deadline));
@@ -134,7 +134,7 @@ impl Heartbeat {
                     let store = self.store.describe();
                     return self.send_lost(format!("{store} no longer has this lease"));
                 }
-                Err(error) if stop_at(deadline).left() < MIN_TIMEOUT => {
+                Err(error) if stop_at(deadline).left() < if refused > 1 { MAX_BACKOFF } else { MIN_TIMEOUT } => {
                     thread::sleep(stop_at(deadline).left());
                     let silent = BootInstant::now().since(last_renewal);
                     // Milliseconds matter only for short times.
@@ -149,7 +149,8 @@ impl Heartbeat {
                 Err(error) => {
                     log_info!(RenewalFailed, "cannot renew '{}': {error}; trying again", self.key);
                     failed += 1;
-                    backoff(MAX_BACKOFF.min(self.interval / 2).min(stop_at(deadline).left() / 2));
+                    refused = if error.is_temporary() { 0 } else { refused + 1 };
+                    backoff(backoff_after_refusals(refused).min(self.interval / 2).min(stop_at(deadline).left() / 2));
                 }
             }
         }
