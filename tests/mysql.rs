@@ -3,10 +3,13 @@
 //! The tests use MariaDB. `DLOCK_TEST_MYSQL=mysqld-9` runs them on MySQL.
 
 mod cost;
+mod galera;
+mod logins;
 mod network;
 mod refusals;
 mod replicas;
 mod servers;
+mod settings;
 
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +27,19 @@ fn lease_end(store: &Store) -> SystemTime {
     let until = "SELECT JSON_EXTRACT(record, '$.holders[0].levels[0].until') FROM $T WHERE name = 'k'";
     let micros = store.mysql_sql(until).parse().unwrap_or_default();
     SystemTime::UNIX_EPOCH + Duration::from_micros(micros)
+}
+
+/// Returns the ids of the findings of `dlock doctor`, besides that for the fast commits of the tests' servers.
+fn findings(store: &Store) -> Vec<String> {
+    let report: serde_json::Value = serde_json::from_str(&store.run(&["doctor", "--json"]).stdout).expect("JSON");
+    let ids = report["findings"].as_array().expect("a list").iter().filter_map(|finding| finding["id"].as_str());
+    ids.filter(|id| *id != "late-commit").map(str::to_owned).collect()
+}
+
+/// Returns a counter of the server.
+fn counter(store: &Store, name: &str) -> u64 {
+    let status = store.mysql_sql(&format!("SHOW GLOBAL STATUS LIKE '{name}'"));
+    status.split('\t').next_back().and_then(|count| count.parse().ok()).expect("a number")
 }
 
 /// Checks that random operations have the same results in the table as in the model of the lock.

@@ -89,6 +89,7 @@ stable_ids! {
     // MySQL.
     SeveralPrimaries "several-primaries"
     StatementLog "statement-log"
+    TableEngine "table-engine"
     // NATS.
     SlowCompare "slow-compare"
     OneCopy "one-copy"

@@ -3,17 +3,14 @@
 use std::thread;
 use std::time::Duration;
 
-use super::BOUNDED;
+use super::{BOUNDED, counter};
 use crate::support::mysql::{Server, has_mysql};
 use crate::support::{Running, Store, wait_for};
 
 /// Returns how many statements the server has executed, and how many of them have added or changed the liveness of a waiter.
 /// The questions are some of them.
 fn statements(store: &Store) -> [u64; 2] {
-    ["Questions", "Com_insert"].map(|counter| {
-        let status = store.mysql_sql(&format!("SHOW GLOBAL STATUS LIKE '{counter}'"));
-        status.split('\t').next_back().and_then(|count| count.parse().ok()).expect("a number")
-    })
+    ["Questions", "Com_insert"].map(|name| counter(store, name))
 }
 
 #[test]

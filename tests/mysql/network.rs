@@ -1,4 +1,4 @@
-//! Answers that are lost, and proxies that share sessions.
+//! Answers that are lost, and proxies that share sessions or refuse `GET_LOCK`.
 
 use std::thread;
 
@@ -43,11 +43,24 @@ fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
 
 #[test]
 fn a_proxy_that_shares_sessions_breaks_nothing() {
-    if !has_mysql() {
-        return;
+    if has_mysql() {
+        check_behind(&Pooler::before(shared_server(), None));
     }
+}
+
+#[test]
+fn a_server_that_refuses_named_locks_is_polled() {
+    if has_mysql() {
+        // The errors of Percona XtraDB Cluster, and of MariaDB 10.6.13 with Galera.
+        for error in [1105, 1235] {
+            check_behind(&Pooler::before(shared_server(), Some(error)));
+        }
+    }
+}
+
+fn check_behind(pooler: &Pooler) {
     let near = Store::on_mysql();
-    let far = near.mysql_at(&Pooler::before(shared_server()).host);
+    let far = near.mysql_at(&pooler.host);
     agrees_with_the_model(&near, far.url(), 10);
     let journal = Journal::new(&near);
     let holder = far.hold("k");

@@ -1,6 +1,6 @@
 //! A replica that becomes the primary, with or without the latest lock.
 
-use super::{BOUNDED, lease_end};
+use super::{BOUNDED, findings, lease_end};
 use crate::support::mysql::{LOG, Server, has_mysql, is_mariadb};
 use crate::support::{Store, wait_for};
 
@@ -67,4 +67,42 @@ fn a_promoted_replica_without_the_lock_ends_the_run() {
     let next: u64 =
         both.run(&["run", "-n", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]).stdout.trim().parse().expect("a fence");
     assert_rule!(next > fence, "{next} follows {fence}");
+}
+
+#[test]
+fn doctor_finds_an_asynchronous_replica_with_and_without_further_rights() {
+    if !has_mysql() {
+        return;
+    }
+    let primary = Store::on_own_mysql(Server::start(&LOG));
+    let as_admin = |store: &Store| Store::new().at_url(&store.url().replace("dlock:pass%20word", "admin:admin"));
+    primary.run(&["setup"]).is(0, "", "");
+    assert_eq!([findings(&primary), findings(&as_admin(&primary))], [[""; 0]; 2], "a binary log alone is no finding");
+    primary.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let replica = Store::on_own_mysql(primary.mysql().replica());
+    await_copy(&primary, &replica);
+    assert_eq!([findings(&primary), findings(&as_admin(&primary))], [["unconfirmed-replicas"]; 2]);
+    replica.mysql_sql("SET GLOBAL read_only = OFF");
+    assert_eq!([findings(&replica), findings(&as_admin(&replica))], [["replica"]; 2]);
+    detach(&replica);
+    assert_eq!([findings(&replica), findings(&as_admin(&replica))], [[""; 0]; 2], "it is the primary now");
+}
+
+#[test]
+fn a_reader_with_read_only_files_is_passed_over() {
+    if !has_mysql() {
+        return;
+    }
+    let [mut reader, writer] = [(); 2].map(|()| Store::on_own_mysql(Server::start(&[])));
+    reader.run(&["run", "k", "--", "true"]).is(0, "", "");
+    reader.mysql_mut().restart_with(&["innodb-read-only=1"]);
+    let (first, second) = (&reader.mysql().host, &writer.mysql().host);
+    let both = Store::new().at_url(&writer.url().replace(second.as_str(), &format!("{first}:6390,{second}")));
+    both.run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
+    assert!(writer.keeps("k"));
+    assert_eq!(findings(&both), [""; 0]);
+    for store in [&reader, &Store::new().at_url(&format!("{}?prefix=new", reader.url()))] {
+        store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["read-only"]);
+    }
+    assert_eq!(findings(&reader), ["replica"]);
 }

@@ -157,6 +157,47 @@ fn holders_leave_half_of_the_connections_to_others() {
     }
 }
 
+#[test]
+fn holders_keep_their_connections_while_an_application_takes_all_others() {
+    if !has_mysql() {
+        return;
+    }
+    let store = Store::on_own_mysql(Server::start(&["max-connections=30"]));
+    store.run(&["setup"]).is(0, "", "");
+    // The application has the login of dlock.
+    let connect = || {
+        let mut client =
+            Running::start(store.mysql_client().args(["-udlock", "-ppass word", "-e", "SELECT 1; \\! cat"]));
+        client.read_line().map(|_| client)
+    };
+    let mut monitor = Running::start(&mut store.mysql_client());
+    let mut version = || {
+        monitor.write_line("SELECT SUM(version) FROM dlock;");
+        monitor.read_line().and_then(|line| line.parse::<u64>().ok()).expect("a number")
+    };
+    let other = store.hold("z");
+    let mut application: Vec<Running> = std::iter::from_fn(connect).take(20).collect();
+    let holder = store.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
+    // This run holds one key, and finds no room to wait for the other.
+    let both = Running::start(&mut store.dlock(&["run", "--ttl", "6", "a", "--also", "z", "--", "echo", "in"]));
+    wait_for("the first key", || store.status("a")["held"] == true);
+    let fence = store.status("a")["fence"].clone();
+    for renewals in [4, 10] {
+        let before = version();
+        wait_for("renewals", || {
+            application.extend(connect().filter(|_| renewals > 4));
+            version() >= before + renewals
+        });
+    }
+    holder.finish().is(7, "", "");
+    for client in application {
+        client.finish();
+    }
+    assert_eq!(store.status("a")["fence"], fence);
+    other.finish().is(0, "", "");
+    both.finish().is(0, "in\n", "");
+}
+
 fn more_waiters_than_connections_all_get_the_key() {
     if !has_mysql() {
         return;

@@ -1,11 +1,11 @@
 //! Connects to a server with TLS and a login (MySQL, "Connection Phase").
 
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
-
-use super::address::{Address, SslMode};
-use super::connection::{AUTOCOMMIT, Connection, OK};
+use super::address::{Access, Address, SslMode};
+use super::connection::{Connection, OK};
 use super::error::RequestError;
+use super::login_method::{Channel, Login, Method};
 use super::packet::{ERROR, Fields, push_with_length};
+use super::session;
 use crate::clock::BootInstant;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
@@ -31,9 +31,6 @@ const CHARACTERS: u8 = 45;
 const OTHER_METHOD: u8 = 0xfe;
 const METHOD_DATA: u8 = 1;
 
-/// The server does not know the password by its hash, and needs the password itself (`caching_sha2_password`).
-const FULL_LOGIN: &[u8] = &[4];
-
 /// What the server says first.
 struct Greeting {
     features: u32,
@@ -41,7 +38,7 @@ struct Greeting {
     method: String,
 }
 
-/// Connects to a server and logs in.
+/// Connects to a server, logs in, and prepares the session.
 pub(super) fn connect(
     server: &Endpoint,
     address: &Address,
@@ -51,24 +48,33 @@ pub(super) fn connect(
     let socket = DeadlineSocket::over(server.connect(until)?, until);
     let mut connection = Connection::over(server, Stream::Plain(socket));
     let greeting = read_greeting(&mut connection, until)?;
-    let features = FEATURES & (greeting.features | !ATTRIBUTES);
-    // A connection over a socket does not leave this machine.
-    if let Endpoint::Tcp(host, _) = server
-        && address.mode != SslMode::Disabled
-    {
-        if greeting.features & TLS != 0 {
-            connection.write_packet(&head(features | TLS), until)?;
+    let channel = match (server, address.mode) {
+        // A connection over a socket does not leave this machine.
+        (Endpoint::Unix(_), _) => Channel::UnixSocket,
+        (_, SslMode::Disabled) => Channel::Plain,
+        (_, SslMode::Preferred) if greeting.features & TLS == 0 => Channel::Plain,
+        _ if greeting.features & TLS == 0 => return Err(RequestError::NoTls),
+        (Endpoint::Tcp(host, _), mode) => {
             let session = config.session(host, || address.tls_config()).map_err(RequestError::Config)?;
+            connection.write_packet(&head(greeting.shared_features() | TLS), until)?;
             connection = start_tls(connection, session)?;
-            log_in(&mut connection, address, &greeting, features | TLS, until)?;
-            return Ok(connection);
+            if matches!(mode, SslMode::VerifyCa | SslMode::VerifyIdentity) {
+                Channel::Verified
+            } else {
+                Channel::Encrypted
+            }
         }
-        if address.mode != SslMode::Preferred {
-            return Err(RequestError::NoTls);
-        }
-    }
-    log_in(&mut connection, address, &greeting, features, until)?;
+    };
+    log_in(&mut connection, &address.access, greeting, channel, until)?;
+    session::prepare(&mut connection, until)?;
     Ok(connection)
+}
+
+impl Greeting {
+    /// Returns the features that dlock asks this server for, besides TLS.
+    const fn shared_features(&self) -> u32 {
+        FEATURES & (self.features | !ATTRIBUTES)
+    }
 }
 
 fn read_greeting(connection: &mut Connection, until: BootInstant) -> Result<Greeting, RequestError> {
@@ -113,21 +119,57 @@ fn start_tls(mut connection: Connection, session: rustls::ClientConnection) -> R
 
 fn log_in(
     connection: &mut Connection,
-    address: &Address,
-    greeting: &Greeting,
-    features: u32,
+    access: &Access,
+    greeting: Greeting,
+    channel: Channel,
     until: BootInstant,
 ) -> Result<(), RequestError> {
-    let (access, password) = (&address.access, address.access.password.expose().as_bytes());
+    let has_tls = matches!(channel, Channel::Encrypted | Channel::Verified);
+    let features = greeting.shared_features() | if has_tls { TLS } else { 0 };
     // If the server wants another method for this user, it says so.
-    let method = if is_known(&greeting.method) { &*greeting.method } else { NATIVE };
-    let mut answer = head(features);
-    answer.extend(access.user.as_bytes());
-    answer.push(0);
-    push_with_length(&mut answer, &proof(method, password, &greeting.challenge));
-    for text in [&*access.database, method] {
-        answer.extend(text.as_bytes());
-        answer.push(0);
+    let method = if greeting.method == Method::CachingSha2.name() { Method::CachingSha2 } else { Method::Native };
+    let mut login =
+        Login { method, channel, password: access.password.expose().as_bytes(), challenge: greeting.challenge };
+    connection.write_packet(&login_request(access, &login, features)?, until)?;
+    loop {
+        let packet = connection.read_packet(until)?;
+        let (kind, rest) = packet.split_first().ok_or(RequestError::Protocol)?;
+        let mut fields = Fields(rest);
+        let answer = match *kind {
+            OK => {
+                connection.complete_login();
+                return Ok(());
+            }
+            ERROR => return Err(fields.error()?.into()),
+            OTHER_METHOD => Method::named(&String::from_utf8_lossy(fields.until_zero())).and_then(|method| {
+                (login.method, login.challenge) = (method, fields.0.to_vec());
+                login.first_answer().map(Some)
+            }),
+            METHOD_DATA => login.next_answer(rest),
+            _ => return Err(RequestError::Protocol),
+        };
+        match answer {
+            Ok(Some(answer)) => connection.write_packet(&answer, until)?,
+            Ok(None) => {}
+            Err(failure) => {
+                // After 100 abandoned logins, a server blocks the host for all programs (`max_connect_errors`). A refused
+                // login does not count. The error that ends this one is known already.
+                let _ = connection.write_packet(&[0], until).and_then(|()| connection.read_packet(until));
+                return Err(failure);
+            }
+        }
+    }
+}
+
+/// Returns the answer to the greeting.
+fn login_request(access: &Access, login: &Login, features: u32) -> Result<Vec<u8>, RequestError> {
+    let mut request = head(features);
+    request.extend(access.user.as_bytes());
+    request.push(0);
+    push_with_length(&mut request, &login.first_answer()?);
+    for text in [&*access.database, login.method.name()] {
+        request.extend(text.as_bytes());
+        request.push(0);
     }
     if features & ATTRIBUTES != 0 {
         // `performance_schema.session_connect_attrs` shows it.
@@ -135,74 +177,7 @@ fn log_in(
         for text in ["program_name", "dlock"] {
             push_with_length(&mut attributes, text.as_bytes());
         }
-        push_with_length(&mut answer, &attributes);
+        push_with_length(&mut request, &attributes);
     }
-    connection.write_packet(&answer, until)?;
-    loop {
-        let packet = connection.read_packet(until)?;
-        let (kind, rest) = packet.split_first().ok_or(RequestError::Protocol)?;
-        let mut fields = Fields(rest);
-        match *kind {
-            OK => {
-                fields.length()?;
-                fields.length()?;
-                let status = fields.number(2)?;
-                connection.complete_login();
-                if status & AUTOCOMMIT == 0 {
-                    connection.execute(&["SET SESSION autocommit = 1".into()], until)?;
-                }
-                return Ok(());
-            }
-            ERROR => return Err(fields.error()?.into()),
-            OTHER_METHOD => {
-                let method = String::from_utf8_lossy(fields.until_zero()).into_owned();
-                if !is_known(&method) {
-                    return Err(RequestError::Login(unknown_method(&method)));
-                }
-                let challenge = fields.0.strip_suffix(&[0]).unwrap_or(fields.0);
-                connection.write_packet(&proof(&method, password, challenge), until)?;
-            }
-            METHOD_DATA if rest == FULL_LOGIN => {
-                if matches!((&connection.server, &connection.buffered.stream), (Endpoint::Tcp(..), Stream::Plain(_))) {
-                    return Err(RequestError::Login(NEEDS_TLS.into()));
-                }
-                connection.write_packet(&[password, &[0]].concat(), until)?;
-            }
-            // The hash was right.
-            METHOD_DATA => {}
-            _ => return Err(RequestError::Protocol),
-        }
-    }
-}
-
-const NATIVE: &str = "mysql_native_password";
-const CACHING: &str = "caching_sha2_password";
-
-/// Methods by which a server identifies the user of a Unix socket. They need no answer.
-const SOCKET: [&str; 2] = ["auth_socket", "unix_socket"];
-
-const NEEDS_TLS: &str = "it needs the password itself, which dlock only sends with TLS or over a socket: after a restart of \
-                         the server, the first login of a user with 'caching_sha2_password' needs that";
-
-fn is_known(method: &str) -> bool {
-    [NATIVE, CACHING].contains(&method) || SOCKET.contains(&method)
-}
-
-fn unknown_method(method: &str) -> String {
-    format!("its login method '{method}' is not supported; give the user one with '{CACHING}' or '{NATIVE}'")
-}
-
-/// Returns the answer to a challenge, which proves that the client knows the password.
-fn proof(method: &str, password: &[u8], challenge: &[u8]) -> Vec<u8> {
-    if password.is_empty() || SOCKET.contains(&method) {
-        return Vec::new();
-    }
-    let hash = |parts: &[&[u8]]| {
-        let algorithm = if method == CACHING { &SHA256 } else { &SHA1_FOR_LEGACY_USE_ONLY };
-        digest(algorithm, &parts.concat()).as_ref().to_vec()
-    };
-    let hashed = hash(&[password]);
-    let stored = hash(&[&hashed]);
-    let mask = if method == CACHING { hash(&[&stored, challenge]) } else { hash(&[challenge, &stored]) };
-    hashed.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect()
+    Ok(request)
 }

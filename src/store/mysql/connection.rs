@@ -1,6 +1,6 @@
 //! A connection to a MySQL or MariaDB server, with statements as text (MySQL, "Command Phase").
 //!
-//! Every operation has a deadline. Several statements take one round trip.
+//! Every operation has a deadline. Several statements take one round trip, except with Galera.
 
 use std::time::Duration;
 
@@ -30,7 +30,6 @@ const QUERY: u8 = 3;
 
 /// The flags of `SERVER_STATUS_flags_enum`.
 const IN_TRANSACTION: u64 = 1;
-pub(super) const AUTOCOMMIT: u64 = 2;
 const MORE_RESULTS: u64 = 8;
 
 /// The first byte of a packet without a result set, and of one that ends a list.
@@ -58,6 +57,10 @@ pub(super) struct Connection {
     pub(super) is_present: bool,
     /// The id of the session, as the server or a proxy reported it before the login.
     pub(super) session: u64,
+    /// Whether the server took writes when the session began.
+    pub(super) took_writes: bool,
+    /// Whether the server is a node of a Galera cluster.
+    pub(super) is_galera: bool,
 }
 
 /// The result of a statement: its rows as text, or the number of rows that it has changed.
@@ -77,6 +80,14 @@ impl QueryResult {
     pub(super) fn number(&self, column: usize) -> Option<u64> {
         self.value(column)?.parse().ok()
     }
+
+    /// Returns the first two values of each row.
+    pub(super) fn into_pairs(self) -> impl Iterator<Item = (String, String)> {
+        self.rows.into_iter().filter_map(|row| {
+            let mut cells = row.into_iter().flatten();
+            Some((cells.next()?, cells.next()?))
+        })
+    }
 }
 
 impl Connection {
@@ -91,10 +102,12 @@ impl Connection {
             gate: None,
             is_present: false,
             session: 0,
+            took_writes: false,
+            is_galera: false,
         }
     }
 
-    /// Executes statements in one round trip, and returns the result of each.
+    /// Executes statements, and returns the result of each.
     ///
     /// If the server refuses one, it does not execute the following ones.
     pub(super) fn execute(
@@ -115,11 +128,29 @@ impl Connection {
         statements: &[String],
         until: BootInstant,
     ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
+        // Galera may abort a transaction between two statements of one request. It then reports success for the rest, also
+        // for the `COMMIT`.
+        let per_request = if self.is_galera { 1 } else { statements.len().max(1) };
+        let mut all = Vec::with_capacity(statements.len());
+        for statements in statements.chunks(per_request) {
+            if let Some(failure) = self.request(statements, &mut all, until)? {
+                return Ok((all, Some(failure)));
+            }
+        }
+        Ok((all, None))
+    }
+
+    /// Sends statements in one request, and adds their results to `results`. Returns the error if the server refuses one.
+    fn request(
+        &mut self,
+        statements: &[String],
+        results: &mut Vec<QueryResult>,
+        until: BootInstant,
+    ) -> Result<Option<RequestError>, RequestError> {
         // An error does not report whether a transaction is open, but every result before it does.
         let mut state = std::mem::replace(&mut self.state, State::Unusable);
         self.sequence = 0;
         self.write_packet(&[&[QUERY], statements.join("; ").as_bytes()].concat(), until)?;
-        let mut results = Vec::with_capacity(statements.len());
         loop {
             match self.read_result(until) {
                 Ok((result, status)) => {
@@ -127,12 +158,12 @@ impl Connection {
                     state = if status & IN_TRANSACTION == 0 { State::Idle } else { State::InTransaction };
                     if status & MORE_RESULTS == 0 {
                         self.state = state;
-                        return Ok((results, None));
+                        return Ok(None);
                     }
                 }
                 Err(failure @ RequestError::Server(_)) => {
                     self.state = state;
-                    return Ok((results, Some(failure)));
+                    return Ok(Some(failure));
                 }
                 Err(failure) => return Err(failure),
             }

@@ -17,10 +17,14 @@ use crate::store::row::requests_key;
 /// How long a newcomer waits for the row of a key before it looks again whether there is an overflow queue.
 const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);
 
+/// So many sessions of dlock are never many, however small the limit of the server is.
+const FEW_SESSIONS: u64 = 8;
+
 /// How many connections are in use.
 pub(super) struct Usage {
-    /// Whether half of them are in use.
-    pub(super) is_half: bool,
+    /// Whether half of them are in use, and many of these by dlock. A holder that gives up its connection may not get one
+    /// again, so it does not make room for other programs.
+    pub(super) has_many_holders: bool,
     /// Whether half of them are in use, with many waiting clients among them, or three quarters.
     pub(super) is_crowded: bool,
 }
@@ -29,7 +33,7 @@ impl MysqlBackend {
     /// Returns how many connections are in use, as an idle connection or a new one finds out.
     pub(super) fn current_usage(&self, until: BootInstant) -> Result<Usage, RequestError> {
         let look = |mut connection: Connection| {
-            let usage = usage(&mut connection, until)?;
+            let usage = usage(&mut connection, self.has_presence(), until)?;
             self.idle.keep(connection);
             Ok(usage)
         };
@@ -71,8 +75,8 @@ impl MysqlBackend {
     }
 
     /// Returns an error if too few connections are left for another waiter.
-    pub(super) fn check_room(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        if usage(connection, until)?.is_crowded {
+    pub(super) fn check_room(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        if usage(connection, self.has_presence(), until)?.is_crowded {
             return Err(RequestError::Server(ServerError::Crowded).unchanged());
         }
         Ok(())
@@ -82,7 +86,7 @@ impl MysqlBackend {
 /// Returns how many connections are in use.
 ///
 /// To select from `information_schema.PROCESSLIST` would make MariaDB write a temporary table to its disk each time.
-fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
+fn usage(connection: &mut Connection, has_presence: bool, until: BootInstant) -> Result<Usage, RequestError> {
     let results = connection.execute(
         &[
             "SHOW GLOBAL STATUS LIKE 'Threads_connected'".into(),
@@ -106,5 +110,11 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
     // A user may have a limit of its own.
     let is_used = |share: u64, of: u64| all * of >= limit * share || user_limit > 0 && mine * of >= user_limit * share;
     let most = if user_limit > 0 { limit.min(user_limit) } else { limit };
-    Ok(Usage { is_half: is_used(1, 2), is_crowded: waiting * 4 >= most && is_used(1, 2) || is_used(3, 4) })
+    // A holder has an idle session beside the one that waits. Sessions that only look from time to time cannot be told from
+    // those of other programs.
+    let of_dlock = if has_presence { mine.min(waiting * 2) } else { mine };
+    Ok(Usage {
+        has_many_holders: is_used(1, 2) && of_dlock * 4 >= most && of_dlock > FEW_SESSIONS.min(most / 2),
+        is_crowded: waiting * 4 >= most && is_used(1, 2) || is_used(3, 4),
+    })
 }

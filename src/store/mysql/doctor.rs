@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::connection::Connection;
+use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
-use super::{MysqlBackend, auth, check_role};
+use super::replication::{Replicas, Replication};
+use super::schema::literal;
+use super::{MysqlBackend, auth};
 use crate::clock::BootInstant;
 use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding, FindingId};
@@ -15,11 +17,10 @@ const MYSQL: [(u32, u32); 2] = [(8, 0), (9, 7)];
 const MARIADB: [(u32, u32); 2] = [(10, 6), (10, 11)];
 
 /// The settings and counters that matter. Each server knows some of them.
-const SETTINGS: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'read_only', 'log_bin', 'binlog_format', 'sync_binlog', \
-     'innodb_flush_log_at_trx_commit', 'max_connections', 'wsrep_on', 'rpl_semi_sync_master_enabled', \
-     'rpl_semi_sync_source_enabled')";
-const COUNTERS: &str =
-    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Slaves_connected', 'wsrep_cluster_size')";
+const SETTINGS: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'read_only', 'innodb_read_only', \
+     'log_bin', 'binlog_format', 'sync_binlog', 'innodb_flush_log_at_trx_commit', 'max_connections', 'wsrep_on', \
+     'group_replication_group_name')";
+const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'wsrep_cluster_size')";
 
 /// The state of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +42,17 @@ struct Facts {
     writable: Vec<String>,
     /// Whether others on the network could read the connection.
     is_exposed: bool,
+    replication: Replication,
     tables: Tables,
+    /// The tables that have another engine than InnoDB, each with that engine.
+    other_engines: Vec<(String, String)>,
     user: String,
     prefix: String,
 }
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 9] = [
+const CHECKS: [Check; 10] = [
     is_old_or_new,
     is_a_replica,
     has_several_primaries,
@@ -57,6 +61,7 @@ const CHECKS: [Check; 9] = [
     fails_over_without_locks,
     has_no_room,
     has_no_tables,
+    has_another_engine,
     is_not_encrypted,
 ];
 
@@ -76,16 +81,14 @@ impl MysqlBackend {
 
     fn collect(&self, connection: &mut Connection, until: BootInstant) -> Result<Facts, RequestError> {
         let results = connection.execute(&[SETTINGS.into(), COUNTERS.into()], until)?;
-        let pair = |row: Vec<Option<String>>| {
-            let mut cells = row.into_iter().flatten();
-            Some((cells.next()?, cells.next()?))
-        };
         let tables = self.tables(connection, until)?;
         Ok(Facts {
-            values: results.into_iter().flat_map(|result| result.rows).filter_map(pair).collect(),
+            values: results.into_iter().flat_map(QueryResult::into_pairs).collect(),
             writable: self.writable_servers(until),
             is_exposed: connection.buffered.stream.can_be_read(),
+            replication: Replication::of(connection, until)?,
             tables,
+            other_engines: self.other_engines(connection, until)?,
             user: self.address.access.user.clone(),
             prefix: self.address.table.prefix().to_owned(),
         })
@@ -96,12 +99,26 @@ impl MysqlBackend {
         let credentials = self.credentials.get();
         let (address, tls) = (&credentials.access, &credentials.tls);
         let takes_writes = |server: &&Endpoint| {
-            let results = auth::connect(server, address, tls, until)
-                .and_then(|mut connection| connection.execute(&["SELECT @@global.read_only".into()], until));
-            results.is_ok_and(|results| check_role(results.first(), 0).is_ok())
+            auth::connect(server, address, tls, until).is_ok_and(|connection| connection.took_writes)
         };
         let several = address.hosts.iter().filter(|_| address.hosts.len() > 1);
         several.filter(takes_writes).map(ToString::to_string).collect()
+    }
+
+    /// Returns the tables of the store that have another engine than InnoDB, each with that engine.
+    fn other_engines(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<Vec<(String, String)>, RequestError> {
+        let prefix = self.address.table.prefix();
+        let (database, table) = prefix.split_once('.').unwrap_or((&self.address.access.database, prefix));
+        let [database, records, liveness] = [database, table, &format!("{table}_life")].map(literal);
+        let statement = format!(
+            "SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES \
+             WHERE TABLE_SCHEMA = {database} AND TABLE_NAME IN ({records}, {liveness}) AND ENGINE <> 'InnoDB' ORDER BY 1"
+        );
+        Ok(connection.execute(&[statement], until)?.into_iter().flat_map(QueryResult::into_pairs).collect())
     }
 
     /// Finds out what the user may do with the tables, by statements that change nothing.
@@ -144,6 +161,15 @@ impl Facts {
         !["", "OFF", "0"].contains(&self.value(name))
     }
 
+    fn is_read_only(&self) -> bool {
+        self.is_on("read_only") || self.is_on("innodb_read_only")
+    }
+
+    /// Returns whether the server belongs to a cluster, which keeps the changes of several servers in one order.
+    fn is_clustered(&self) -> bool {
+        self.is_on("wsrep_on") || !self.value("group_replication_group_name").is_empty()
+    }
+
     /// Returns the name of the program, and the first two numbers of its version.
     fn program(&self) -> (&'static str, (u32, u32)) {
         let text = self.value("version");
@@ -155,7 +181,7 @@ impl Facts {
     fn report(&self, diagnosis: &mut Diagnosis) {
         let (program, _) = self.program();
         diagnosis.know("version", format!("{program} {}", self.value("version")));
-        diagnosis.know("role", if self.is_on("read_only") { "replica" } else { "primary" });
+        diagnosis.know("role", if self.is_read_only() || self.replication.follows { "replica" } else { "primary" });
         if self.is_on("wsrep_on") {
             diagnosis.know("cluster", format!("Galera, {} nodes", self.value("wsrep_cluster_size")));
         }
@@ -179,18 +205,23 @@ fn is_old_or_new(facts: &Facts) -> Option<Finding> {
 }
 
 fn is_a_replica(facts: &Facts) -> Option<Finding> {
-    facts.is_on("read_only").then(|| {
+    let remedy = "name the primary in the URL, or all servers: dlock uses the first one that takes writes";
+    if facts.is_read_only() {
+        let why = "a replica grants no locks, and may not know all locks that its primary has granted";
+        return Some(Finding::warning(FindingId::Replica, "the server is read-only, like a replica", why, remedy));
+    }
+    (facts.replication.follows && !facts.is_clustered()).then(|| {
         Finding::warning(
             FindingId::Replica,
-            "the server is read-only, like a replica",
-            "a replica grants no locks, and may not know all locks that its primary has granted",
-            "name the primary in the URL, or all servers: dlock uses the first one that takes writes",
+            "the server is a replica that takes writes",
+            "it grants keys that its primary has granted, too",
+            format!("set 'read_only = 1' on it, and {remedy}"),
         )
     })
 }
 
 fn has_several_primaries(facts: &Facts) -> Option<Finding> {
-    (facts.writable.len() > 1 && !facts.is_on("wsrep_on")).then(|| {
+    (facts.writable.len() > 1 && !facts.is_clustered()).then(|| {
         Finding::warning(
             FindingId::SeveralPrimaries,
             format!("several servers take writes: {}", facts.writable.join(", ")),
@@ -231,15 +262,30 @@ fn loses_commits(facts: &Facts) -> Option<Finding> {
 }
 
 fn fails_over_without_locks(facts: &Facts) -> Option<Finding> {
-    let is_semi_synchronous =
-        ["rpl_semi_sync_master_enabled", "rpl_semi_sync_source_enabled"].iter().any(|name| facts.is_on(name));
-    (facts.number("Slaves_connected") > 0 && !is_semi_synchronous).then(|| {
-        Finding::warning(
-            FindingId::UnconfirmedReplicas,
+    let (what, remedy) = match facts.replication.replicas {
+        Replicas::Asynchronous => (
             "the server does not wait for its replicas",
-            "a failover can lose the most recent locks: other clients can then acquire these keys while the old holders \
-             still run",
             "use semi-synchronous replication, and compare DLOCK_FENCE where the command writes",
+        ),
+        Replicas::Hidden if facts.is_on("log_bin") && !facts.is_clustered() => (
+            "the server may have replicas that it does not wait for: this user cannot see the sessions of others",
+            "run 'dlock doctor' as a user with the right PROCESS; if there are replicas, use semi-synchronous replication",
+        ),
+        _ => return None,
+    };
+    let why = "a failover can lose the most recent locks: other clients can then acquire these keys while the old holders \
+               still run";
+    Some(Finding::warning(FindingId::UnconfirmedReplicas, what, why, remedy))
+}
+
+fn has_another_engine(facts: &Facts) -> Option<Finding> {
+    let each = |text: fn(&(String, String)) -> String| facts.other_engines.iter().map(text).collect::<Vec<_>>();
+    (!facts.other_engines.is_empty()).then(|| {
+        Finding::warning(
+            FindingId::TableEngine,
+            each(|(table, engine)| format!("table '{table}' uses {engine}, not InnoDB")).join("; "),
+            "a crash can lose or damage its locks, and a cluster does not keep them the same on all nodes",
+            format!("run '{}'", each(|(table, _)| format!("ALTER TABLE {table} ENGINE = InnoDB")).join("; ")),
         )
     })
 }

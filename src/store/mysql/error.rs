@@ -50,8 +50,21 @@ const FAREWELLS: [u16; 3] = [1053, 1927, 4031];
 /// The server has no connection left, for anyone or for this user.
 const CROWDED: [u16; 3] = [1040, 1203, 1226];
 
-/// The server takes no writes.
-const READ_ONLY: [u16; 3] = [1290, 1792, 1836];
+/// The server takes no writes: `read_only`, or `innodb_read_only`.
+const READ_ONLY: [u16; 5] = [1290, 1792, 1836, 1036, 1874];
+
+/// The server cannot create a table, or cannot lock it. The message ends with the reason.
+const ENGINE_FAILED: [u16; 2] = [1005, 1015];
+
+/// The server is a node of a cluster that has lost the majority, or still joins it.
+const NOT_READY: u16 = 1047;
+
+/// A commit failed for a reason outside the server, say in a cluster.
+const FAILED_COMMIT: u16 = 1180;
+
+/// The errors by which servers and proxies refuse `GET_LOCK`: an error without a number of its own (Percona XtraDB Cluster),
+/// an unsupported feature (MariaDB 10.6.13 with Galera), an unknown function, and one that the user may not call.
+const NO_NAMED_LOCKS: [u16; 4] = [1105, 1235, 1305, 1370];
 
 /// The server refuses the login: user or password, host, account, plugin.
 const NO_LOGIN: [u16; 8] = [1045, 1129, 1130, 1251, 1698, 1820, 1862, 3118];
@@ -60,8 +73,13 @@ const NO_LOGIN: [u16; 8] = [1045, 1129, 1130, 1251, 1698, 1820, 1862, 3118];
 const SERVER_LOST: [u16; 2] = [2006, 2013];
 
 impl SqlError {
+    fn is_read_only(&self) -> bool {
+        READ_ONLY.contains(&self.code) || ENGINE_FAILED.contains(&self.code) && self.message.contains("errno: 165")
+    }
+
     fn is_ambiguous(&self) -> bool {
-        self.at_commit && [&FAREWELLS[..], &INTERRUPTED, &SERVER_LOST].concat().contains(&self.code)
+        self.at_commit
+            && [&FAREWELLS[..], &INTERRUPTED, &SERVER_LOST, &[NOT_READY, FAILED_COMMIT]].concat().contains(&self.code)
     }
 }
 
@@ -100,6 +118,16 @@ impl RequestError {
         self.code() == 1146
     }
 
+    /// Returns whether the server does not know a system variable.
+    pub(super) fn is_unknown_variable(&self) -> bool {
+        self.code() == 1193
+    }
+
+    /// Returns whether the server may have refused a statement because it has no named locks.
+    pub(super) fn may_lack_named_locks(&self) -> bool {
+        NO_NAMED_LOCKS.contains(&self.code())
+    }
+
     /// Returns whether the user may not do this.
     pub(super) fn is_denied(&self) -> bool {
         [1044, 1142].contains(&self.code())
@@ -107,7 +135,10 @@ impl RequestError {
 
     /// Returns whether the server takes no writes.
     pub(super) fn is_read_only(&self) -> bool {
-        READ_ONLY.contains(&self.code()) || matches!(self.cause(), Self::Server(ServerError::Replica))
+        match self.cause() {
+            Self::Server(ServerError::Refused(error)) => error.is_read_only() || error.code == NOT_READY,
+            failure => matches!(failure, Self::Server(ServerError::Replica)),
+        }
     }
 
     /// Returns whether the transaction may have been committed although the server reported an error.
@@ -168,7 +199,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
     let text = shown(&error.message);
     match error.code {
         // The replica may become the primary soon.
-        code if READ_ONLY.contains(&code) => (ErrorKind::Unreachable, READS_ONLY.into()),
+        _ if error.is_read_only() => (ErrorKind::Unreachable, READS_ONLY.into()),
         code if CROWDED.contains(&code) => (ErrorKind::Crowded, format!("it says '{text}'")),
         code if NO_LOGIN.contains(&code) => (ErrorKind::Refused, format!("it says '{text}'")),
         code if LOCKED_OUT.contains(&code) => {
@@ -183,10 +214,16 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
             (ErrorKind::Unfit, format!("it has no database '{database}'; name another one in the URL, or create it"))
         }
         // Errors that may be over soon: an interrupted statement or commit, a collision, a shutdown, a full disk or
-        // table, a cluster node that is not ready (1047), and a lost connection between a proxy and the server.
-        code if [&INTERRUPTED[..], &COLLISIONS, &FAREWELLS, &SERVER_LOST, &[1021, 1047, 1114, 1180, 9001]]
-            .concat()
-            .contains(&code) =>
+        // table, a cluster node that is not ready, and a lost connection between a proxy and the server.
+        code if [
+            &INTERRUPTED[..],
+            &COLLISIONS,
+            &FAREWELLS,
+            &SERVER_LOST,
+            &[1021, NOT_READY, 1114, FAILED_COMMIT, 9001],
+        ]
+        .concat()
+        .contains(&code) =>
         {
             (ErrorKind::Unreachable, format!("it says '{text}'"))
         }

@@ -9,12 +9,15 @@ mod connection;
 mod crowd;
 mod doctor;
 mod error;
+mod login_method;
 mod option_file;
 mod overflow;
 mod packet;
 mod presence;
 mod release;
+mod replication;
 mod schema;
+mod session;
 mod transact;
 mod url;
 mod wait;
@@ -23,7 +26,7 @@ mod watch;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as MysqlAddress;
@@ -62,6 +65,8 @@ pub struct MysqlBackend {
     was_served: AtomicBool,
     /// Whether a proxy gives the transactions of one connection to several sessions.
     is_shared: AtomicBool,
+    /// Whether the server refuses `GET_LOCK`, or is one of several nodes that do not share such locks.
+    lacks_named_locks: AtomicBool,
     /// The keys whose rows were locked when this process needed them, and the versions that these rows had by then.
     locked_rows: Mutex<HashMap<Key, Option<String>>>,
     /// The entries of this process in overflow queues.
@@ -101,6 +106,7 @@ impl MysqlBackend {
             written: Mutex::default(),
             was_served: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
+            lacks_named_locks: AtomicBool::new(false),
             locked_rows: Mutex::default(),
             overflow_entries: OwnEntries::new(schema::MAX_ENTRY),
             lacks_overflow: AtomicBool::new(false),
@@ -133,11 +139,11 @@ impl MysqlBackend {
             // The servers share the time, so that a silent one leaves time for the others.
             let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
             let until = BootInstant::now().after(share);
-            let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
-                if address.hosts.len() > 1 {
-                    let is_read_only = connection.execute(&["SELECT @@global.read_only".into()], until)?;
-                    check_role(is_read_only.first(), 0)?;
+            let opened = auth::connect(server, address, &credentials.tls, until).and_then(|connection| {
+                if address.hosts.len() > 1 && !connection.took_writes {
+                    return Err(RequestError::Server(ServerError::Replica));
                 }
+                self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
                 Ok(connection)
             });
             match opened.map_err(|failure| failure.at_server(server)) {
@@ -240,15 +246,6 @@ impl MysqlBackend {
             }
         };
         Ok(names.filter_map(parse).collect())
-    }
-}
-
-/// Returns an error if the server is read-only, as this column of a result says.
-fn check_role(result: Option<&QueryResult>, column: usize) -> Result<(), RequestError> {
-    match result.and_then(|result| result.value(column)) {
-        // The second one is what MariaDB 12 says.
-        Some("0" | "OFF") => Ok(()),
-        _ => Err(RequestError::Server(ServerError::Replica)),
     }
 }
 

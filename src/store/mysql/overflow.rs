@@ -45,8 +45,7 @@ impl MysqlBackend {
 
     /// Returns whether this process can wait in an overflow queue.
     pub(super) fn has_overflow(&self) -> bool {
-        let lacks_any = [&self.is_shared, &self.lacks_overflow].iter().any(|why| why.load(Ordering::Relaxed));
-        !lacks_any && lock(&self.test_clock).is_none()
+        self.has_presence() && !self.lacks_overflow.load(Ordering::Relaxed) && lock(&self.test_clock).is_none()
     }
 
     /// Adds a newcomer to the overflow queue without locking the row of the key. Returns `None` if there is no such queue.
@@ -102,7 +101,7 @@ impl MysqlBackend {
 
     /// Returns the statements that store what a change does to the overflow queue.
     pub(super) fn overflow_statements(&self, key: &Key, change: &OverflowChange) -> Vec<String> {
-        let add = change.own.iter().flat_map(|(entry, until)| self.statements.join_overflow(key, entry, *until));
+        let add = change.own.iter().map(|(entry, until)| self.statements.join_overflow(key, entry, *until));
         let gone = (!change.gone.is_empty()).then(|| self.statements.delete_overflow(key, &change.gone));
         add.chain(gone).collect()
     }

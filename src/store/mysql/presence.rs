@@ -7,6 +7,7 @@
 //! `KILL QUERY` could wake a client that sleeps in the server. But MariaDB may hold a lock that all such sleeps need for two
 //! seconds if the sleep ends at the same time.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
@@ -23,9 +24,14 @@ use crate::store::WaitFor;
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(500);
 
 impl MysqlBackend {
-    /// Returns the name of the server's lock for which the clients that change a key queue.
-    pub(super) fn gate(&self, key: &Key) -> String {
-        self.hashed_name(key.as_str())
+    /// Returns whether the server can wake the clients of this process. If not, they look at the record from time to time.
+    pub(super) fn has_presence(&self) -> bool {
+        !self.lacks_named_locks.load(Ordering::Relaxed) && !self.is_shared.load(Ordering::Relaxed)
+    }
+
+    /// Returns the name of the server's lock for which the clients that change a key queue, if it has such locks.
+    pub(super) fn gate(&self, key: &Key) -> Option<String> {
+        (!self.lacks_named_locks.load(Ordering::Relaxed)).then(|| self.hashed_name(key.as_str()))
     }
 
     /// Returns a name that is unique on the server. It is a hash, because others may see the list of sessions.

@@ -37,12 +37,11 @@ impl MysqlBackend {
             return Ok(None);
         }
         let Some(mut connection) = self.idle.take(Some(PRESENCE), 0) else { return Ok(None) };
-        let update = self.statements.update(&after, Some(version), self.now().after(until.left()));
-        let updated = connection.execute(&[update, self.disappear_if_changed(me)], until);
+        let update = self.statements.update(&after, version, self.now().after(until.left()));
+        let disappear = self.has_presence().then(|| self.disappear_if_changed(me));
+        let updated = connection.execute(&[update].into_iter().chain(disappear).collect::<Vec<_>>(), until);
         let server = connection.server.clone();
-        if connection.roll_back(until) {
-            self.idle.keep(connection);
-        }
+        self.keep_if_usable(connection, updated.as_ref().err(), until);
         match updated {
             Ok(results) => Ok(results.first().is_some_and(|result| result.changed > 0).then_some(result)),
             // Another client keeps the row locked. The usual way finds out more.

@@ -5,6 +5,7 @@
 //!
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
+use super::session::READ_ONLY;
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
 use crate::store::net::into_text;
 use crate::store::overflow::{self, BATCH_SIZE};
@@ -53,24 +54,22 @@ impl Statements {
     /// statement fails: the number is too large. Only the row decides who changes the record.
     ///
     /// The clock and the liveness are read after the row is locked.
-    pub(super) fn lock(&self, key: &Key, gate: &str, patience: Option<u64>) -> Vec<String> {
-        let wait = if patience.is_some() { "" } else { " NOWAIT" };
-        let Self { records, .. } = self;
-        vec![
-            format!(
-                "SET SESSION wait_timeout = {IDLE_SECONDS}, innodb_lock_wait_timeout = {}",
-                patience.unwrap_or(1).max(1)
-            ),
-            format!(
-                "SELECT 9223372036854775807 + IF(GET_LOCK('{gate}', {}) <=> 1, 0, 1)",
-                patience.map_or(0, |seconds| seconds.max(1))
-            ),
+    pub(super) fn lock(&self, key: &Key, gate: Option<&str>, patience: Option<u64>) -> Vec<String> {
+        let (Self { records, .. }, name) = (self, literal(key.as_str()));
+        let (seconds, wait) = patience.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
+        let limits =
+            format!("SET SESSION wait_timeout = {IDLE_SECONDS}, innodb_lock_wait_timeout = {}", seconds.max(1));
+        let pass =
+            gate.map(|gate| format!("SELECT 9223372036854775807 + IF(GET_LOCK('{gate}', {seconds}) <=> 1, 0, 1)"));
+        let read = [
+            // A proxy may have chosen a session with other settings.
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED".into(),
             "START TRANSACTION READ WRITE".into(),
-            format!("SELECT record, version FROM {records} WHERE name = {} FOR UPDATE{wait}", literal(key.as_str())),
-            format!("SELECT {CLOCK}, @@global.read_only, CONNECTION_ID()"),
+            format!("SELECT record, version FROM {records} WHERE name = {name} FOR UPDATE{wait}"),
+            format!("SELECT {CLOCK}, CONNECTION_ID(), {READ_ONLY}"),
             self.liveness(key),
-        ]
+        ];
+        [limits].into_iter().chain(pass).chain(read).collect()
     }
 
     /// Reads the liveness of the waiters, and then the record of a key with the clock.
@@ -100,15 +99,15 @@ impl Statements {
         ]
     }
 
-    /// Writes a record, unless the server executes this after `limit`. The client has given up then.
+    /// Replaces this `version` of a record, unless the server executes this after `limit`. The client has given up then.
     ///
-    /// With a `version`, it also has to be the one that is stored.
-    pub(super) fn update(&self, record: &Record, version: Option<u64>, limit: Timestamp) -> String {
+    /// The version also keeps two clients apart where a row cannot be locked.
+    pub(super) fn update(&self, record: &Record, version: u64, limit: Timestamp) -> String {
         let (Self { records, .. }, name) = (self, literal(record.key.as_str()));
-        let same = version.map_or_else(String::new, |version| format!(" AND version = {version}"));
         let (text, limit) = (literal(&text(record)), limit.micros());
         format!(
-            "UPDATE {records} SET record = {text}, version = version + 1 WHERE name = {name}{same} AND {CLOCK} < {limit}"
+            "UPDATE {records} SET record = {text}, version = version + 1 \
+             WHERE name = {name} AND version = {version} AND {CLOCK} < {limit}"
         )
     }
 
@@ -172,17 +171,14 @@ impl Statements {
         format!("UPDATE {liveness} SET until = {CLOCK} + {span} WHERE name = {name} AND lease = {entry}")
     }
 
-    /// Adds an entry to an overflow queue, unless it is there. A table without room for it must refuse it.
-    pub(super) fn join_overflow(&self, key: &Key, entry: &str, until: Timestamp) -> [String; 2] {
+    /// Adds an entry to an overflow queue, unless it is there. A table without room for it refuses it.
+    pub(super) fn join_overflow(&self, key: &Key, entry: &str, until: Timestamp) -> String {
         let (Self { liveness, .. }, until) = (self, until.micros());
         let (name, entry) = (literal(&overflow::name(key)), literal(entry));
-        [
-            "SET SESSION sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')".into(),
-            format!(
-                "INSERT INTO {liveness} (name, lease, until) VALUES ({name}, {entry}, {until}) \
-                 ON DUPLICATE KEY UPDATE until = {until}"
-            ),
-        ]
+        format!(
+            "INSERT INTO {liveness} (name, lease, until) VALUES ({name}, {entry}, {until}) \
+             ON DUPLICATE KEY UPDATE until = {until}"
+        )
     }
 
     /// Deletes entries of an overflow queue.

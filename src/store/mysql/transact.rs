@@ -11,7 +11,7 @@ use super::connection::{Connection, PRESENCE, QueryResult};
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
 use super::schema::{self, USUAL_TIMEOUT, open_gate};
-use super::{MysqlBackend, Row, check_role, lock};
+use super::{MysqlBackend, Row, lock, session};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::store::RecordBackend as _;
@@ -44,6 +44,11 @@ impl MysqlBackend {
                     losses = BACKOFF.1.min(losses + 1);
                     std::thread::sleep(jitter(BACKOFF.0 * losses).min(until.left()));
                 }
+                Err(failure)
+                    if failure.may_lack_named_locks() && !self.lacks_named_locks.swap(true, Ordering::Relaxed) =>
+                {
+                    log::debug!("{}; retrying without GET_LOCK", self.error(failure));
+                }
                 Err(failure) if failure.is_missing_table() && creates_tables => {
                     self.create_tables(until)?;
                     creates_tables = false;
@@ -73,7 +78,8 @@ impl MysqlBackend {
 
     /// Tries a change once.
     ///
-    /// Returns `None` if it did not take effect, because this process was stopped in the transaction.
+    /// Returns `None` if it did not take effect, because this process was stopped in the transaction, or because another
+    /// client came first.
     fn attempt<T>(
         &self,
         key: &Key,
@@ -105,14 +111,17 @@ impl MysqlBackend {
         };
         let mut record = filled.clone();
         let result = change(&mut record, &now);
-        let is_shared = self.is_shared.load(Ordering::Relaxed);
+        let has_presence = self.has_presence();
         let waits = |record: &Record| me.is_some_and(|me| matches!(record.standing(me), LevelState::Waiting(_)));
         let was_in_overflow = me.is_some_and(|me| self.overflow_entries.get(key, me).is_some());
         let joins = waits(&record) && !waits(&filled) && !was_in_overflow;
-        if joins && let Err(failure) = Self::check_room(&mut connection, until) {
-            // This also frees the other connections.
-            self.idle.clear();
-            return if failure.is_stale() { Ok(None) } else { Err(failure.at_server(&server).unchanged()) };
+        if joins && let Err(failure) = self.check_room(&mut connection, until) {
+            let (is_stale, failure) = (failure.is_stale(), give_up(connection, failure));
+            // A process that was served may hold another key, and then needs its connection.
+            if is_stale || !self.was_served.load(Ordering::Relaxed) {
+                self.idle.clear();
+            }
+            return if is_stale { Ok(None) } else { Err(failure) };
         }
         if let Some(me) = me.filter(|_| self.has_overflow()) {
             overflow.join_or_leave(&self.overflow_entries, me, (&filled, &mut record), now);
@@ -136,27 +145,29 @@ impl MysqlBackend {
         let before = is_there(&row.snapshot.current, was_in_overflow);
         let after = is_there(&record, overflow.own.is_some());
         // The clients that read the new record find this one present.
-        statements.extend(after.filter(|_| !is_shared).map(|me| self.appear(me)));
+        statements.extend(after.filter(|_| has_presence).map(|me| self.appear(me)));
         let committed_at = statements.len();
-        statements.extend(["COMMIT".into(), open_gate(&self.gate(key)), USUAL_TIMEOUT.into()]);
-        statements.extend(before.filter(|_| after.is_none() && !is_shared).map(|me| self.disappear(me)));
+        statements.extend(["COMMIT".into(), USUAL_TIMEOUT.into()]);
+        statements.extend(connection.gate.as_deref().map(open_gate));
+        statements.extend(before.filter(|_| after.is_none() && has_presence).map(|me| self.disappear(me)));
         if connection.has_ended() {
             return Ok(None);
         }
         match connection.execute_some(&statements, until) {
             Ok((results, _)) if results.len() > committed_at => {
-                if has_changed && results[0].changed == 0 {
-                    return Err(give_up(connection, RequestError::Timeout));
-                }
                 connection.gate = None;
+                if has_changed && results[0].changed == 0 {
+                    self.idle.keep(connection);
+                    return Ok(None);
+                }
                 let mut ended = evicted(&row.snapshot.current, &record, me);
                 if after.is_some() {
-                    connection.is_present = results[committed_at - 1].number(0) == Some(1);
+                    connection.is_present = has_presence && results[committed_at - 1].number(0) == Some(1);
                 } else if before.is_some() && results.last().and_then(|result| result.number(0)) != Some(1) {
                     // Another session of this process has the presence, and may be waiting.
                     ended.extend(me);
                 }
-                if !ended.is_empty() && !is_shared {
+                if !ended.is_empty() && has_presence {
                     self.end_sessions(&mut connection, &ended, until);
                 }
                 let version = if row.snapshot.stored.is_some() { row.version + 1 } else { new_version(&row) };
@@ -193,8 +204,8 @@ impl MysqlBackend {
             // The server counts whole seconds. If this is too long, the client gives up first.
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
             let gate = self.gate(key);
-            connection.gate = Some(gate.clone());
-            match connection.execute(&self.statements.lock(key, &gate, patience), until) {
+            connection.gate.clone_from(&gate);
+            match connection.execute(&self.statements.lock(key, gate.as_deref(), patience), until) {
                 Ok(results) => Ok((connection, results)),
                 Err(failure) => {
                     let failure = failure.at_server(&connection.server).unchanged();
@@ -214,8 +225,10 @@ impl MysqlBackend {
         connection: &Connection,
     ) -> Result<Row, RequestError> {
         let [.., record, state, liveness] = results else { return Err(RequestError::Protocol) };
-        check_role(Some(state), 1)?;
-        self.is_shared.store(!connection.is_session(state.number(2)), Ordering::Relaxed);
+        if !session::takes_writes(state, 2) {
+            return Err(RequestError::Server(ServerError::Replica));
+        }
+        self.is_shared.store(!connection.is_session(state.number(1)), Ordering::Relaxed);
         self.parse_row(key, record.rows.first().map(|row| &row[..]), &liveness.rows, state.number(0))
     }
 
@@ -234,7 +247,7 @@ impl MysqlBackend {
         }
         let limit = row.server_time.after(until.left());
         let mut statements = vec![match snapshot.stored {
-            Some(_) => self.statements.update(record, None, limit),
+            Some(_) => self.statements.update(record, row.version, limit),
             None => self.statements.insert(record, new_version(row), limit),
         }];
         let gone: Vec<LevelId> = snapshot.outdated_liveness(record);

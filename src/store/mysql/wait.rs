@@ -3,7 +3,6 @@
 //! The server wakes the caller when a client ahead of it is done, or at a time that the record names; see
 //! [`super::presence`]. Where the server cannot do that, the caller looks at the record from time to time.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
@@ -74,7 +73,7 @@ impl MysqlBackend {
         let limit = if is_holder { limit.min(HOLD_LIMIT) } else { limit };
         let deadline = || BootInstant::now().after(limit);
         if let (true, Some(until)) = (is_holder, until)
-            && self.current_usage(until)?.is_half
+            && self.current_usage(until)?.has_many_holders
         {
             // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
             self.idle.clear();
@@ -126,7 +125,7 @@ impl MysqlBackend {
             let must_watch = is_first || !absent.is_empty();
             let Some(wake) = next_wake(plan, watch, clocks, must_watch, (None, until), renew)? else { return Ok(()) };
             is_first = false;
-            let can_wait = wake.left() >= MIN_WAIT && !self.is_shared.load(Ordering::Relaxed);
+            let can_wait = wake.left() >= MIN_WAIT && self.has_presence();
             let awaited = if can_wait { awaited(current, watch) } else { Vec::new() };
             next_row = if let Some(other) = awaited.into_iter().find(|level| !absent.contains(level)) {
                 let read = self.statements.read(key);

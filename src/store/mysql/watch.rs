@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::MysqlBackend;
 use super::address::Address;
-use super::connection::Connection;
+use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
@@ -43,11 +43,7 @@ impl VersionObserver {
             Err(failure) if failure.is_missing_table() => return Ok(HashMap::new()),
             results => results?,
         };
-        let pair = |row: Vec<Option<String>>| {
-            let mut cells = row.into_iter().flatten();
-            Some((cells.next()?, cells.next()?))
-        };
-        Ok(results.into_iter().flat_map(|result| result.rows).filter_map(pair).collect())
+        Ok(results.into_iter().flat_map(QueryResult::into_pairs).collect())
     }
 
     fn next_changes(&mut self, timeout: Option<Duration>) -> Result<BTreeSet<Key>, RequestError> {

@@ -108,7 +108,7 @@ fn find(name: &str) -> PathBuf {
 }
 
 impl Server {
-    /// Starts a server with additional settings, and waits until it is ready.
+    /// Starts a server with additional settings, and waits until it is ready. `$HOST` stands for its address.
     pub(crate) fn start(settings: &[&str]) -> Self {
         let dir = new_dir();
         copy_data(template(), &dir);
@@ -120,6 +120,7 @@ impl Server {
         // Without a sync for each commit the tests are faster. They do not cover a crash of the machine.
         let usual = ["innodb-flush-log-at-trx-commit=0", "sync-binlog=0", "innodb-buffer-pool-size=32M"];
         let mut all: Vec<String> = [&usual, settings].concat().into_iter().map(|name| format!("--{name}")).collect();
+        all.iter_mut().for_each(|setting| *setting = setting.replace("$HOST", &host));
         all.extend([
             format!("--datadir={}", path("data")),
             format!("--socket={}", path("socket")),
@@ -158,6 +159,28 @@ impl Server {
         replica
     }
 
+    /// Starts the two nodes of a Galera cluster. Returns `None` if the server is not MariaDB.
+    pub(crate) fn galera() -> Option<[Self; 2]> {
+        let node = |others: &str| {
+            Self::start(&[
+                "wsrep-on=ON",
+                "wsrep-provider=/usr/lib/galera/libgalera_smm.so",
+                "wsrep-provider-options=gmcast.listen_addr=tcp://$HOST:4567;gcache.size=8M;pc.recovery=false",
+                "wsrep-node-address=$HOST",
+                &format!("wsrep-cluster-address=gcomm://{others}"),
+                "binlog-format=ROW",
+                "innodb-autoinc-lock-mode=2",
+            ])
+        };
+        let first = (has_mysql() && is_mariadb()).then(|| node(""))?;
+        let second = node(&first.host);
+        let state = "SHOW STATUS LIKE 'wsrep_local_state_comment'";
+        for node in [&first, &second] {
+            wait_for("a node to join", || node.try_ask(state).is_ok_and(|state| state.ends_with("Synced")));
+        }
+        Some([first, second])
+    }
+
     /// Returns the URL of a store on this server.
     pub(crate) fn url(&self) -> String {
         format!("mysql://{}@{}:{PORT}/{DATABASE}", LOGIN.replace(' ', "%20"), self.host)
@@ -193,6 +216,16 @@ impl Server {
     /// Restarts the server at the same address with the files that it left, without waiting until it is ready.
     pub(crate) fn launch_again(&mut self) {
         self.child = spawn(&self.host, &self.dir, &self.settings);
+    }
+
+    /// Shuts the server down, and starts it again with further settings. Waits until it is ready.
+    pub(crate) fn restart_with(&mut self, settings: &[&str]) {
+        kill(self.pid(), Signal::SIGTERM).expect("it runs");
+        self.child.wait().expect("it is a child");
+        self.settings.retain(|setting| !setting.starts_with("--init-file"));
+        self.settings.extend(settings.iter().map(|name| format!("--{name}")));
+        self.launch_again();
+        self.await_ready();
     }
 
     /// Runs SQL statements that may fail.

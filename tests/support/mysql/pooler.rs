@@ -31,7 +31,8 @@ pub(crate) struct Pooler {
 }
 
 impl Pooler {
-    pub(crate) fn before(server: &Server) -> Self {
+    /// Starts a proxy. With a `refusal`, it answers each request for a named lock with the error of that number.
+    pub(crate) fn before(server: &Server, refusal: Option<u16>) -> Self {
         let host = new_host();
         let sessions: VecDeque<TcpStream> = (0..SESSIONS).map(|_| log_in(&server.host).expect("a session")).collect();
         let sessions: Sessions = Arc::new(Mutex::new(sessions));
@@ -40,7 +41,7 @@ impl Pooler {
             for client in listener.incoming().flatten() {
                 let sessions = Arc::clone(&sessions);
                 // A client that disconnects ends its thread.
-                thread::spawn(move || serve(client, &sessions));
+                thread::spawn(move || serve(client, &sessions, refusal));
             }
         });
         Self { host }
@@ -80,7 +81,7 @@ fn log_in(host: &str) -> io::Result<TcpStream> {
     Ok(server)
 }
 
-fn serve(mut client: TcpStream, sessions: &Sessions) -> io::Result<()> {
+fn serve(mut client: TcpStream, sessions: &Sessions, refusal: Option<u16>) -> io::Result<()> {
     client.set_nodelay(true)?;
     let features = FEATURES.to_le_bytes();
     let greeting = [
@@ -100,6 +101,10 @@ fn serve(mut client: TcpStream, sessions: &Sessions) -> io::Result<()> {
         let request = read_packet(&mut client)?;
         if request[4] == QUIT {
             return Ok(());
+        }
+        if let Some(code) = refusal.filter(|_| String::from_utf8_lossy(&request).contains("_LOCK(")) {
+            write_packet(&mut client, 1, &[&[0xff][..], &code.to_le_bytes(), b"#HY000no GET_LOCK here"].concat())?;
+            continue;
         }
         let mut session = match own.take() {
             Some(session) => session,
