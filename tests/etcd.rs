@@ -8,6 +8,7 @@ mod leases;
 mod network;
 mod oracle;
 mod overflow;
+mod proxies;
 mod races;
 mod refusals;
 mod restore;

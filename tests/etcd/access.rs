@@ -4,9 +4,8 @@
 use std::fs;
 
 use crate::support::address::{PORT, new_host};
-use crate::support::certificates::certify;
 use crate::support::etcd::client::metric;
-use crate::support::etcd::{ETCD, Server, on_both};
+use crate::support::etcd::{ETCD, Server, certify_since_yesterday, on_both};
 use crate::support::{Done, Store, command, finish, has, wait_for};
 
 /// Enables the roles that `dlock setup --print` lists, and creates users with different permissions.
@@ -159,24 +158,24 @@ fn changes_to_users_cost_no_holder_its_lock() {
 }
 
 /// Certificates for a server and its clients.
-struct Certificates {
+pub(super) struct Certificates {
     store: Store,
-    host: String,
+    pub(super) host: String,
 }
 
 impl Certificates {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (store, host) = (Store::new(), new_host());
-        certify(store.dir.path(), &format!("IP:{host}"));
+        certify_since_yesterday(store.dir.path(), &host);
         Self { store, host }
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(super) fn file(&self, name: &str) -> String {
         self.store.path(name).display().to_string()
     }
 
     /// Starts a server with these certificates. With `is_strict` it demands one of each client.
-    fn start(&self, program: &'static str, is_strict: bool, settings: &[&str]) -> Server {
+    pub(super) fn start(&self, program: &'static str, is_strict: bool, settings: &[&str]) -> Server {
         let [cert, key, ca] = ["server.pem", "server.key", "ca.pem"].map(|name| self.file(name));
         let strict = ["--client-cert-auth", "--trusted-ca-file", &ca];
         let strict = if is_strict { &strict[..] } else { &[] };
@@ -184,7 +183,7 @@ impl Certificates {
     }
 
     /// Starts a server whose user `client` may use dlock. Returns it with the URL of a client that only has a certificate.
-    fn start_with_users(&self, program: &'static str, is_strict: bool) -> (Server, String) {
+    pub(super) fn start_with_users(&self, program: &'static str, is_strict: bool) -> (Server, String) {
         let server = self.start(program, is_strict, &[]);
         let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(|name| self.file(name));
         let host = format!("https://{}:{PORT}", self.host);

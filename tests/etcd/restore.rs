@@ -15,7 +15,7 @@ fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise
         let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
         let server = &mut store.etcd_servers()[0];
         server.kill();
-        server.restore(&snapshot);
+        server.restore(&snapshot, &[]);
         server.start_again();
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);

@@ -42,7 +42,7 @@ impl Login {
 impl Connection {
     /// Logs in, unless a connection to another member has done so. Returns the token, if the URL has credentials.
     pub(super) fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        match self.login.token() {
+        match self.login().token() {
             None => self.log_in(until),
             token => Ok(token),
         }
@@ -54,7 +54,7 @@ impl Connection {
         rejected: Option<&str>,
         until: BootInstant,
     ) -> Result<Option<String>, RequestError> {
-        match self.login.token() {
+        match self.login().token() {
             // Another thread has logged in meanwhile.
             Some(token) if Some(&*token) != rejected => Ok(Some(token)),
             _ => self.log_in(until),
@@ -62,7 +62,7 @@ impl Connection {
     }
 
     fn log_in(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        let Some(Credentials { user, password }) = self.login.credentials.clone() else { return Ok(None) };
+        let Some(Credentials { user, password }) = self.login().credentials.clone() else { return Ok(None) };
         let body = json!({ "name": user, "password": password.expose() });
         let request = Request { path: "/v3/auth/authenticate", body };
         let token = match self.exchange(&[request], None, until)?.pop() {
@@ -76,7 +76,7 @@ impl Connection {
             Some(Err(refusal)) => return Err(RequestError::from(refusal).unchanged()),
             None => return Err(RequestError::Protocol),
         };
-        *lock(&self.login.token) = Some(token.clone());
+        *lock(&self.login().token) = Some(token.clone());
         Ok(Some(token))
     }
 }

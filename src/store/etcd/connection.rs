@@ -11,17 +11,21 @@ use serde_json::Value;
 
 use super::api::{Refusal, Request, Streamed};
 use super::auth::Login;
-use super::error::{RequestError, refusal_in_stream};
+use super::error::{RequestError, ServerError, refusal_in_stream};
 use super::gateway::Gateway;
 use super::grpc::Grpc;
 use crate::clock::BootInstant;
+use crate::store::net::credentials::Credentials;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
-use crate::store::net::tls::{self, TlsConfig};
+use crate::store::net::tls;
 
 /// The number of logins for one request. A token with a short lifetime may expire again before a busy server checks it.
 const MAX_LOGINS: u32 = 3;
+
+/// How many times in a row a server may refuse to begin with any of the requests.
+const MAX_REFUSALS: u32 = 3;
 
 /// The largest body of an answer in bytes: the records of many keys, or one batch of changes.
 pub(super) const MAX_BODY: usize = 128 << 20;
@@ -48,7 +52,8 @@ pub(super) enum Protocol {
 pub(super) struct Connection {
     /// The member.
     pub(super) server: Endpoint,
-    pub(super) login: Arc<Login>,
+    credentials: Arc<Credentials<Login>>,
+    protocol: Protocol,
     transport: Box<dyn Transport + Send>,
     /// Whether an answer is outstanding.
     broken: bool,
@@ -60,22 +65,34 @@ pub(super) struct Connection {
 
 /// A protocol to exchange requests with a member.
 pub(super) trait Transport {
-    /// Sends requests in one go, and returns the answer to each.
+    /// Waits until the server has named its limits, if the protocol has any.
+    fn await_settings(&mut self, _until: BootInstant) -> Result<(), RequestError> {
+        Ok(())
+    }
+
+    /// Sends the first requests in one go, and returns their answers.
+    ///
+    /// An answer is `None` if the request has had no effect and is to be sent again. So are the requests after the last answer.
     fn exchange(
         &mut self,
-        requests: &[Request],
+        requests: &[&Request],
         token: Option<&str>,
         until: BootInstant,
-    ) -> Result<Vec<Reply>, RequestError>;
+    ) -> Result<Vec<Option<Reply>>, RequestError>;
 
     /// Starts watches. The connection cannot be used for anything else after that.
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<(), RequestError>;
+    ///
+    /// Returns `false` if the server has not begun with the request.
+    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError>;
 
     /// Returns the next message of the watches, or `None` if there is none before `until`.
     fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError>;
 
     /// Returns whether the connection is open, and no unexpected data has arrived.
     fn is_usable(&mut self) -> bool;
+
+    /// Returns whether the server has said that it takes no more requests on this connection.
+    fn is_closing(&self) -> bool;
 
     /// Takes the date of the last answer.
     fn take_date(&mut self) -> Option<String>;
@@ -96,11 +113,11 @@ impl Connection {
     /// Connects to `server`.
     pub(super) fn open(
         server: &Endpoint,
-        login: &Arc<Login>,
-        config: &TlsConfig,
+        credentials: Arc<Credentials<Login>>,
         protocol: Protocol,
         until: BootInstant,
     ) -> Result<Self, RequestError> {
+        let Credentials { access: login, tls: config } = &*credentials;
         let asks_time = protocol == Protocol::Grpc { asks_time: true } && login.tls.is_none();
         let (socket, second) = server.connect_twice(asks_time, until)?;
         let socket = DeadlineSocket::over(socket, until);
@@ -129,7 +146,23 @@ impl Connection {
             let mut clock = Gateway::over(BufferedStream::over(stream), server.to_string());
             clock.ask_date(soon).ok().map(|()| (clock, sent))
         });
-        Ok(Self { server: server.clone(), login: Arc::clone(login), transport, broken: false, date: None, clock })
+        let protocol = if speaks_grpc { Protocol::Grpc { asks_time: false } } else { Protocol::Gateway };
+        Ok(Self { server: server.clone(), credentials, protocol, transport, broken: false, date: None, clock })
+    }
+
+    pub(super) fn login(&self) -> &Login {
+        &self.credentials.access
+    }
+
+    /// Connects again if the server takes no more requests, or if it `has_refused` all of the last ones.
+    ///
+    /// nginx may refuse the requests that come before the client has acknowledged its settings, and then end the connection.
+    fn reopen_if_needed(&mut self, has_refused: bool, until: BootInstant) -> Result<(), RequestError> {
+        if has_refused || self.transport.is_closing() {
+            self.transport = Self::open(&self.server, Arc::clone(&self.credentials), self.protocol, until)?.transport;
+            self.transport.await_settings(until)?;
+        }
+        Ok(())
     }
 
     /// Sends a request and returns the answer.
@@ -174,6 +207,8 @@ impl Connection {
     }
 
     /// Sends requests with this token, and reads the answer to each.
+    ///
+    /// Requests that the server has not begun with are sent again, and no others.
     pub(super) fn exchange(
         &mut self,
         requests: &[Request],
@@ -182,17 +217,36 @@ impl Connection {
     ) -> Result<Vec<Reply>, RequestError> {
         let sent = BootInstant::now();
         self.broken = true;
-        let answers = self.transport.exchange(requests, token.filter(|token| !token.is_empty()), until)?;
+        let mut answers: Vec<Option<Reply>> = requests.iter().map(|_| None).collect();
+        let mut refusals = 0;
+        while answers.iter().any(Option::is_none) {
+            let is_untouched = answers.iter().all(Option::is_none);
+            let unsent = |failure: RequestError| if is_untouched { failure.unchanged() } else { failure };
+            if refusals == MAX_REFUSALS {
+                return Err(unsent(ServerError::NotAccepted.into()));
+            }
+            self.reopen_if_needed(refusals > 0, until).map_err(unsent)?;
+            let (open, places): (Vec<_>, Vec<_>) =
+                requests.iter().zip(&mut answers).filter(|(_, answer)| answer.is_none()).unzip();
+            let new = self.transport.exchange(&open, token.filter(|token| !token.is_empty()), until)?;
+            refusals = if new.iter().any(Option::is_some) { 0 } else { refusals + 1 };
+            places.into_iter().zip(new).for_each(|(place, answer)| *place = answer);
+        }
         self.broken = false;
         self.date = self.transport.take_date().map(|date| (date, sent)).or(self.date.take());
-        Ok(answers)
+        Ok(answers.into_iter().flatten().collect())
     }
 
     /// Starts watches. The connection cannot be used for anything else after that.
     pub(super) fn watch(mut self, creations: &[Value], until: BootInstant) -> Result<WatchConnection, RequestError> {
         let token = self.log_in_once(until)?;
-        self.transport.watch(creations, token.as_deref().filter(|token| !token.is_empty()), until)?;
-        Ok(WatchConnection(self))
+        for refusals in 0..MAX_REFUSALS {
+            self.reopen_if_needed(refusals > 0, until)?;
+            if self.transport.watch(creations, token.as_deref().filter(|token| !token.is_empty()), until)? {
+                return Ok(WatchConnection(self));
+            }
+        }
+        Err(ServerError::NotAccepted.into())
     }
 
     /// Returns whether the member has sent a date, or was asked for one.

@@ -29,6 +29,9 @@ mod code {
     pub(super) const UNAUTHENTICATED: i64 = 16;
 }
 
+/// The statuses of HTTP with which a proxy refuses a client.
+const DENIALS: [u16; 3] = [401, 403, 407];
+
 /// An error in an exchange with a member.
 pub(super) type RequestError = error::RequestError<ServerError>;
 
@@ -41,15 +44,17 @@ pub(super) enum ServerError {
     Http(u16, String),
     /// The member closed a connection without TLS before it answered.
     Closed,
-    /// The member, or a proxy in front of it, does not speak gRPC.
-    NoGrpc,
+    /// The member, or a proxy in front of it, does not speak gRPC. It may have answered with an HTTP status other than 200.
+    NoGrpc(Option<u16>),
+    /// The member, or a proxy in front of it, refused to begin with any request, again and again.
+    NotAccepted,
     /// All members failed, for these reasons.
     AllFailed(Vec<String>),
 }
 
 impl Refusal {
     /// Returns the refusal of a member that may accept the request later.
-    pub(super) fn unavailable(message: String) -> Self {
+    fn unavailable(message: String) -> Self {
         Self { code: code::UNAVAILABLE, message }
     }
 
@@ -156,7 +161,27 @@ impl RequestError {
 
     /// Returns whether the gateway may succeed where gRPC has failed.
     pub(super) fn is_about_grpc(&self) -> bool {
-        matches!(self.cause(), Self::Server(ServerError::NoGrpc | ServerError::Closed))
+        matches!(self.cause(), Self::Server(ServerError::NoGrpc(_) | ServerError::Closed))
+    }
+
+    /// Returns the HTTP status of an answer that is not etcd's.
+    pub(super) fn http_status(&self) -> Option<u16> {
+        match self.cause() {
+            Self::Server(ServerError::Http(status, _) | ServerError::NoGrpc(Some(status))) => Some(*status),
+            _ => None,
+        }
+    }
+
+    /// Returns this error of gRPC or that of the `gateway`, whichever names the cause.
+    ///
+    /// A port that only serves HTTP/2 refuses the requests for the gateway, whatever is wrong with gRPC.
+    pub(super) fn or_of_gateway(self, gateway: Self) -> Self {
+        let has_answered = gateway.http_status().is_some() || gateway.refusal().is_some();
+        match self.http_status() {
+            Some(status) if DENIALS.contains(&status) && gateway.refusal().is_none() => self,
+            Some(_) if !has_answered && !gateway.is_timeout() => self,
+            _ => gateway,
+        }
     }
 
     /// Returns whether the member closed a connection without an answer.
@@ -202,7 +227,7 @@ impl ClassifyError for ServerError {
         match self {
             Self::Refused(refusal) => Self::Refused(Refusal { message: reword(refusal.message), ..refusal }),
             Self::Http(status, text) => Self::Http(status, reword(text)),
-            Self::AllFailed(_) | Self::Closed | Self::NoGrpc => self,
+            Self::AllFailed(_) | Self::Closed | Self::NoGrpc(_) | Self::NotAccepted => self,
         }
     }
 
@@ -214,7 +239,7 @@ impl ClassifyError for ServerError {
         match self {
             Self::Refused(refusal) => refusal.is_member_failure(),
             Self::Http(_, text) => !is_about_common_name(text),
-            Self::Closed | Self::NoGrpc | Self::AllFailed(_) => true,
+            Self::Closed | Self::NoGrpc(_) | Self::NotAccepted | Self::AllFailed(_) => true,
         }
     }
 
@@ -228,7 +253,9 @@ impl ClassifyError for ServerError {
                 ErrorKind::Unreachable,
                 "it closed the connection; if it requires TLS, write 'etcds:' in the URL".into(),
             ),
-            Self::NoGrpc => (ErrorKind::Unreachable, "it does not speak gRPC".into()),
+            Self::NoGrpc(None) => (ErrorKind::Unreachable, "it does not speak gRPC".into()),
+            Self::NoGrpc(Some(status)) => describe_status(status, ""),
+            Self::NotAccepted => (ErrorKind::Unreachable, "it accepts no requests (REFUSED_STREAM or GOAWAY)".into()),
             Self::Http(_, text) if is_about_common_name(&text) => (
                 ErrorKind::Refused,
                 "its gateway refuses client certificates with a CommonName: use one without it, or none".into(),
@@ -236,16 +263,27 @@ impl ClassifyError for ServerError {
             Self::AllFailed(why) => {
                 (ErrorKind::Unreachable, format!("the request failed on all members: {}", why.join("; ")))
             }
-            Self::Http(404, _) => (
-                ErrorKind::Unfit,
-                "it has no gRPC and no gateway of etcd 3.4 or later (HTTP 404); name its port for clients".into(),
-            ),
-            Self::Http(status, text) => {
-                let text = shown(text.trim_start());
-                let text = if text.is_empty() { String::new() } else { format!(": '{text}'") };
-                (ErrorKind::Unreachable, format!("it answers with HTTP status {status}{text}"))
-            }
+            Self::Http(status, text) => describe_status(status, &text),
         }
+    }
+}
+
+/// Returns the kind of error and the message for an HTTP status with a `body` that is not etcd's.
+fn describe_status(status: u16, body: &str) -> (ErrorKind, String) {
+    // A page in HTML only repeats the status.
+    let body = shown(Some(body.trim()).filter(|body| !body.starts_with('<')).unwrap_or_default());
+    let body = if body.is_empty() { String::new() } else { format!(": '{body}'") };
+    let answer = format!("it answers with HTTP status {status}{body}");
+    match status {
+        404 => (
+            ErrorKind::Unfit,
+            "it has no gRPC and no gateway of etcd 3.4 or later (HTTP 404); name its port for clients".into(),
+        ),
+        _ if DENIALS.contains(&status) => {
+            (ErrorKind::Refused, format!("{answer}; allow this client in the proxy in front of etcd"))
+        }
+        502..=504 => (ErrorKind::Unreachable, format!("{answer}; the proxy in front of etcd may reach no member")),
+        _ => (ErrorKind::Unreachable, answer),
     }
 }
 

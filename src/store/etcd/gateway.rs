@@ -33,6 +33,8 @@ struct Head {
     body: Body,
     /// The `Date` header.
     date: Option<String>,
+    /// Whether the server closes the connection after this answer. It ignores further requests (RFC 9112, section 9.6).
+    is_last: bool,
 }
 
 /// How the end of a body is marked.
@@ -82,8 +84,10 @@ impl Gateway {
                     let body = body_kind(response.headers)?;
                     let date = header_value(response.headers, "date");
                     let status = response.code.unwrap_or_default();
+                    let options = header_value(response.headers, "connection").unwrap_or_default();
+                    let is_last = options.split(',').any(|option| option.trim().eq_ignore_ascii_case("close"));
                     self.buffered.advance(length);
-                    return Ok(Head { status, body, date });
+                    return Ok(Head { status, body, date, is_last });
                 }
                 Ok(httparse::Status::Partial) if unused.len() < MAX_HEAD.0 => self.buffered.fill(until)?,
                 _ => return Err(RequestError::Protocol),
@@ -176,10 +180,10 @@ impl Gateway {
 impl Transport for Gateway {
     fn exchange(
         &mut self,
-        requests: &[Request],
+        requests: &[&Request],
         token: Option<&str>,
         until: BootInstant,
-    ) -> Result<Vec<Reply>, RequestError> {
+    ) -> Result<Vec<Option<Reply>>, RequestError> {
         let mut bytes = Vec::new();
         for request in requests {
             bytes.extend(self.encode(request.path, request.body.to_string().as_bytes(), token));
@@ -197,14 +201,17 @@ impl Transport for Gateway {
             let head = self.read_head(until).map_err(first)?;
             let body = self.read_body(head.body, until)?;
             self.date = head.date;
-            self.ends |= matches!(head.body, Body::Open);
-            answers.push(parse_reply(head.status, body)?);
+            self.ends |= head.is_last || matches!(head.body, Body::Open);
+            answers.push(Some(parse_reply(head.status, body)?));
+            if head.is_last {
+                break;
+            }
         }
         self.is_used = true;
         Ok(answers)
     }
 
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<(), RequestError> {
+    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
         let body: Vec<String> = creations.iter().map(ToString::to_string).collect();
         let bytes = self.encode("/v3/watch", body.join("\n").as_bytes(), token);
         self.buffered.write(&bytes, until)?;
@@ -214,7 +221,7 @@ impl Transport for Gateway {
             parse_reply(head.status, body)??;
             return Err(RequestError::Protocol);
         }
-        Ok(())
+        Ok(true)
     }
 
     fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError> {
@@ -238,6 +245,10 @@ impl Transport for Gateway {
         !self.ends
             && self.buffered.unused().is_empty()
             && !self.buffered.stream.wire().is_readable(std::time::Duration::ZERO)
+    }
+
+    fn is_closing(&self) -> bool {
+        self.ends
     }
 
     fn take_date(&mut self) -> Option<String> {

@@ -1,5 +1,6 @@
 //! gRPC: each request is a stream of HTTP/2 with messages in protobuf.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -17,9 +18,6 @@ use crate::store::net::stream::{BufferedStream, Stream};
 
 /// The length of what precedes each message: whether it is compressed, and its length.
 const PREFIX: usize = 5;
-
-/// How many requests may be sent before the server has said how many it accepts.
-const FEW_REQUESTS: usize = 10;
 
 /// How long the grant of a lease stays alone. A member handles open requests in any order, and the next one may need the
 /// lease. A member that is further away gets both at nearly the same time, but in this order.
@@ -42,29 +40,38 @@ pub(super) struct Grpc {
     is_secure: bool,
     /// The `date` header of the last answer. Only answers over TLS have one.
     date: Option<String>,
-    /// The streams of the watches.
-    watches: Vec<u32>,
+    /// The stream of the watches.
+    watches: Option<u32>,
+    /// Messages of watches that were received and not returned yet.
+    messages: VecDeque<Value>,
 }
 
 impl Grpc {
     pub(super) fn over(buffered: BufferedStream, host: String, is_secure: bool) -> Self {
-        Self { http: Http2::over(buffered), host, is_secure, date: None, watches: Vec::new() }
+        Self { http: Http2::over(buffered), host, is_secure, date: None, watches: None, messages: VecDeque::new() }
     }
 
-    /// Starts a request, and returns the id of its stream.
+    /// Returns the headers that each request has. `verb` is an entry of the static table.
+    fn headers(&self, verb: usize, path: &str) -> Vec<u8> {
+        let mut headers = Vec::new();
+        hpack::put_entry(verb, &mut headers);
+        hpack::put_entry(if self.is_secure { known::HTTPS } else { known::HTTP }, &mut headers);
+        hpack::put_known(known::PATH, path, &mut headers);
+        hpack::put_known(known::AUTHORITY, &self.host, &mut headers);
+        headers
+    }
+
+    /// Starts a request with these messages, and returns the id of its stream.
+    ///
+    /// A request that is answered with a stream stays open: `etcd grpc-proxy` cancels it as soon as it ends.
     fn start(
         &mut self,
         method: &Method,
-        body: &Value,
+        messages: &[Value],
         token: Option<&str>,
-        is_last: bool,
         until: BootInstant,
     ) -> Result<u32, RequestError> {
-        let mut headers = Vec::new();
-        hpack::put_entry(known::POST, &mut headers);
-        hpack::put_entry(if self.is_secure { known::HTTPS } else { known::HTTP }, &mut headers);
-        hpack::put_known(known::PATH, method.grpc_path, &mut headers);
-        hpack::put_known(known::AUTHORITY, &self.host, &mut headers);
+        let mut headers = self.headers(known::POST, method.grpc_path);
         hpack::put_known(known::CONTENT_TYPE, "application/grpc", &mut headers);
         hpack::put("te", "trailers", &mut headers);
         // With this, a member without a leader fails at once and does not wait for one.
@@ -72,101 +79,129 @@ impl Grpc {
         if let Some(token) = token {
             hpack::put("token", token, &mut headers);
         }
-        let message = method.encode(body);
-        let length = u32::try_from(message.len()).map_err(|_| RequestError::Protocol)?;
-        let id = self.http.start(&headers)?;
-        self.http.send(id, &[&[0], &length.to_be_bytes()[..], &message].concat(), is_last, until)?;
+        let mut body = Vec::new();
+        for message in messages.iter().map(|message| method.encode(message)) {
+            let length = u32::try_from(message.len()).map_err(|_| RequestError::Protocol)?;
+            body.extend([&[0], &length.to_be_bytes()[..], &message].concat());
+        }
+        let id = self.http.start(&headers);
+        self.http.send(id, &body, !method.is_streamed(), until)?;
         Ok(id)
     }
 
-    /// Sends requests, and waits for the answer to each.
+    /// Sends as many of the requests as the server allows at once, and waits for their answers.
     fn ask(
         &mut self,
-        requests: &[Request],
+        requests: &[&Request],
         token: Option<&str>,
         until: BootInstant,
-    ) -> Result<Vec<Reply>, RequestError> {
-        if requests.len() > FEW_REQUESTS {
+    ) -> Result<Vec<Option<Reply>>, RequestError> {
+        // nginx ends the connection, with all of its requests, if there are more than it allows.
+        if requests.len() > 1 {
             self.http.await_settings(until)?;
         }
+        let requests = &requests[..requests.len().min(self.http.max_requests)];
+        let mut started = Vec::with_capacity(requests.len());
+        for request in requests {
+            let method = Method::at(request.path).ok_or(RequestError::Protocol)?;
+            let id = self.start(method, std::slice::from_ref(&request.body), token, until)?;
+            if method.grants_lease() && requests.len() > 1 {
+                self.http.finish_soon(id, HEAD_START, until)?;
+            }
+            started.push((id, method));
+        }
         let mut answers = Vec::with_capacity(requests.len());
-        for some in requests.chunks(self.http.max_requests) {
-            let mut started = Vec::with_capacity(some.len());
-            for request in some {
-                let method = Method::at(request.path).ok_or(RequestError::Protocol)?;
-                let id = self.start(method, &request.body, token, true, until)?;
-                if method.grants_lease() && some.len() > 1 {
-                    self.http.finish_soon(id, HEAD_START, until)?;
-                }
-                started.push((id, method, request));
-            }
-            for (id, method, request) in started {
-                let mut answer = self.finish(id, method, until)?;
-                // This one was faster than the grant of its lease.
-                if some.len() > 1 && answer.as_ref().is_err_and(Refusal::is_missing_lease) {
-                    let id = self.start(method, &request.body, token, true, until)?;
-                    answer = self.finish(id, method, until)?;
-                }
-                answers.push(answer);
-            }
+        let mut follows_grant = false;
+        for (id, method) in started {
+            // A request that was faster than the grant of its lease has changed nothing.
+            let is_too_early = |answer: &Reply| follows_grant && answer.as_ref().is_err_and(Refusal::is_missing_lease);
+            answers.push(self.finish(id, method, until)?.filter(|answer| !is_too_early(answer)));
+            follows_grant |= method.grants_lease();
         }
         Ok(answers)
     }
 
-    /// Waits for the answer to a request.
-    fn finish(&mut self, id: u32, method: &Method, until: BootInstant) -> Result<Reply, RequestError> {
-        let mut response = self.http.finish(id, until)?;
-        self.date = response.take_header("date").or(self.date.take());
-        if let Some(refusal) = refusal(&mut response)? {
-            return Ok(Err(refusal));
+    /// Waits for the answer to a request. Returns `None` if the server has not begun with it.
+    fn finish(&mut self, id: u32, method: &Method, until: BootInstant) -> Result<Option<Reply>, RequestError> {
+        if method.is_streamed()
+            && let Some(message) = self.await_message(id, method, until)?
+        {
+            self.http.end(id, until)?;
+            return Ok(Some(Ok(Answer::Parsed(message))));
         }
-        Ok(Ok(take_message(&mut response, method)?.ok_or(RequestError::Protocol)?))
+        let mut response = self.http.finish(id, until)?;
+        if response.is_refused() {
+            return Ok(None);
+        }
+        self.date = response.header("date").map(str::to_owned).or(self.date.take());
+        if let Some(refusal) = refusal(&response)? {
+            return Ok(Some(Err(refusal)));
+        }
+        let message = take_message(&mut response, method)?.ok_or(RequestError::Protocol)?;
+        Ok(Some(Ok(Answer::Parsed(message))))
+    }
+
+    /// Waits for the next message of a stream. Returns `None` if the stream ends without one.
+    fn await_message(&mut self, id: u32, method: &Method, until: BootInstant) -> Result<Option<Value>, RequestError> {
+        loop {
+            let response = self.http.response(id)?;
+            // The page with which a proxy reports an error is no message.
+            let is_page = response.header(":status").is_some_and(|status| status != "200");
+            let message = if is_page { None } else { take_message(response, method)? };
+            if message.is_some() || response.is_complete() {
+                return Ok(message);
+            }
+            self.http.receive(until)?;
+        }
     }
 }
 
 impl Transport for Grpc {
+    fn await_settings(&mut self, until: BootInstant) -> Result<(), RequestError> {
+        self.http.await_settings(until)
+    }
+
     fn exchange(
         &mut self,
-        requests: &[Request],
+        requests: &[&Request],
         token: Option<&str>,
         until: BootInstant,
-    ) -> Result<Vec<Reply>, RequestError> {
+    ) -> Result<Vec<Option<Reply>>, RequestError> {
         let answers = self.ask(requests, token, until);
         // A server that expects TLS closes a plain connection without an answer.
         let is_closed_at_once = !self.is_secure && !self.http.has_settings();
         if is_closed_at_once { answers.map_err(RequestError::in_first_exchange) } else { answers }
     }
 
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<(), RequestError> {
+    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
         let method = Method::at("/v3/watch").ok_or(RequestError::Protocol)?;
-        for creation in creations {
-            let id = self.start(method, creation, token, false, until)?;
-            self.watches.push(id);
+        let id = self.start(method, creations, token, until)?;
+        // Each watch says that it has begun. From then on it misses nothing.
+        let mut begun = 0;
+        while begun < creations.len() {
+            let Some(message) = self.await_message(id, method, until)? else {
+                let response = self.http.finish(id, until)?;
+                return if response.is_refused() { Ok(false) } else { Err(end_of_watch(&response)) };
+            };
+            begun += usize::from(["created", "canceled"].iter().any(|name| message["result"][name] == true));
+            self.messages.push_back(message);
         }
-        // The first message says that the watch has begun. From then on it misses nothing.
-        for id in &self.watches {
-            while self.http.response(*id)?.body.is_empty() {
-                let response = self.http.response(*id)?;
-                if response.is_complete() {
-                    return Err(end_of_watch(response));
-                }
-                self.http.receive(until)?;
-            }
-        }
-        Ok(())
+        self.watches = Some(id);
+        Ok(true)
     }
 
     fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError> {
-        let method = Method::at("/v3/watch").ok_or(RequestError::Protocol)?;
+        let (id, method) = self.watches.zip(Method::at("/v3/watch")).ok_or(RequestError::Protocol)?;
+        if let Some(message) = self.messages.pop_front() {
+            return Ok(Some(Answer::Parsed(message)));
+        }
         loop {
-            for id in &self.watches {
-                let response = self.http.response(*id)?;
-                if let Some(message) = take_message(response, method)? {
-                    return Ok(Some(message));
-                }
-                if response.is_complete() {
-                    return Err(end_of_watch(response));
-                }
+            let response = self.http.response(id)?;
+            if let Some(message) = take_message(response, method)? {
+                return Ok(Some(Answer::Parsed(message)));
+            }
+            if response.is_complete() {
+                return Err(end_of_watch(response));
             }
             // A member that stops waits for its watches to end, and refuses new connections meanwhile.
             if self.http.is_closing() {
@@ -183,6 +218,10 @@ impl Transport for Grpc {
         self.http.is_usable()
     }
 
+    fn is_closing(&self) -> bool {
+        self.http.is_closing()
+    }
+
     fn take_date(&mut self) -> Option<String> {
         self.date.take()
     }
@@ -193,33 +232,35 @@ impl Transport for Grpc {
 }
 
 /// Returns the refusal in a complete answer, if it is one.
-fn refusal(response: &mut Response) -> Result<Option<Refusal>, RequestError> {
-    let Some(status) = response.take_header("grpc-status") else {
-        // This is the answer of a proxy. It may have no member for the moment, or pass on no HTTP/2.
-        let status = response.take_header(":status").unwrap_or_default();
-        let is_temporary = ["429", "502", "503", "504"].contains(&&*status);
-        let refusal = Refusal::unavailable(format!("HTTP status {status}"));
-        return if is_temporary { Ok(Some(refusal)) } else { Err(ServerError::NoGrpc.into()) };
+fn refusal(response: &Response) -> Result<Option<Refusal>, RequestError> {
+    let Some(status) = response.header("grpc-status") else {
+        // This is the answer of a proxy. It may have no member for the moment, refuse the client, or pass on no HTTP/2.
+        return Err(match response.header(":status").and_then(|status| status.parse().ok()) {
+            Some(status @ (429 | 502..=504)) => ServerError::Http(status, String::new()),
+            status => ServerError::NoGrpc(status.filter(|status| *status != 200)),
+        }
+        .into());
     };
     let code = status.parse().map_err(|_| RequestError::Protocol)?;
     if code == 0 {
         return Ok(None);
     }
-    let message = response.take_header("grpc-message").unwrap_or_default();
-    Ok(Some(Refusal { code, message: percent_decode_str(&message).decode_utf8_lossy().into_owned() }))
+    let message = response.header("grpc-message").unwrap_or_default();
+    Ok(Some(Refusal { code, message: percent_decode_str(message).decode_utf8_lossy().into_owned() }))
 }
 
 /// Returns the error for a watch that the member has ended.
-fn end_of_watch(response: &mut Response) -> RequestError {
-    // A proxy may end it without a reason.
+fn end_of_watch(response: &Response) -> RequestError {
     match refusal(response) {
         Ok(Some(refusal)) => refusal.into(),
+        Err(failure) if failure.http_status().is_some() => failure,
+        // A proxy may end it without a reason.
         _ => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
     }
 }
 
 /// Takes the next message of an answer, if all of it has arrived.
-fn take_message(response: &mut Response, method: &Method) -> Result<Option<Answer>, RequestError> {
+fn take_message(response: &mut Response, method: &Method) -> Result<Option<Value>, RequestError> {
     let Some((prefix, rest)) = response.body.split_at_checked(PREFIX) else { return Ok(None) };
     let [0, length @ ..] = prefix else { return Err(RequestError::Protocol) };
     let length = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
@@ -227,7 +268,7 @@ fn take_message(response: &mut Response, method: &Method) -> Result<Option<Answe
     let answer = method.decode(message).ok_or(RequestError::Protocol)?;
     response.body.drain(..PREFIX + length);
     // The gateway wraps the messages of a stream.
-    Ok(Some(Answer::Parsed(if method.is_streamed() { json!({ "result": answer }) } else { answer })))
+    Ok(Some(if method.is_streamed() { json!({ "result": answer }) } else { answer }))
 }
 
 #[cfg(test)]
@@ -250,11 +291,11 @@ mod tests {
 
     #[test]
     fn an_answer_of_a_proxy_is_told_from_one_of_etcd() {
-        let refused = |headers| refusal(&mut answer(headers)).map(|refusal| refusal.map(|refusal| refusal.message));
+        let refused = |headers| refusal(&answer(headers)).map(|refusal| refusal.map(|refusal| refusal.message));
         assert!(matches!(refused(&[(":status", ""), ("grpc-status", "0")]), Ok(None)));
         let headers = [("grpc-status", "9"), ("grpc-message", "lease%20%C3%A9")];
         assert!(matches!(refused(&headers), Ok(Some(message)) if message == "lease é"));
-        assert!(matches!(refused(&[(":status", "503")]), Ok(Some(message)) if message == "HTTP status 503"));
+        assert!(refused(&[(":status", "503")]).is_err_and(|failure| !failure.is_about_grpc()));
         assert!(refused(&[(":status", "")]).is_err_and(|failure| failure.is_about_grpc()));
     }
 
@@ -271,7 +312,7 @@ mod tests {
             &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0],
         ];
         server.write_all(&frames.concat()).expect("it is open");
-        grpc.watch(&[json!({ "create_request": { "key": "YQ==" } })], None, until).expect("it has begun");
+        assert!(grpc.watch(&[json!({ "create_request": { "key": "YQ==" } })], None, until).expect("it has begun"));
         assert!(grpc.next_message(until).is_ok_and(|message| message.is_some()));
         assert!(grpc.next_message(until).is_err_and(|failure| failure.is_stale()));
     }

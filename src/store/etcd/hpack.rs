@@ -5,6 +5,10 @@
 /// The number of entries in the static table.
 const STATIC_ENTRIES: usize = 61;
 
+/// The first entry of the static table for `:status`, and the values of the entries from there on.
+const FIRST_STATUS: usize = 8;
+const STATUSES: [&str; 7] = ["200", "204", "206", "304", "400", "404", "500"];
+
 /// The symbols of the Huffman code, in the order of their codes: the length of a code in bits, and the symbols that have
 /// codes of this length (RFC 7541, appendix B).
 ///
@@ -75,7 +79,8 @@ pub(super) fn decode(mut block: &[u8]) -> Option<Vec<(String, String)>> {
         match first {
             0x80.. => {
                 let index = take_number(7, &mut block)?;
-                headers.push((known_name(index)?.to_owned(), String::new()));
+                let status = index.checked_sub(FIRST_STATUS).and_then(|index| STATUSES.get(index));
+                headers.push((known_name(index)?.to_owned(), status.copied().unwrap_or_default().to_owned()));
             }
             // The server changes the size of its table, which is empty.
             0x20..0x40 => drop(take_number(5, &mut block)?),
@@ -95,7 +100,7 @@ pub(super) fn decode(mut block: &[u8]) -> Option<Vec<(String, String)>> {
 /// Returns the name of an entry of the static table if dlock needs it.
 fn known_name(index: usize) -> Option<&'static str> {
     match index {
-        8..=14 => Some(":status"),
+        FIRST_STATUS..=14 => Some(":status"),
         33 => Some("date"),
         1..=STATIC_ENTRIES => Some(""),
         _ => None,
@@ -202,7 +207,7 @@ mod tests {
         put_known(33, "now", &mut block);
         let long = "x".repeat(5000);
         put("grpc-message", &long, &mut block);
-        let expected = [(":status", ""), ("date", "now"), ("grpc-message", &long)];
+        let expected = [(":status", "200"), ("date", "now"), ("grpc-message", &long)];
         assert_eq!(headers(&block), expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
         for number in [0, 9, 30, 31, 32, 127, 128, 1337, 1 << 20] {
             let mut block = Vec::new();

@@ -110,14 +110,20 @@ enum EarlyEnd {
 }
 
 impl Response {
+    /// Returns whether nothing more will arrive: the answer has ended, or the request was refused.
     pub(super) fn is_complete(&self) -> bool {
-        self.has_ended && self.block.is_empty()
+        self.has_ended && self.block.is_empty() || self.is_refused()
+    }
+
+    /// Returns whether the server has not begun with the request, so that it is safe to send it again (section 8.7).
+    pub(super) fn is_refused(&self) -> bool {
+        self.end == Some(EarlyEnd::Refused)
     }
 
     /// Notes that the server ends the request for this `reason`. After a complete answer that means nothing.
     fn end_early(&mut self, reason: u32) {
         if !self.has_ended {
-            self.end = Some(if reason == REFUSED { EarlyEnd::Refused } else { EarlyEnd::Reset });
+            self.end.get_or_insert(if reason == REFUSED { EarlyEnd::Refused } else { EarlyEnd::Reset });
         }
     }
 
@@ -126,10 +132,9 @@ impl Response {
         Self { headers, ..Self::default() }
     }
 
-    /// Takes the value of a header.
-    pub(super) fn take_header(&mut self, name: &str) -> Option<String> {
-        let header = self.headers.iter_mut().find(|(other, _)| other == name)?;
-        Some(std::mem::take(&mut header.1))
+    /// Returns the value of a header.
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(other, _)| other == name).map(|(_, value)| &**value)
     }
 }
 
@@ -161,15 +166,25 @@ impl Http2 {
     }
 
     /// Starts a request with this block of headers, and returns the id of its stream.
-    pub(super) fn start(&mut self, headers: &[u8]) -> Result<u32, RequestError> {
-        if self.is_closing {
-            return Err(closed().unchanged());
-        }
+    ///
+    /// If the server takes no more requests, the request counts as refused.
+    pub(super) fn start(&mut self, headers: &[u8]) -> u32 {
         let id = self.next_id;
         self.next_id += 2;
-        self.responses.insert(id, Response { window: self.first_window, ..Response::default() });
-        put_frame(frame::HEADERS, flag::END_OF_HEADERS, id, headers, &mut self.unsent);
-        Ok(id)
+        let end = self.is_closing.then_some(EarlyEnd::Refused);
+        self.responses.insert(id, Response { window: self.first_window, end, ..Response::default() });
+        if !self.is_closing {
+            put_frame(frame::HEADERS, flag::END_OF_HEADERS, id, headers, &mut self.unsent);
+        }
+        id
+    }
+
+    /// Ends a request whose body is still open, and ignores the rest of its answer.
+    pub(super) fn end(&mut self, id: u32, until: BootInstant) -> Result<(), RequestError> {
+        if self.responses.remove(&id).is_some_and(|response| response.end.is_none()) {
+            put_frame(frame::DATA, flag::END, id, &[], &mut self.unsent);
+        }
+        self.flush(until)
     }
 
     /// Sends a part of a request's body, or all of it. The last frames may remain in the buffer: see [`Self::flush`].
@@ -180,15 +195,12 @@ impl Http2 {
         is_last: bool,
         until: BootInstant,
     ) -> Result<(), RequestError> {
-        while !body.is_empty() {
+        // The server may answer or refuse a request before it has all of it.
+        while !body.is_empty() && !self.response(id)?.is_complete() {
             let space = self.window.min(self.response(id)?.window);
             let length = body.len().min(MAX_FRAME).min(usize::try_from(space).unwrap_or_default());
             if length == 0 {
                 self.receive(until)?;
-                // The server may refuse a request before it has all of it.
-                if self.response(id)?.is_complete() {
-                    return Ok(());
-                }
                 continue;
             }
             let (part, rest) = body.split_at(length);
@@ -232,11 +244,7 @@ impl Http2 {
     /// Returns what has arrived of the answer to a request.
     pub(super) fn response(&mut self, id: u32) -> Result<&mut Response, RequestError> {
         let response = self.responses.get_mut(&id).ok_or(RequestError::Protocol)?;
-        match response.end {
-            None => Ok(response),
-            Some(EarlyEnd::Refused) => Err(closed().unchanged()),
-            Some(EarlyEnd::Reset) => Err(closed()),
-        }
+        if response.end == Some(EarlyEnd::Reset) { Err(closed()) } else { Ok(response) }
     }
 
     /// Waits until the answer to a request is complete, and returns it.
@@ -276,7 +284,7 @@ impl Http2 {
             // The first frame is short, so its first byte is zero. Anything else may be shorter than a frame.
             self.buffered.fill_to(1, until)?;
             if self.buffered.unused()[0] != 0 {
-                return Err(ServerError::NoGrpc.into());
+                return Err(ServerError::NoGrpc(None).into());
             }
         }
         self.buffered.fill_to(HEAD, until)?;
@@ -285,7 +293,7 @@ impl Http2 {
         let (kind, flags) = (head[3], head[4]);
         let id = number(&head[5..HEAD]);
         if length > MAX_FRAME || !self.has_settings && kind != frame::SETTINGS {
-            return Err(if self.has_settings { RequestError::Protocol } else { ServerError::NoGrpc.into() });
+            return Err(if self.has_settings { RequestError::Protocol } else { ServerError::NoGrpc(None).into() });
         }
         self.has_settings = true;
         // Nothing is consumed before the whole frame is there, so that a call after a timeout can continue here.
@@ -417,7 +425,7 @@ mod tests {
 
     use socket2::Socket;
 
-    use super::{FIRST_WINDOW, HEAD, Http2, PREFACE, REFUSED, RequestError, flag, frame, put_frame};
+    use super::{FIRST_WINDOW, HEAD, Http2, PREFACE, REFUSED, flag, frame, put_frame};
     use crate::clock::BootInstant;
     use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 
@@ -456,7 +464,7 @@ mod tests {
         let whole = frames(&ANSWER);
         for cut in 1..whole.len() {
             let (mut http, mut server) = connect();
-            let id = http.start(&[]).expect("it is open");
+            let id = http.start(&[]);
             server.write_all(&whole[..cut]).expect("it is open");
             // A timeout while it sends or acknowledges would break the connection. So only the last read has little time.
             http.flush(soon()).expect("it is open");
@@ -466,14 +474,13 @@ mod tests {
             let early = http.receive(BootInstant::now().after(Duration::from_millis(2))).expect_err("a part of one");
             assert!(early.is_timeout(), "{early:?}");
             server.write_all(&whole[cut..]).expect("it is open");
-            let mut response = http.finish(id, BootInstant::now().after(Duration::from_secs(60))).expect("an answer");
-            let date = response.take_header("date");
-            assert_eq!((&response.body[..], date.as_deref()), (&b"hi"[..], Some("d")), "{cut}");
+            let response = http.finish(id, BootInstant::now().after(Duration::from_secs(60))).expect("an answer");
+            assert_eq!((&response.body[..], response.header("date")), (&b"hi"[..], Some("d")), "{cut}");
             assert!(http.is_usable());
         }
         crate::damaged_input::check(&[&whole], |input| {
             let (mut http, mut server) = connect();
-            let id = http.start(&[]).expect("it is open");
+            let id = http.start(&[]);
             server.write_all(input).expect("the input is short");
             server.shutdown(std::net::Shutdown::Write).expect("it is open");
             let answer = http.finish(id, BootInstant::now().after(Duration::from_secs(60)));
@@ -510,7 +517,7 @@ mod tests {
             }
         });
         let until = BootInstant::now().after(Duration::from_secs(60));
-        let id = http.start(&[]).expect("it is open");
+        let id = http.start(&[]);
         // The server may allow less than a client assumes before it knows the settings.
         http.flush(until).expect("it is open");
         http.receive(until).expect("the settings");
@@ -532,28 +539,28 @@ mod tests {
 
     #[test]
     fn requests_that_the_server_has_not_begun_with_changed_nothing() {
-        let is_definite = |failure: RequestError| matches!(failure, RequestError::Unchanged(_));
         let settings = (frame::SETTINGS, 0, 0, &[][..]);
         let (mut http, mut server) = connect();
-        let ids = [(); 4].map(|()| http.start(&[]).expect("it is open"));
+        let ids = [(); 4].map(|()| http.start(&[]));
         let reset = |id, reason: u32| frames(&[(frame::RESET, 0, id, &reason.to_be_bytes())]);
         server.write_all(&frames(&[settings])).expect("it is open");
         server.write_all(&reset(ids[0], 8)).expect("it is open");
         server.write_all(&reset(ids[1], REFUSED)).expect("it is open");
         server.write_all(&frames(&[(frame::GO_AWAY, 0, 0, &[0, 0, 0, 5, 0, 0, 0, 0])])).expect("it is open");
-        assert!(!is_definite(http.finish(ids[0], soon()).err().expect("it is reset")));
-        assert!(is_definite(http.finish(ids[1], soon()).err().expect("it is refused")));
-        assert!(is_definite(http.finish(ids[3], soon()).err().expect("the server has gone")));
-        assert!(is_definite(http.start(&[]).expect_err("the server takes no more")) && !http.is_usable());
+        assert!(http.finish(ids[0], soon()).is_err(), "it is reset");
+        assert!(http.finish(ids[1], soon()).expect("it is refused").is_refused());
+        assert!(http.finish(ids[3], soon()).expect("the server has gone").is_refused());
+        let late = http.start(&[]);
+        assert!(http.finish(late, soon()).expect("the server takes no more").is_refused() && !http.is_usable());
         let end = (frame::HEADERS, flag::END | flag::END_OF_HEADERS, ids[2], &[][..]);
         server.write_all(&frames(&[end])).expect("it is open");
-        assert!(http.finish(ids[2], soon()).is_ok(), "the server finishes what it has begun with");
+        assert!(!http.finish(ids[2], soon()).expect("the server finishes what it has begun with").is_refused());
     }
 
     #[test]
     fn a_request_that_is_refused_early_need_not_be_sent_to_its_end() {
         let (mut http, mut server) = connect();
-        let id = http.start(&[]).expect("it is open");
+        let id = http.start(&[]);
         let end = (frame::HEADERS, flag::END | flag::END_OF_HEADERS, id, &[][..]);
         server.write_all(&frames(&[(frame::SETTINGS, 0, 0, &[]), end])).expect("it is open");
         let reader = std::thread::spawn(move || std::io::copy(&mut server, &mut std::io::sink()));

@@ -32,7 +32,7 @@ mod watch;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 pub use self::address::Address as EtcdAddress;
@@ -60,7 +60,7 @@ const BATCH_SIZE: u32 = 200;
 pub struct EtcdBackend {
     address: EtcdAddress,
     identity: String,
-    credentials: CurrentCredentials<Arc<Login>>,
+    credentials: CurrentCredentials<Login>,
     /// The time limit of operations that have none of their own.
     timeout: Duration,
     pool: Pool<Connection>,
@@ -96,7 +96,7 @@ impl EtcdBackend {
     pub fn new(address: &EtcdAddress, timeout: Duration) -> Self {
         Self {
             identity: address.identity(),
-            credentials: CurrentCredentials::new(Arc::new(Login::new(address))),
+            credentials: CurrentCredentials::new(Login::new(address)),
             address: address.clone(),
             timeout,
             pool: Pool::default(),
@@ -144,8 +144,7 @@ impl EtcdBackend {
     }
 
     fn open_for(&self, member: &Endpoint, protocol: Protocol, until: BootInstant) -> Result<Connection, RequestError> {
-        let credentials = self.credentials.get();
-        Connection::open(member, &credentials.access, &credentials.tls, protocol, until)
+        Connection::open(member, self.credentials.get(), protocol, until)
     }
 
     /// Connects to a member and runs `work` there. If the member does not speak gRPC, `work` runs again with the gateway.
@@ -166,10 +165,12 @@ impl EtcdBackend {
         if protocol != Protocol::Gateway && done.as_ref().is_err_and(RequestError::is_close) {
             done = attempt(protocol);
         }
-        if protocol == Protocol::Gateway || !done.as_ref().is_err_and(RequestError::is_about_grpc) {
-            return done;
-        }
-        let done = attempt(Protocol::Gateway);
+        let done = match done {
+            Err(failure) if protocol != Protocol::Gateway && failure.is_about_grpc() => {
+                attempt(Protocol::Gateway).map_err(|gateway| failure.or_of_gateway(gateway))
+            }
+            done => return done,
+        };
         self.uses_gateway.fetch_or(done.is_ok(), Ordering::Relaxed);
         done
     }
@@ -294,7 +295,7 @@ impl RecordBackend for EtcdBackend {
 
     fn use_credentials(&self, url: &StoreUrl) {
         if let StoreUrl::Etcd(address) = url {
-            self.credentials.replace(Arc::new(Login::new(address)));
+            self.credentials.replace(Login::new(address));
             // The idle connections have the old login.
             self.pool.clear();
         }

@@ -2,12 +2,14 @@
 
 pub(crate) mod client;
 mod cluster;
+pub(crate) mod front;
 mod place;
 pub(crate) mod proxy;
 mod shared;
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Stdio};
 
 use nix::sys::signal::{Signal, kill};
@@ -19,6 +21,8 @@ pub(crate) use self::cluster::{Cluster, leader};
 pub(crate) use self::place::Place;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host};
+use super::certificates::certify;
+use super::wall_clock::WallClock;
 use super::{Done, Store, command, finish, has, server_log, wait_for};
 
 /// The etcd version of Debian, which is the oldest supported one.
@@ -130,9 +134,9 @@ impl Server {
         wait_for("the server to accept connections", || self.is_ready());
     }
 
-    /// Replaces the server's data with a snapshot. The server must not be running.
+    /// Replaces the server's data with a snapshot, with further options for `etcdctl`. The server must not be running.
     #[track_caller]
-    pub(crate) fn restore(&self, snapshot: &str) {
+    pub(crate) fn restore(&self, snapshot: &str, options: &[&str]) {
         let data = self.dir.path().join("data");
         fs::remove_dir_all(&data).expect("the server had data");
         let setting = |name: &str| {
@@ -144,6 +148,7 @@ impl Server {
         let mut args = vec!["snapshot", "restore", snapshot, "--data-dir", &data];
         let values = names.map(setting);
         args.extend(names.iter().zip(&values).flat_map(|(name, value)| [*name, value.as_str()]));
+        args.extend(options);
         self.must(&args);
     }
 
@@ -193,6 +198,16 @@ impl Server {
     }
 }
 
+/// Creates certificates as [`certify`] does. That of the server is also valid for a client whose clock is hours behind.
+pub(crate) fn certify_since_yesterday(dir: &Path, host: &str) {
+    certify(dir, &format!("IP:{host}"));
+    let sign = "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -out server.pem -days 3 -extfile names";
+    fs::write(dir.join("names"), format!("subjectAltName=IP:{host}\n")).expect("a file");
+    let done =
+        finish(WallClock::new(&Store::new()).shift(command("openssl").args(sign.split(' ')), -86_400).current_dir(dir));
+    assert!(done.status.success(), "{done:#?}");
+}
+
 /// Returns the name of a server in its cluster.
 fn name(host: &str) -> String {
     format!("e-{host}")
@@ -205,13 +220,13 @@ fn name(host: &str) -> String {
 fn in_memory() -> TempDir {
     const MEMORY: &str = "/dev/shm";
     const NAME: &str = "dlock-test-";
-    if !std::path::Path::new(MEMORY).is_dir() {
+    if !Path::new(MEMORY).is_dir() {
         return tempfile::tempdir().expect("a directory for the server");
     }
     for entry in fs::read_dir(MEMORY).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let owner = name.strip_prefix(NAME).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
-        if owner.is_some_and(|pid| !std::path::Path::new(&format!("/proc/{pid}")).exists()) {
+        if owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
             // Another process may be removing it at the same time.
             let _ = fs::remove_dir_all(entry.path());
         }
