@@ -1,6 +1,7 @@
 //! Tests that only concern etcd. Tests for all stores are in the files of their topics.
 
 mod access;
+mod clocks;
 mod cost;
 mod doctor;
 mod history;

@@ -43,6 +43,9 @@ pub enum Severity {
 }
 
 impl Diagnosis {
+    /// The name of the fact which says that the store tells no time, and why.
+    pub(crate) const UNKNOWN_CLOCK: &str = "clock";
+
     /// Adds a fact.
     pub fn know(&mut self, name: &'static str, value: impl Into<String>) {
         self.facts.push((name, value.into()));

@@ -155,6 +155,11 @@ impl Report {
         Ok(())
     }
 
+    /// Returns the timing, unless the store tells no time, so that the local clock was compared with itself.
+    fn clock(&self) -> Option<&Timing> {
+        self.timing.as_ref().filter(|_| self.facts.iter().all(|(name, _)| *name != Diagnosis::UNKNOWN_CLOCK))
+    }
+
     fn count(&self, severity: Severity) -> usize {
         self.not_accepted().filter(|finding| finding.severity == severity).count()
     }
@@ -173,8 +178,8 @@ impl Report {
         }
         if let Some(timing) = &self.timing {
             facts.push(("latency", timing.to_string()));
-            facts.push(("clock", timing.clock_text()));
         }
+        facts.extend(self.clock().map(|timing| ("clock", timing.clock_text())));
         facts.extend(self.facts.iter().map(|(name, value)| (*name, value.clone())));
         let widest = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         let mut text = String::new();
@@ -246,8 +251,8 @@ impl Report {
             "reachable": is_reachable,
             "error": self.error.as_ref().map(ToString::to_string),
             "latency_us": self.timing.as_ref().map(Timing::json),
-            "clock_offset_ms": self.timing.as_ref().map(|timing| timing.offset / 1000),
-            "clock_bound_ms": self.timing.as_ref().map(|timing| timing.bound.as_micros().div_ceil(1000)),
+            "clock_offset_ms": self.clock().map(|timing| timing.offset / 1000),
+            "clock_bound_ms": self.clock().map(|timing| timing.bound.as_micros().div_ceil(1000)),
             "facts": facts,
             "settings": self.settings.iter().map(setting).collect::<Vec<_>>(),
             "findings": self.findings.iter().map(finding).collect::<Vec<_>>(),

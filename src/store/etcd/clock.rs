@@ -1,8 +1,8 @@
 //! The time in records.
 //!
 //! etcd decides nothing by a clock, and has no request for the time. But each answer of HTTP has a date. A host whose clock is
-//! wrong goes by that date, so that all hosts agree within a second. gRPC without TLS has no dates, so dlock sends a request
-//! of HTTP beside the first one.
+//! wrong goes by that date, so that all hosts agree within a second. gRPC has no dates, so dlock also sends a request of
+//! HTTP: without TLS beside the first request, and with TLS after it.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -50,12 +50,17 @@ impl EtcdBackend {
             .is_none_or(|check| check.was_set() || !check.is_known && BootInstant::now().since(check.at) > ASK_AGAIN)
     }
 
+    /// Returns whether a member has told the time. If not, [`Self::clock`] is the clock of this host.
+    pub(super) fn knows_time(&self) -> bool {
+        lock(&self.clock_check).is_some_and(|check| check.is_known)
+    }
+
     /// Learns the time of the cluster from the last answer, or from a request of its own if that has no date.
     pub(super) fn learn_time(&self, connection: &mut Connection, until: BootInstant) {
         let date = if connection.has_date() {
             connection.take_date(until)
-        } else if self.must_ask_time() && !self.address.secure {
-            Connection::ask_date(&connection.server, until)
+        } else if self.must_ask_time() {
+            connection.ask_date(until)
         } else {
             return;
         };

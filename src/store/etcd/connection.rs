@@ -30,8 +30,11 @@ const MAX_REFUSALS: u32 = 3;
 /// The largest body of an answer in bytes: the records of many keys, or one batch of changes.
 pub(super) const MAX_BODY: usize = 128 << 20;
 
+/// What to ask for to get an answer with a date. It needs no login.
+pub(super) const DATE_PATH: &str = "/version";
+
 /// How long to wait for the time of a member that has answered a request.
-const DATE_TIMEOUT: Duration = Duration::from_millis(500);
+const DATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the second connection to a member may take after the first. Without it, dlock asks for the time later.
 const SECOND_TIMEOUT: Duration = Duration::from_millis(20);
@@ -59,7 +62,7 @@ pub(super) struct Connection {
     broken: bool,
     /// The date of the last answer, and when its request was sent.
     date: Option<(String, BootInstant)>,
-    /// A second connection, on which the member was asked for the time. Without TLS, answers of gRPC have no date.
+    /// A second connection, on which the member was asked for the time. Answers of gRPC have no date.
     clock: Option<(Gateway, BootInstant)>,
 }
 
@@ -93,6 +96,9 @@ pub(super) trait Transport {
 
     /// Returns whether the server has said that it takes no more requests on this connection.
     fn is_closing(&self) -> bool;
+
+    /// Sends a request whose answer has a date, if the server also serves plain HTTP on this connection.
+    fn request_date(&mut self, until: BootInstant) -> Result<(), RequestError>;
 
     /// Takes the date of the last answer.
     fn take_date(&mut self) -> Option<String>;
@@ -257,22 +263,27 @@ impl Connection {
     /// Takes the last date that the member has sent, and the instant before the request for it.
     pub(super) fn take_date(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
         match self.clock.take() {
-            Some((mut clock, sent)) => {
-                Some((clock.read_date(until.min(BootInstant::now().after(DATE_TIMEOUT)))?, sent))
-            }
+            Some((mut clock, sent)) => Some((clock.read_date(date_deadline(until))?, sent)),
             None => self.date.take(),
         }
     }
 
-    /// Asks a member without TLS for the date, on a connection of its own.
-    pub(super) fn ask_date(server: &Endpoint, until: BootInstant) -> Option<(String, BootInstant)> {
+    /// Asks the member for the date. Returns it with the instant before the request.
+    pub(super) fn ask_date(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
+        // With TLS, a member serves HTTP on the connections for gRPC, too. That saves a handshake.
+        if self.login().tls.is_some()
+            && let Some(date) = self.ask_date_here(date_deadline(until))
+        {
+            return Some(date);
+        }
+        let until = date_deadline(until);
+        Self::open(&self.server, Arc::clone(&self.credentials), Protocol::Gateway, until).ok()?.ask_date_here(until)
+    }
+
+    fn ask_date_here(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
         let sent = BootInstant::now();
-        let until = until.min(sent.after(DATE_TIMEOUT));
-        let (socket, _) = server.connect_twice(false, until).ok()?;
-        let stream = Stream::Plain(DeadlineSocket::over(socket, until));
-        let mut clock = Gateway::over(BufferedStream::over(stream), server.to_string());
-        clock.ask_date(until).ok()?;
-        Some((clock.read_date(until)?, sent))
+        self.transport.request_date(until).ok()?;
+        Some((self.transport.take_date()?, sent))
     }
 
     /// Returns whether others on the network could read the traffic.
@@ -303,6 +314,11 @@ impl WatchConnection {
         let message = self.0.transport.next_message(until.max(at_least))?;
         message.map(|message| first_message(parse(Ok(message))?)).transpose()
     }
+}
+
+/// Returns until when to wait for a date. That leaves time for the operation that has to end at `until`.
+fn date_deadline(until: BootInstant) -> BootInstant {
+    BootInstant::now().after(DATE_TIMEOUT.min(until.left() / 2))
 }
 
 /// Parses an answer.

@@ -68,6 +68,12 @@ impl EtcdBackend {
     pub(super) fn diagnose(&self, _: Duration) -> Result<Diagnosis, StoreError> {
         let facts = self.run(|connection, until| self.collect_facts(connection, until))?;
         let mut diagnosis = Diagnosis::default();
+        if !self.knows_time() {
+            diagnosis.know(
+                Diagnosis::UNKNOWN_CLOCK,
+                "unknown, because this port tells no date: '--once-per' and revoked leases go by the clock of each host",
+            );
+        }
         facts.report(&mut diagnosis);
         diagnosis.findings.extend(CHECKS.iter().filter_map(|check| check(&facts)));
         diagnosis.findings.extend(facts.is_auth_disabled.then(|| {

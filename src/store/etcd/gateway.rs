@@ -5,7 +5,7 @@ use std::io;
 use serde_json::Value;
 
 use super::api::{Refusal, Request};
-use super::connection::{Answer, MAX_BODY, Reply, Transport};
+use super::connection::{Answer, DATE_PATH, MAX_BODY, Reply, Transport};
 use super::error::{RequestError, ServerError};
 use crate::clock::BootInstant;
 use crate::store::net::stream::{BufferedStream, Stream};
@@ -53,7 +53,8 @@ impl Gateway {
 
     /// Asks for the date. Every answer has one.
     pub(super) fn ask_date(&mut self, until: BootInstant) -> io::Result<()> {
-        let request = format!("GET /version HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.host);
+        let request = format!("GET {DATE_PATH} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.host);
+        self.ends = true;
         self.buffered.write(request.as_bytes(), until)
     }
 
@@ -249,6 +250,12 @@ impl Transport for Gateway {
 
     fn is_closing(&self) -> bool {
         self.ends
+    }
+
+    fn request_date(&mut self, until: BootInstant) -> Result<(), RequestError> {
+        self.ask_date(until)?;
+        self.date = self.read_head(until)?.date;
+        Ok(())
     }
 
     fn take_date(&mut self) -> Option<String> {

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::api::{Refusal, Request};
-use super::connection::{Answer, Reply, Transport};
+use super::connection::{Answer, DATE_PATH, Reply, Transport};
 use super::error::{RequestError, ServerError};
 use super::hpack;
 use super::http2::{Http2, Response};
@@ -26,6 +26,7 @@ const HEAD_START: Duration = Duration::from_millis(5);
 /// Entries of the static table of HPACK.
 mod known {
     pub(super) const AUTHORITY: usize = 1;
+    pub(super) const GET: usize = 2;
     pub(super) const POST: usize = 3;
     pub(super) const PATH: usize = 4;
     pub(super) const HTTP: usize = 6;
@@ -38,7 +39,7 @@ pub(super) struct Grpc {
     http: Http2,
     host: String,
     is_secure: bool,
-    /// The `date` header of the last answer. Only answers over TLS have one.
+    /// The `date` header of the last answer. Only a proxy adds one to the answers of gRPC.
     date: Option<String>,
     /// The stream of the watches.
     watches: Option<u32>,
@@ -220,6 +221,13 @@ impl Transport for Grpc {
 
     fn is_closing(&self) -> bool {
         self.http.is_closing()
+    }
+
+    fn request_date(&mut self, until: BootInstant) -> Result<(), RequestError> {
+        let id = self.http.start(&self.headers(known::GET, DATE_PATH));
+        self.http.end_body(id);
+        self.date = self.http.finish(id, until)?.header("date").map(str::to_owned);
+        Ok(())
     }
 
     fn take_date(&mut self) -> Option<String> {

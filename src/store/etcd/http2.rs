@@ -179,11 +179,17 @@ impl Http2 {
         id
     }
 
-    /// Ends a request whose body is still open, and ignores the rest of its answer.
-    pub(super) fn end(&mut self, id: u32, until: BootInstant) -> Result<(), RequestError> {
-        if self.responses.remove(&id).is_some_and(|response| response.end.is_none()) {
+    /// Ends the body of a request that is still open.
+    pub(super) fn end_body(&mut self, id: u32) {
+        if self.responses.get(&id).is_some_and(|response| response.end.is_none()) {
             put_frame(frame::DATA, flag::END, id, &[], &mut self.unsent);
         }
+    }
+
+    /// Ends a request that is still open, and ignores the rest of its answer.
+    pub(super) fn end(&mut self, id: u32, until: BootInstant) -> Result<(), RequestError> {
+        self.end_body(id);
+        self.responses.remove(&id);
         self.flush(until)
     }
 
