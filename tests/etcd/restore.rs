@@ -1,5 +1,7 @@
 //! A cluster that is restored from a snapshot, and so has lost later changes.
 
+use nix::sys::signal::Signal::SIGCONT;
+
 use crate::support::Store;
 use crate::support::etcd::{Server, on_both};
 
@@ -22,4 +24,42 @@ fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise
         let next = store.run(&["run", "k", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
         assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
     });
+}
+
+/// Restores a cluster with a password during a run, and checks that the holder learns of it from the cluster.
+fn check_restore_with_password(program: &'static str, settings: &[&str], sees_outage: bool) {
+    let mut server = Server::start(program, &[]);
+    server.enable_auth("s3cret");
+    let store = Store::new().at_url(&server.url().replace("//", "//root:s3cret@"));
+    let snapshot = store.path("snapshot").display().to_string();
+    server.must(&["--user", "root:s3cret", "snapshot", "save", &snapshot]);
+    // A token names the position of its login in the log of the cluster. The restored log must not get that far.
+    for _ in 0..10 {
+        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    }
+    let mut holder = store.holding("k", &["--ttl", "40"], "echo ready; cat >/dev/null");
+    if !sees_outage {
+        holder.freeze();
+    }
+    server.kill();
+    server.restore(&snapshot, settings);
+    server.start_again();
+    holder.signal(SIGCONT);
+    assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
+    holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
+}
+
+#[test]
+fn a_holder_logs_in_again_at_a_restored_cluster() {
+    on_both(|program| check_restore_with_password(program, &[], true));
+}
+
+#[test]
+fn a_holder_that_has_missed_the_restore_logs_in_again_after_a_timeout() {
+    on_both(|program| check_restore_with_password(program, &[], false));
+}
+
+#[test]
+fn a_holder_accepts_the_new_id_of_a_restored_cluster() {
+    on_both(|program| check_restore_with_password(program, &["--initial-cluster-token", "restored"], true));
 }

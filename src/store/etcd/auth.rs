@@ -1,6 +1,7 @@
 //! Authentication: the credentials of a URL, and the token that a cluster gives for them.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
@@ -18,6 +19,8 @@ pub(super) struct Login {
     pub(super) tls: Option<Tls>,
     pub(super) credentials: Option<Credentials>,
     token: Mutex<Option<String>>,
+    /// Whether the next request logs in although there is a token.
+    is_doubted: AtomicBool,
 }
 
 impl Login {
@@ -26,12 +29,24 @@ impl Login {
             tls: address.secure.then(|| address.tls.clone()),
             credentials: address.credentials.clone(),
             token: Mutex::default(),
+            is_doubted: AtomicBool::new(false),
         }
     }
 
     /// Returns whether the URL has credentials, but the cluster has no authentication enabled.
     pub(super) fn is_unneeded(&self) -> bool {
         self.token().is_some_and(|token| token.is_empty())
+    }
+
+    /// Notes that a request has failed on all members. The cluster may have been restored from a snapshot.
+    ///
+    /// A token names the position of its login in the log of the cluster, and a member waits for that position before it
+    /// checks the token (etcd, `simple_token.go`: `isValidSimpleToken`). So a restored cluster does not reject an older
+    /// token: it does not answer. A busy cluster may be too slow for a login, and still accept the token. So after
+    /// timeouts, logins and the token take turns.
+    pub(super) fn doubt(&self, after_timeout: bool) {
+        let was_doubted = self.is_doubted.load(Ordering::Relaxed);
+        self.is_doubted.store(!(was_doubted && after_timeout), Ordering::Relaxed);
     }
 
     fn token(&self) -> Option<String> {
@@ -42,7 +57,7 @@ impl Login {
 impl Connection {
     /// Logs in, unless a connection to another member has done so. Returns the token, if the URL has credentials.
     pub(super) fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        match self.login().token() {
+        match self.login().token().filter(|_| !self.login().is_doubted.load(Ordering::Relaxed)) {
             None => self.log_in(until),
             token => Ok(token),
         }
@@ -77,6 +92,7 @@ impl Connection {
             None => return Err(RequestError::Protocol),
         };
         *lock(&self.login().token) = Some(token.clone());
+        self.login().is_doubted.store(false, Ordering::Relaxed);
         Ok(Some(token))
     }
 }

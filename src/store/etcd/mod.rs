@@ -9,6 +9,7 @@ mod api;
 mod auth;
 mod backoff;
 mod clock;
+mod cluster;
 mod connection;
 mod doctor;
 mod error;
@@ -31,8 +32,8 @@ mod watch;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 pub use self::address::Address as EtcdAddress;
@@ -41,6 +42,7 @@ use self::api::Range;
 use self::auth::Login;
 use self::backoff::Backoff;
 use self::clock::ClockCheck;
+use self::cluster::KnownCluster;
 use self::connection::{Connection, Protocol};
 use self::error::{RequestError, ServerError};
 use self::overflow::OwnEntry;
@@ -67,8 +69,8 @@ pub struct EtcdBackend {
     backoff: Backoff,
     /// The index of the member to try first: the last one that answered.
     preferred: AtomicUsize,
-    /// The id of the cluster that has answered.
-    cluster: OnceLock<u64>,
+    /// The cluster that has answered.
+    cluster: Mutex<Option<KnownCluster>>,
     liveness_cache: Mutex<LivenessCache>,
     /// Leases that were created for a level of a key, until the result of the change is known.
     unconfirmed: Mutex<HashMap<(Key, LevelId), Vec<i64>>>,
@@ -102,7 +104,7 @@ impl EtcdBackend {
             pool: Pool::default(),
             backoff: Backoff::default(),
             preferred: AtomicUsize::new(0),
-            cluster: OnceLock::new(),
+            cluster: Mutex::default(),
             liveness_cache: Mutex::default(),
             unconfirmed: Mutex::default(),
             cached: Mutex::default(),
@@ -222,6 +224,7 @@ impl EtcdBackend {
                 }
             }
         }
+        self.credentials.get().access.doubt(failed.iter().any(RequestError::is_timeout));
         Err(self.combined(failed).unchanged())
     }
 

@@ -215,7 +215,9 @@ impl EtcdBackend {
         self.learn_time(connection, until);
         let mut snapshots = Vec::with_capacity(keys.len());
         for (key, answer) in keys.iter().zip(answers) {
-            snapshots.push(self.parse_snapshot(key, parse(answer)?));
+            let range: Range = parse(answer)?;
+            self.check_cluster(&connection.server, range.header.cluster_id, until)?;
+            snapshots.push(self.parse_snapshot(key, range));
         }
         self.add_liveness(connection, snapshots, me, (read_at, until))
     }
@@ -229,6 +231,7 @@ impl EtcdBackend {
         me: Option<LevelId>,
         times: (BootInstant, BootInstant),
     ) -> Result<Snapshot, RequestError> {
+        self.check_cluster(&connection.server, range.header.cluster_id, times.1)?;
         let mut all = self.add_liveness(connection, vec![self.parse_snapshot(key, range)], me, times)?;
         all.pop().ok_or(RequestError::Protocol)?
     }
@@ -263,10 +266,6 @@ impl EtcdBackend {
     }
 
     fn parse_snapshot(&self, key: &Key, range: Range) -> Result<Snapshot, RequestError> {
-        // Two clusters would each grant the key to a client of their own.
-        if *self.cluster.get_or_init(|| range.header.cluster_id) != range.header.cluster_id {
-            return Err(RequestError::Invalid("the hosts of the URL are members of different clusters".into()));
-        }
         let prefix = self.address.key_prefix(key);
         let name = |kv: &api::Kv| kv.key.strip_prefix(&prefix).unwrap_or_default().to_owned();
         let (records, others): (Vec<_>, Vec<_>) =
