@@ -6,7 +6,7 @@
 //!
 //! | module | what it does | what it may import |
 //! |---|---|---|
-//! | [`clock`], `damaged_input`, [`event`], [`event_loop`], [`joint_deadline`], [`message_code`], [`process`], [`secret`], [`signal`], `stable_ids`, [`stdio`], [`sys`], `timer`, [`user_file`] | foundations: time since boot, damaged input for tests, events and the loop that waits for them, the deadline of several leases, codes of messages, processes, signals, standard streams, all `unsafe` code but the entry point, timers, files that users name | foundations |
+//! | [`clock`], `damaged_input`, [`event`], [`event_loop`], [`joint_deadline`], [`message_code`], [`process`], [`secret`], [`signal`], `stable_ids`, [`stdio`], [`sys`], `timer`, `url_scheme`, [`user_file`] | foundations: time since boot, damaged input for tests, events and the loop that waits for them, the deadline of several leases, codes of messages, processes, signals, standard streams, all `unsafe` code but the entry point, timers, the schemes of stores, files that users name | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
 //! | [`store`] | stores leases: in files, Redis, SQL databases, NATS and etcd | `model`, foundations |
 //! | [`holder`] | acquires, renews and releases a lease | `store`, `model`, foundations |
@@ -48,4 +48,5 @@ pub mod stdio;
 pub mod store;
 pub mod sys;
 mod timer;
+mod url_scheme;
 pub mod user_file;

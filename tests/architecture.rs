@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules that every other module except `model` may import.
-const FOUNDATIONS: [&str; 14] = [
+const FOUNDATIONS: [&str; 15] = [
     "clock",
     "damaged_input",
     "event",
@@ -19,6 +19,7 @@ const FOUNDATIONS: [&str; 14] = [
     "stdio",
     "sys",
     "timer",
+    "url_scheme",
     "user_file",
 ];
 

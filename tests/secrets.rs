@@ -100,6 +100,26 @@ fn errors_do_not_repeat_a_misplaced_url_with_a_password() {
 }
 
 #[test]
+fn no_login_is_printed_whatever_the_name_of_the_scheme_is() {
+    let store = Store::new();
+    let schemes =
+        ["mariadb", "MariaDB+pymysql", "trilogy", "postgis", "pgsql", "jdbc:mysql:replication", "redi", "tls"];
+    let urls = schemes.map(|scheme| format!("{scheme}://{MARKER}@db/x"));
+    for url in urls.iter().chain([&format!("u:{MARKER}@tcp(db)/x")]) {
+        for args in [&[&**url][..], &["--config", url, "status"], &["run", "--slots", url, "k", "--", "true"]] {
+            fails_without_marker(&store, args, &[]);
+        }
+    }
+}
+
+#[test]
+fn a_short_token_is_not_revealed_by_hiding_other_words() {
+    let store = Store::new();
+    let done = store.run(&["run", "--note", "nats://p@h", "--slots", "dump@x", "k", "--", "true"]);
+    assert!(done.stderr.contains("'dump@x'"), "{done:#?}");
+}
+
+#[test]
 fn others_see_no_password_in_a_note() {
     let store = Store::new();
     let url = format!("redis://:{MARKER}@h");

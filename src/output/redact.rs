@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::sync::OnceLock;
 
 use crate::sys;
+use crate::url_scheme::{Scheme, is_in_scheme, split_go_login};
 
 /// The arguments that contain a secret.
 static ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
@@ -17,9 +18,6 @@ const REPLACEMENT: &str = "(hidden)";
 
 /// The names of secret values, as in `password=…`.
 const SECRET_NAMES: [&str; 3] = ["password", "passwd", "pwd"];
-
-/// The beginnings of the URL schemes of stores. In such a URL, a login without a colon may be a password or a token.
-const STORE_SCHEMES: [&str; 6] = ["redis", "valkey", "postgres", "nats", "etcd", "mysql"];
 
 /// Makes [`redact`] remove the secrets in `arguments`, and hides them in the list of processes.
 pub fn hide_arguments(arguments: &[OsString]) {
@@ -47,7 +45,11 @@ pub fn redact(message: &str) -> String {
         ARGUMENTS.get().into_iter().flatten().cloned().chain(variables).flat_map(|text| secrets(&text)).collect();
     // Replace longer secrets first, because one secret may contain another.
     found.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    found.into_iter().fold(message.to_owned(), |message, secret| message.replace(&secret, REPLACEMENT))
+    found.into_iter().fold(message.to_owned(), |message, secret| {
+        // Outside a URL, 'WORD@' may be a user at a host, or the end of another word. To hide it there would reveal it.
+        let start = if secret.ends_with('@') && !secret.contains(':') { "/" } else { "" };
+        message.replace(&format!("{start}{secret}"), &format!("{start}{REPLACEMENT}"))
+    })
 }
 
 /// Returns the secret parts of `text`: URLs with a login or a password, and `password=…`.
@@ -56,10 +58,11 @@ pub fn redact(message: &str) -> String {
 #[must_use]
 pub fn secrets(text: &str) -> Vec<String> {
     let mut found = Vec::new();
-    if let Some((before, rest)) = text.split_once("://") {
-        let is_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-        let scheme = before.trim_end_matches(is_scheme).len();
-        let is_store = STORE_SCHEMES.iter().any(|name| text[scheme..].to_ascii_lowercase().starts_with(name));
+    for (at, slashes) in text.match_indices("://") {
+        let (before, rest) = (&text[..at], &text[at + slashes.len()..]);
+        let scheme = before.trim_end_matches(|c| is_in_scheme(c) || c == ':').len();
+        // In the URL of a store, a login without a colon may be a password or a token.
+        let is_store = before[scheme..].split(':').any(Scheme::is_resembled_by);
         // A password may contain spaces. But if the first word has an '@', the login ends there.
         let first = rest.split(char::is_whitespace).next().unwrap_or_default();
         let login = first.rsplit_once('@').or_else(|| rest.rsplit_once('@')).map(|(login, _)| login);
@@ -70,6 +73,10 @@ pub fn secrets(text: &str) -> Vec<String> {
             found.push(format!("{}://{login}{}", &before[scheme..], &host[..end]));
             found.push(format!("{login}@"));
         }
+    }
+    if let Some((login, _)) = split_go_login(text) {
+        let login = login.strip_prefix("--").and_then(|flag| flag.split_once('=')).map_or(login, |(_, login)| login);
+        found.extend(login.contains(':').then(|| format!("{login}@")));
     }
     let lower = text.to_ascii_lowercase();
     for name in SECRET_NAMES {
@@ -100,6 +107,8 @@ mod tests {
             ("\u{201c}redis://:marker@h", "redis://:marker@h"),
             ("--store=redis://bob:marker@h/1", "redis://bob:marker@h/1"),
             ("nats://marker@h", "marker@"),
+            ("https://me@h nats://marker@h", "marker@"),
+            ("--store=u:marker@tcp(h)/d", "u:marker@"),
             ("echo redis://u:marker@h; mail a@b", "redis://u:marker@h;"),
             ("redis://:mar ker@h", "redis://:mar ker@h"),
             ("redis://u:mar@ker/x@h", "u:mar@ker/x@"),

@@ -1,53 +1,19 @@
-//! The schemes of store URLs: the known ones, their aliases, and hints for URLs without a valid scheme.
+//! Hints for store URLs without a valid scheme.
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// The URL forms that this build supports.
-const KNOWN: &[&str] = &[
-    "'file:DIR'",
-    #[cfg(feature = "redis")]
-    "'redis://HOST'",
-    #[cfg(feature = "redis")]
-    "'rediss://HOST'",
-    #[cfg(feature = "redis")]
-    "'redis+unix:///SOCKET'",
-    #[cfg(feature = "redis")]
-    "'redis+sentinel://HOST,HOST/MASTER'",
-    #[cfg(feature = "redis")]
-    "'redis+cluster://HOST,HOST'",
-    #[cfg(feature = "redis")]
-    "'redis+ring://HOST,HOST'",
-    #[cfg(feature = "redis")]
-    "'redis+quorum://HOST,HOST,HOST'",
-    #[cfg(feature = "postgres")]
-    "'postgres://HOST/DATABASE'",
-    #[cfg(feature = "mysql")]
-    "'mysql://HOST/DATABASE'",
-    #[cfg(feature = "nats")]
-    "'nats://HOST'",
-    #[cfg(feature = "nats")]
-    "'nats+tls://HOST'",
-    #[cfg(feature = "etcd")]
-    "'etcd://HOST,HOST'",
-    #[cfg(feature = "etcd")]
-    "'etcds://HOST,HOST'",
-];
+use crate::url_scheme::{Backend, SCHEMES, Scheme};
 
-/// Returns a URL with its scheme in lowercase. Aliases are replaced by the name that dlock uses.
-pub(super) fn canonical(text: &str) -> Cow<'_, str> {
-    let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
-    let Some((typed, rest)) = text.split_once(':').filter(|(scheme, _)| is_scheme(scheme)) else { return text.into() };
-    let scheme = typed.to_ascii_lowercase();
-    let scheme = match scheme.strip_prefix("valkey") {
-        // Valkey servers speak the protocol of Redis.
-        Some(kind) if kind.is_empty() || kind.starts_with(['s', '+']) => format!("redis{kind}"),
-        _ if scheme == "mariadb" => "mysql".into(),
-        _ if scheme == "unix" && rest.starts_with("///") => "redis+unix".into(),
-        _ => scheme,
-    };
-    if scheme == typed { text.into() } else { format!("{scheme}:{rest}").into() }
+/// Returns the schemes that this build supports.
+fn built() -> impl Iterator<Item = &'static Scheme> {
+    SCHEMES.iter().filter(|scheme| scheme.backend.is_built())
+}
+
+/// Returns the URL forms that this build supports, separated by commas.
+fn forms() -> String {
+    let on_servers = built().filter_map(|scheme| Some(format!("'{}://{}'", scheme.name, scheme.form?)));
+    std::iter::once("'file:DIR'".to_owned()).chain(on_servers).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns an error message for a text without a scheme. The text may be a password, so the message does not repeat
@@ -56,7 +22,7 @@ pub(super) fn missing_scheme(text: &str) -> String {
     let before_slashes = text.split_once("//").map(|(scheme, _)| scheme);
     let why = if let Some(why) = wrapping_hint(text) {
         why
-    } else if let Some(scheme) = before_slashes.filter(|scheme| is_known(scheme)) {
+    } else if let Some(scheme) = before_slashes.filter(|scheme| built().any(|known| known.name == *scheme)) {
         format!("write ':' after '{scheme}', as in '{scheme}://HOST'")
     } else if text.contains('=') {
         "write a list of 'NAME=VALUE' as 'postgres://USER:PASSWORD@HOST/DATABASE'".into()
@@ -67,14 +33,9 @@ pub(super) fn missing_scheme(text: &str) -> String {
         let folder = Path::new(text).parent().filter(|folder| folder.components().count() > 1 && folder.is_dir());
         format!("write a directory as 'file:{}'", folder.map_or("DIR", |_| text))
     } else {
-        format!("this dlock supports {}", KNOWN.join(", "))
+        format!("this dlock supports {}", forms())
     };
     format!("it is not a store URL; {why}")
-}
-
-/// Returns whether a URL may begin with `scheme`.
-fn is_known(scheme: &str) -> bool {
-    KNOWN.iter().any(|known| known.trim_start_matches('\'').starts_with(&format!("{scheme}://")))
 }
 
 /// Returns an error message for a text with an unknown scheme.
@@ -93,7 +54,7 @@ pub(super) fn unknown_scheme(scheme: &str, rest: &str) -> String {
     if let Some(why) = wrapping_hint(scheme) {
         return format!("it is not a store URL; {why}");
     }
-    let known = KNOWN.join(", ");
+    let known = forms();
     let Some(address) = rest.strip_prefix("//") else {
         return match by_port(port(rest)) {
             Some((server, form)) => format!("it is not a store URL; write {server} as '{form}'"),
@@ -107,8 +68,7 @@ pub(super) fn unknown_scheme(scheme: &str, rest: &str) -> String {
     if let Some(ours) = scheme_of_others(scheme) {
         return format!("unsupported scheme; did you mean '{ours}://'?");
     }
-    let schemes = KNOWN.iter().filter_map(|form| form.trim_matches('\'').split_once("://"));
-    if let Some((near, _)) = schemes.min_by_key(|(known, _)| strsim::osa_distance(scheme, known))
+    if let Some(near) = built().map(|known| known.name).min_by_key(|known| strsim::osa_distance(scheme, known))
         && strsim::osa_distance(scheme, near) == 1
     {
         return format!("unsupported scheme; did you mean '{near}://'?");
@@ -121,23 +81,16 @@ pub(super) fn unknown_scheme(scheme: &str, rest: &str) -> String {
     }
 }
 
-/// Returns our scheme for one that other programs use, say `redis+tls` or `postgresql+psycopg2`.
+/// Returns our scheme for one that begins with the name of a server, say `etcd3` or `nats+ssl`.
 fn scheme_of_others(scheme: &str) -> Option<&'static str> {
-    let server = scheme.split(['+', '-']).next()?.trim_end_matches(|c: char| c.is_ascii_digit());
+    let ours = Scheme::of_server(scheme).filter(|ours| ours.backend.is_built())?;
     let is_secure = scheme.ends_with("tls") || scheme.ends_with("ssl");
-    let ours = match (server, is_secure) {
-        ("redis" | "rediss", false) => "redis",
-        ("redis" | "rediss", true) => "rediss",
-        ("postgres" | "postgresql" | "psql" | "pg", _) => "postgres",
-        ("mysql" | "mariadb", _) => "mysql",
-        ("nats", false) => "nats",
-        ("nats", true) => "nats+tls",
-        ("etcd", false) => "etcd",
-        ("etcd", true) => "etcds",
-        _ => return None,
-    };
-    // This build may lack the store.
-    KNOWN.iter().any(|form| form.trim_start_matches('\'').starts_with(&format!("{ours}:"))).then_some(ours)
+    Some(match ours.backend {
+        Backend::Redis if is_secure => "rediss",
+        Backend::Nats if is_secure => "nats+tls",
+        Backend::Etcd if is_secure => "etcds",
+        _ => ours.name,
+    })
 }
 
 /// Returns a hint if a text begins with quotes or an assignment, which a shell or a configuration file would have

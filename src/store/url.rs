@@ -1,7 +1,7 @@
 //! Parses the URL of a store.
 //!
-//! A new backend needs a variant of [`StoreUrl`], an arm in [`StoreUrl::parse`] and in `match_url`, and one in
-//! [`open()`](super::open()).
+//! A new backend needs a variant of [`StoreUrl`], a row in the table of schemes, an arm in [`StoreUrl::parse`] and in
+//! `match_url`, and one in [`open()`](super::open()).
 
 use std::ffi::OsString;
 use std::fmt;
@@ -18,6 +18,7 @@ use super::PostgresAddress;
 use super::scheme;
 #[cfg(feature = "redis")]
 use super::{Address, ServerList};
+use crate::url_scheme::{self, Backend, Scheme};
 
 /// The parsed URL of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,37 +78,40 @@ impl StoreUrl {
     ///
     /// # Errors
     /// [`InvalidUrl`] says what is wrong. It does not repeat any part that may be a password.
-    pub fn parse(text: &str, here: &Path) -> Result<Self, InvalidUrl> {
-        let text = &*scheme::canonical(text);
+    pub fn parse(typed: &str, here: &Path) -> Result<Self, InvalidUrl> {
+        let text = &*url_scheme::canonical(typed);
         let Some((scheme, rest)) = text.split_once(':') else { return Err(InvalidUrl(scheme::missing_scheme(text))) };
+        if scheme == "file" {
+            return Ok(Self::File(here.join(directory(rest)?)));
+        }
+        let backend = Scheme::named(scheme).filter(|known| known.name == scheme).map(|known| known.backend);
         // Otherwise a '://' in a parameter would be taken for the one before the hosts.
-        if !rest.starts_with("//") && Self::is_store(&format!("{scheme}://")) {
+        if !rest.starts_with("//") && backend.is_some() {
             return Err(InvalidUrl(format!("write '//' after '{scheme}:', as in '{scheme}://HOST'")));
         }
         let address = rest.strip_prefix("//").unwrap_or_default();
         let (hosts, after) = address.split_at(address.find(['/', '?', '#']).unwrap_or(address.len()));
-        if scheme != "file" && hosts.contains(',') && hosts.ends_with(':') && after.starts_with("//") {
+        if hosts.contains(',') && hosts.ends_with(':') && after.starts_with("//") {
             return Err(InvalidUrl("write the scheme only once, before all hosts: 'SCHEME://HOST,HOST'".into()));
         }
-        match scheme {
-            "file" => Ok(Self::File(here.join(directory(rest)?))),
+        match backend {
             #[cfg(feature = "redis")]
-            "redis" | "rediss" | "redis+unix" | "redis+sentinel" | "rediss+sentinel" | "redis+cluster"
-            | "rediss+cluster" => on_server(scheme, Self::Redis, Address::parse(text, here)),
+            Some(Backend::Redis) => on_server(scheme, Self::Redis, Address::parse(text, here)),
             #[cfg(feature = "redis")]
-            "redis+ring" | "rediss+ring" => on_server(scheme, Self::Ring, ServerList::parse(text, here)),
+            Some(Backend::Ring) => on_server(scheme, Self::Ring, ServerList::parse(text, here)),
             #[cfg(feature = "redis")]
-            "redis+quorum" | "rediss+quorum" => {
+            Some(Backend::Quorum) => {
                 on_server(scheme, Self::Quorum, ServerList::parse(text, here).and_then(check_quorum))
             }
+            // Some parameters have another meaning after 'jdbc:'.
             #[cfg(feature = "postgres")]
-            "postgres" | "postgresql" => on_server(scheme, Self::Postgres, PostgresAddress::parse(text, here)),
+            Some(Backend::Postgres) => on_server(scheme, Self::Postgres, PostgresAddress::parse(typed, here)),
             #[cfg(feature = "etcd")]
-            "etcd" | "etcds" => on_server(scheme, Self::Etcd, EtcdAddress::parse(text, here)),
+            Some(Backend::Etcd) => on_server(scheme, Self::Etcd, EtcdAddress::parse(text, here)),
             #[cfg(feature = "mysql")]
-            "mysql" => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
+            Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
             #[cfg(feature = "nats")]
-            "nats" | "nats+tls" => on_server(scheme, Self::Nats, NatsAddress::parse(text, here)),
+            Some(Backend::Nats) => on_server(scheme, Self::Nats, NatsAddress::parse(text, here)),
             _ => Err(InvalidUrl(scheme::unknown_scheme(scheme, rest))),
         }
     }
@@ -121,24 +125,23 @@ impl StoreUrl {
     /// Returns whether a text has the scheme of a store on a server.
     #[must_use]
     pub fn is_store(text: &str) -> bool {
-        let text = scheme::canonical(text);
-        let Some((scheme, _)) = text.split_once("://") else { return false };
-        let family = scheme.split('+').next().unwrap_or_default();
-        ["redis", "rediss", "postgres", "postgresql", "mysql", "nats", "etcd", "etcds"].contains(&family)
+        url_scheme::canonical(text).split_once("://").is_some_and(|(scheme, _)| Scheme::of_server(scheme).is_some())
     }
 
     /// Returns whether a text that may be a URL contains a password, after a user name or as a parameter.
     #[must_use]
     pub fn holds_password(text: &str) -> bool {
+        let text = url_scheme::canonical(text);
         let Some((scheme, rest)) = text.split_once("://") else { return false };
+        let backend = Scheme::of_server(scheme).map(|scheme| scheme.backend);
         let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
         let authority = address.split('/').next().unwrap_or_default();
         // In these URLs each host may have its own login, and a ',' in a password is written %2C.
-        let has_own_logins = ["+ring", "+quorum"].iter().any(|kind| scheme.ends_with(kind));
+        let has_own_logins = matches!(backend, Some(Backend::Ring | Backend::Quorum));
         let hosts: Vec<&str> = if has_own_logins { authority.split(',').collect() } else { vec![authority] };
         let logins = hosts.iter().filter_map(|host| host.rsplit_once('@'));
         // A NATS login without a ':' is a token.
-        let is_token = |login: &str| scheme.starts_with("nats") && !login.is_empty() && !login.contains(':');
+        let is_token = |login: &str| backend == Some(Backend::Nats) && !login.is_empty() && !login.contains(':');
         let has_token = logins.clone().any(|(login, _)| is_token(login));
         let follows_user =
             logins.filter_map(|(login, _)| login.split_once(':')).any(|(_, password)| !password.is_empty());
@@ -147,7 +150,7 @@ impl StoreUrl {
             || query
                 .split('&')
                 .filter_map(|parameter| parameter.split_once('='))
-                .any(|(name, value)| ["password", "sentinel_password"].contains(&name) && !value.is_empty())
+                .any(|(name, value)| name.to_ascii_lowercase().ends_with("password") && !value.is_empty())
     }
 
     /// Returns the same text as [`Store::identity`](super::Store::identity), without opening the store.
@@ -314,11 +317,12 @@ mod tests {
             ("etcd://::1:2379", "'[::1]'"),
             ("etcds:/u:s3cret@h?ca=/xredis://b", "write '//' after 'etcds:'"),
             ("mongodb://u:s3cret@h/db", "unsupported scheme 'mongodb:'; this dlock supports"),
-            ("mysql+pymysql://u:s3cret@h/db", "did you mean 'mysql://'?"),
+            ("mysql+ssl://u:s3cret@h/db", "did you mean 'mysql://'?"),
             ("s3cret:3306", "'mysql://HOST/DATABASE'"),
             ("redi://:s3cret@h", "did you mean 'redis://'?"),
-            ("redis+ssl://:s3cret@h", "did you mean 'rediss://'?"),
-            ("postgresql+psycopg2://u:s3cret@h/d", "did you mean 'postgres://'?"),
+            ("nats+ssl://:s3cret@h", "did you mean 'nats+tls://'?"),
+            ("etcd3://u:s3cret@h", "did you mean 'etcd://'?"),
+            ("mysql-s3cret:3306", "'mysql://HOST/DATABASE'"),
         ] {
             let error = parse(text).expect_err(text).to_string();
             assert!(error.contains(hint) && !error.to_lowercase().contains("s3cret"), "{text}: {error}");
@@ -338,6 +342,9 @@ mod tests {
             "redis+sentinel://h1,h2/m?sentinel_password=x",
             "redis+ring://h1,u:x@h2",
             "redis+quorum://h1:1,u:x@h2:2,h3",
+            "jdbc:mariadb://h/db?user=u&password=x",
+            "u:x@tcp(h)/db",
+            "NATS://token@h",
             "nats://u:x@h1,h2",
             "nats+tls://token@h",
             "etcd://u:x@h1,h2",
@@ -371,6 +378,10 @@ mod tests {
             "redis+ring://a,u:p@b/1",
             "redis+quorum://a,b,c",
             "redis+unix:///run/s?db=1&password=p",
+            "redis-sentinel://:p@a,b/1?timeout=1&ssl=True&ssl_ca_certs=f#m",
+            "jdbc:postgresql://h/d?user=u@x&password=p+q&ssl=true&currentSchema=s",
+            "postgis://u@h/d?schema=s&sslaccept=strict&sslcert=f",
+            "u:p@tcp(h:1)/d?parseTime=true&tls=true&ssl-ca=f",
             "postgres://u:p@a:1,b/d?sslmode=require&prefix=s.t",
             "mysql://u:p@a:1,b/d?ssl-mode=REQUIRED&prefix=s.t",
             "nats+tls://u:p@a,b?replicas=3&ca=/f",
