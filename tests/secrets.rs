@@ -120,6 +120,42 @@ fn a_short_token_is_not_revealed_by_hiding_other_words() {
 }
 
 #[test]
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+fn a_refused_login_reads_the_same_with_a_short_or_ordinary_password() {
+    use crate::support::{etcd, mysql, nats, postgres, redis};
+
+    let compare = |url: &str| {
+        let (scheme, rest) = url.split_once("://").expect("a URL");
+        let place = rest.rsplit('@').next().expect("a host");
+        let says = |password: &str| {
+            let store = Store::new().at_url(&format!("{scheme}://robert:{password}@{place}"));
+            let done = store.run(&["run", "k", "--", "true"]);
+            done.says(77, &[]);
+            done.stderr
+        };
+        let usual = says(MARKER);
+        for password in ["p", "e", "1", "at", "it", "pass", "password", "user", "robert", "failed", "Violation"] {
+            assert_eq!(says(password), usual, "{password}");
+        }
+    };
+    redis::on_each(|program| compare(&redis::Server::start(program, &[]).url()));
+    nats::on_both(|program| compare(&nats::Server::start(program, "authorization { user: a, password: b }").url()));
+    etcd::on_both(|program| {
+        let server = etcd::Server::start(program, &[]);
+        server.enable_auth("s3cret");
+        compare(&server.url());
+    });
+    if postgres::has_postgres() {
+        compare(&postgres::shared_server().url());
+    }
+    if mysql::has_mysql() {
+        let server = mysql::Server::start(&[]);
+        server.try_ask("CREATE USER robert IDENTIFIED BY 's3cret'").expect("a user");
+        compare(&server.url());
+    }
+}
+
+#[test]
 fn others_see_no_password_in_a_note() {
     let store = Store::new();
     let url = format!("redis://:{MARKER}@h");

@@ -6,9 +6,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use crate::model::{Key, LeaseId, LevelId};
 use crate::secret::Secret;
+use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::Tls;
-use crate::store::net::url::{listed, sorted, without};
+use crate::store::net::url::{listed, sorted};
 
 /// The last part of the name of a record.
 pub(super) const RECORD: &str = "record";
@@ -46,7 +47,8 @@ impl Address {
 
     /// Removes the password from a message of the server, which may quote it.
     pub(super) fn without_password(&self, text: &str) -> String {
-        without(text, self.credentials.as_ref().map(|credentials| &credentials.password))
+        let Some(Credentials { user, password }) = &self.credentials else { return text.to_owned() };
+        without(text, [password.expose().as_str()], &[user, &self.prefix])
     }
 
     /// Returns a text that is the same for all URLs of the same store, without the password.

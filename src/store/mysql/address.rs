@@ -5,9 +5,10 @@ use std::fmt;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::secret::Secret;
+use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::{self, Tls};
-use crate::store::net::url::{listed, sorted, without};
+use crate::store::net::url::{listed, sorted};
 use crate::store::net::verifier::{Trusted, Verifier};
 use crate::store::table::Table;
 
@@ -53,7 +54,9 @@ impl Address {
 
     /// Returns a server's message without the password.
     pub(super) fn without_password(&self, message: &str) -> String {
-        without(message, [&self.access.password])
+        let Access { user, password, database } = &self.access;
+        let names: Vec<&str> = self.table.prefix().split('.').chain([&**user, database]).collect();
+        without(message, [password.expose().as_str()], &names)
     }
 
     /// Returns a text that is the same for all URLs of a store. It contains no password.

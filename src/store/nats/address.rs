@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use crate::model::{Key, LevelId};
 use crate::secret::Secret;
+use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::Tls;
-use crate::store::net::url::{listed, sorted, without};
+use crate::store::net::url::{listed, sorted};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 
@@ -90,7 +91,7 @@ impl Address {
             | Credentials::Creds(_, Some((_, secret))) => Some(secret),
             Credentials::Anonymous | Credentials::Nkey(_) | Credentials::Creds(_, None) => None,
         };
-        without(message, secret)
+        without(message, secret.map(|secret| secret.expose().as_str()), &[&self.bucket.name])
     }
 
     /// Returns a text that is the same for all URLs of a store. It contains no password.

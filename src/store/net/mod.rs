@@ -5,6 +5,7 @@ pub(super) mod credentials;
 pub(super) mod error;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats"))]
 pub(super) mod location;
+pub(super) mod masking;
 pub(super) mod pem;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(super) mod pool;

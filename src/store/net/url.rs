@@ -1,4 +1,4 @@
-//! Shared by the URL parsers of the backends: encoding, parameters, server names and hidden passwords.
+//! Shared by the URL parsers of the backends: encoding, parameters and server names.
 
 use std::path::Path;
 
@@ -9,8 +9,6 @@ use percent_encoding::percent_decode_str;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::socket::Endpoint;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "redis"))]
-use crate::secret::Secret;
 
 /// Decodes percent-encoded text.
 pub(in crate::store) fn decode(text: &str) -> Result<String, String> {
@@ -29,8 +27,8 @@ pub(in crate::store) fn login_name() -> Result<String, String> {
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn parameter(pair: &str) -> Result<(String, String), String> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-    // The '?' or '&' before this may be part of a password.
-    if pair.contains('@') {
+    // The '?' or '&' before this may be part of a password. URLs for JDBC have the login here, and do not encode it.
+    if pair.contains('@') && !["user", "username", "password"].contains(&name) {
         return Err("write '?' and '@' in a password as %3F and %40".into());
     }
     Ok((decode(name)?, decode(value)?))
@@ -62,14 +60,4 @@ pub(in crate::store) fn sorted(servers: &[Endpoint]) -> String {
     servers.sort_unstable();
     servers.dedup();
     servers.join(",")
-}
-
-/// Replaces secrets in a server's message, which may repeat a part of the request.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "redis"))]
-pub(in crate::store) fn without<'a>(words: &str, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
-    let mut secrets: Vec<&str> =
-        secrets.into_iter().map(|secret| secret.expose().as_str()).filter(|secret| !secret.is_empty()).collect();
-    // A secret may be a part of another one.
-    secrets.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets.into_iter().fold(words.to_owned(), |words, secret| words.replace(secret, "(password)"))
 }

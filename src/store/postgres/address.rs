@@ -7,6 +7,7 @@ use super::hosts::Server;
 use super::passfile::Passwords;
 use super::security::Security;
 use crate::secret::Secret;
+use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::url::{listed, sorted};
 use crate::store::table::Table;
@@ -75,19 +76,10 @@ impl Address {
 }
 
 impl Access {
-    /// Returns a server's message, or a placeholder if the message contains this password.
-    ///
-    /// To remove only the password would reveal a short one, because the rest of a word around it is easy to guess.
+    /// Returns a server's message, or a placeholder if the message repeats this password.
     pub(super) fn redact(&self, message: &str, password: Option<&Secret<Vec<u8>>>) -> String {
-        // PostgreSQL and PgBouncer send this message whatever the password is.
-        let generic = "password authentication failed";
-        let is_generic = message == generic || message == format!("{generic} for user \"{}\"", self.user);
-        let password =
-            password.map(|password| String::from_utf8_lossy(password.expose())).filter(|password| !password.is_empty());
-        match password {
-            Some(password) if !is_generic && message.contains(&*password) => "(words that contain the password)".into(),
-            _ => message.to_owned(),
-        }
+        let password = password.map(|password| String::from_utf8_lossy(password.expose()));
+        without(message, password.as_deref(), &[&self.user, &self.database, "dlock"])
     }
 }
 

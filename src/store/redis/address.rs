@@ -3,9 +3,10 @@
 use std::fmt;
 
 use crate::secret::Secret;
+use crate::store::net::masking::without;
 pub(super) use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::Tls;
-use crate::store::net::url::{sorted, without};
+use crate::store::net::url::sorted;
 
 /// The address of a store in one server or several.
 #[derive(Clone, PartialEq, Eq)]
@@ -76,7 +77,9 @@ impl Address {
             Servers::Sentinel(sentinels) => sentinels.access.password.as_ref(),
             Servers::One(_) | Servers::Cluster(_) => None,
         };
-        without(message, [self.access.password.as_ref(), sentinels].into_iter().flatten())
+        let passwords = [self.access.password.as_ref(), sentinels].into_iter().flatten();
+        let user = self.access.user.as_deref().unwrap_or_default();
+        without(message, passwords.map(|password| password.expose().as_str()), &[user, &self.prefix])
     }
 
     /// Returns the name of a server of this store, for messages.

@@ -84,12 +84,12 @@ impl ClassifyError for ServerError {
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Refused(error) => {
-                let (kind, mut message) = classify(&error, matches!(address.servers, Servers::One(_)));
+                let (kind, mut message) = classify(&error, address);
                 // Without a colon, the text before the '@' is a user.
                 if kind == ErrorKind::Refused && address.access.user.is_some() && address.access.password.is_none() {
                     message += "; write a password without a user as 'redis://:PASSWORD@HOST'";
                 }
-                (kind, address.without_password(&message))
+                (kind, message)
             }
             Self::ClosedAtOnce => {
                 let message = "it closed the connection before its first reply; if it uses TLS, write 'rediss' \
@@ -102,7 +102,7 @@ impl ClassifyError for ServerError {
                 (ErrorKind::Unreachable, format!("only {has} of {wanted} {replicas} acknowledged its last write"))
             }
             Self::OtherNodeList(membership) => membership.trouble(),
-            Self::NoServer(message) => (ErrorKind::Unreachable, address.without_password(&message)),
+            Self::NoServer(message) => (ErrorKind::Unreachable, message),
         }
     }
 }
@@ -112,9 +112,10 @@ fn role_name(role: &str) -> &str {
     if role == "slave" { "replica" } else { role }
 }
 
-/// Returns the kind and the message of an error that the server sent. `is_one` says whether the URL names a single
-/// server.
-fn classify(error: &redis::ServerError, is_one: bool) -> (ErrorKind, String) {
+/// Returns the kind and the message of an error that the server sent.
+fn classify(error: &redis::ServerError, address: &Address) -> (ErrorKind, String) {
+    let is_one = matches!(address.servers, Servers::One(_));
+    let message_of = |code, message| address.without_password(&message_of(code, message));
     let details = error.details().unwrap_or_default();
     let (command, code, message) = script_error(details).unwrap_or((None, error.code(), details));
     let kind = match code {
