@@ -38,6 +38,15 @@ impl Contents {
         &self.metadata
     }
 
+    /// Returns the bytes of a file that has no fixed encoding, without a byte order mark. UTF-16 is converted to UTF-8.
+    #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+    pub(crate) fn unmarked(&self) -> Vec<u8> {
+        match self.bytes.as_slice() {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => self.text().map_or_else(|_| self.bytes.clone(), String::into_bytes),
+            [0xef, 0xbb, 0xbf, rest @ ..] | rest => rest.to_vec(),
+        }
+    }
+
     /// Returns the text of the file without a byte order mark.
     ///
     /// UTF-16 with a byte order mark is converted, because editors and shells on Windows write it.

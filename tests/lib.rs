@@ -7,6 +7,8 @@ extern crate harness;
 mod acquire;
 mod also;
 mod architecture;
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod certificates;
 mod completion;
 mod config;
 mod contention;

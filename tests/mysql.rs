@@ -6,6 +6,7 @@ mod cost;
 mod galera;
 mod logins;
 mod network;
+mod options;
 mod refusals;
 mod replicas;
 mod servers;

@@ -2,14 +2,13 @@
 
 use std::fmt;
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 
+use super::security::Security;
 use crate::secret::Secret;
 use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
-use crate::store::net::tls::{self, Tls};
 use crate::store::net::url::{listed, sorted};
-use crate::store::net::verifier::{Trusted, Verifier};
 use crate::store::table::Table;
 
 /// The address of a store in a MySQL or MariaDB database.
@@ -18,7 +17,7 @@ pub struct Address {
     pub(super) hosts: Vec<Endpoint>,
     pub(super) access: Access,
     pub(super) mode: SslMode,
-    pub(super) tls: Tls,
+    pub(super) security: Security,
     pub(super) table: Table,
     /// The URL with absolute paths.
     pub(super) text: Secret,
@@ -32,8 +31,8 @@ pub(super) struct Access {
     pub(super) database: String,
 }
 
-/// How TLS is used (`ssl-mode`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How TLS is used (`ssl-mode`), from the weakest mode to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SslMode {
     Disabled,
     /// With TLS if the server has it.
@@ -69,14 +68,7 @@ impl Address {
     /// # Errors
     /// Returns which file cannot be used, without its content.
     pub(super) fn tls_config(&self) -> Result<ClientConfig, String> {
-        let is_checked = matches!(self.mode, SslMode::VerifyCa | SslMode::VerifyIdentity);
-        let trusted = |roots: RootCertStore| Trusted::by(roots, Vec::new(), None);
-        let trusted = if is_checked { Some(trusted(tls::roots(&self.tls)?)?) } else { None };
-        let checks_name = self.mode == SslMode::VerifyIdentity;
-        let verifier = Verifier { trusted, checks_name, crypto: tls::provider() };
-        let builder = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| format!("tls: {error}"))?.dangerous();
-        tls::with_identity(builder.with_custom_certificate_verifier(std::sync::Arc::new(verifier)), &self.tls)
+        self.security.read(self.mode)
     }
 }
 

@@ -1,119 +1,323 @@
-//! The option files of the MySQL client, which provide what the URL leaves out (MySQL, "Using Option Files").
+//! The option files of the MySQL client, which provide what the URL leaves out.
+//!
+//! The rules are those of MySQL ("Using Option Files") and MariaDB ("Configuring MariaDB with Option Files"). Where the
+//! client gives up, dlock does so, too. Where the client skips a file, dlock warns.
 
-use std::collections::HashMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::{fs, io};
 
 use crate::message_code::log_warn;
+use crate::store::lock;
+use crate::store::net::drivers::switch;
+use crate::sys;
 use crate::user_file;
 
 /// The files for all users, in the order in which they are read. Later ones take precedence.
 const GLOBAL: [&str; 2] = ["/etc/my.cnf", "/etc/mysql/my.cnf"];
 
 /// The groups of options that concern a client.
-const GROUPS: [&str; 5] = ["client", "client-server", "client-mariadb", "mysql", "dlock"];
+const GROUPS: [&str; 6] = ["client", "client-server", "client-mariadb", "mariadb-client", "mysql", "dlock"];
+
+/// The options that dlock follows. The client also accepts the beginning of a name.
+pub(super) const FOLLOWED: [&str; 17] = [
+    "user",
+    "password",
+    "host",
+    "port",
+    "socket",
+    "protocol",
+    "database",
+    "ssl",
+    "ssl-mode",
+    "ssl-verify-server-cert",
+    "ssl-ca",
+    "ssl-capath",
+    "ssl-cert",
+    "ssl-key",
+    "ssl-crl",
+    "ssl-crlpath",
+    "tls-version",
+];
 
 /// How deep files may include each other.
-const MAX_DEPTH: u32 = 10;
+const MAX_DEPTH: usize = 10;
+
+/// A function that returns the value of an environment variable, unless it is empty.
+pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// The options for clients. One of them is the password, so they cannot be printed.
 #[derive(Default)]
-pub(super) struct Options(HashMap<String, String>);
+pub(super) struct Options {
+    settings: BTreeMap<String, Setting>,
+    /// A file of `mysql_config_editor`, which dlock does not read.
+    pub(super) login_file: Option<PathBuf>,
+}
+
+/// The last line that sets an option.
+struct Setting {
+    /// `None` if the line has only a name.
+    value: Option<Vec<u8>>,
+    /// The file and the number of the line, for messages.
+    place: String,
+    /// The number of lines with options that were read before.
+    order: usize,
+}
+
+/// The state of reading files that include each other.
+#[derive(Default)]
+struct Reader {
+    options: Options,
+    home: Option<PathBuf>,
+    /// The end of the names of further groups (`MYSQL_GROUP_SUFFIX`).
+    suffix: String,
+    /// The files that are being read.
+    open: Vec<PathBuf>,
+    count: usize,
+}
 
 impl Options {
-    /// Reads the usual files: those for all users, and `.my.cnf` in the home directory.
-    pub(super) fn read(home: Option<&Path>) -> Self {
-        let mut options = Self::default();
-        for path in GLOBAL.iter().map(PathBuf::from).chain(home.map(|home| home.join(".my.cnf"))) {
-            options.add_file(&path, 0);
-        }
-        options
-    }
-
-    /// Returns the value of an option. Its name is written with '-'.
-    pub(super) fn get(&self, name: &str) -> Option<String> {
-        self.0.get(name).filter(|value| !value.is_empty()).cloned()
-    }
-
-    /// Adds the options of a file. As for the client, a file that cannot be read has none.
-    fn add_file(&mut self, path: &Path, depth: u32) {
-        let Ok(contents) = user_file::read(path, 1) else { return };
-        if contents.metadata().is_file() && contents.metadata().permissions().mode() & 0o002 != 0 {
-            log_warn!(PassfileIgnored, "'{}' is ignored, because all users may write to it", path.display());
-            return;
-        }
-        self.add(&contents.text().unwrap_or_default(), depth);
-    }
-
-    fn add(&mut self, text: &str, depth: u32) {
-        let mut is_ours = false;
-        for line in text.lines().map(str::trim) {
-            if let Some(group) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
-                is_ours = GROUPS.contains(&group.trim());
-            } else if let Some((directive, path)) = line.strip_prefix('!').and_then(|line| line.split_once(' ')) {
-                self.include(directive, Path::new(path.trim()), depth + 1);
-            } else if is_ours && !line.starts_with(['#', ';']) {
-                let (name, value) = line.split_once('=').unwrap_or((line, ""));
-                self.0.insert(name.trim().replace('_', "-"), parse_value(value.trim()));
+    /// Reads the usual files: those for all users, the one of the installation, and `.my.cnf` in the home directory.
+    ///
+    /// # Errors
+    /// Returns which line is wrong, without its content.
+    pub(super) fn read(home: Option<PathBuf>, environment: Environment) -> Result<Self, String> {
+        let installation = environment("MARIADB_HOME").or_else(|| environment("MYSQL_HOME"));
+        let own = [
+            installation.map(|folder| Path::new(&folder).join("my.cnf")),
+            home.as_ref().map(|home| home.join(".my.cnf")),
+        ];
+        let login_file = home.as_ref().map(|home| home.join(".mylogin.cnf")).filter(|file| file.exists());
+        let mut reader =
+            Reader { home, suffix: environment("MYSQL_GROUP_SUFFIX").unwrap_or_default(), ..Reader::default() };
+        for path in GLOBAL.iter().map(PathBuf::from).chain(own.into_iter().flatten()) {
+            if path.symlink_metadata().is_ok() {
+                reader.add_file(&path)?;
             }
         }
+        Ok(Self { login_file, ..reader.options })
     }
 
-    fn include(&mut self, directive: &str, path: &Path, depth: u32) {
-        if depth > MAX_DEPTH {
-            return;
+    /// Returns the value of an option, even if it is empty. Its name is written with '-'.
+    ///
+    /// # Errors
+    /// If the value is missing or is not UTF-8.
+    pub(super) fn text(&self, name: &str) -> Result<Option<String>, String> {
+        match self.settings.get(name).map(|setting| setting.value.clone().map(String::from_utf8)) {
+            None => Ok(None),
+            // The client would ask the user.
+            Some(None) if name == "password" => Ok(None),
+            Some(None) => Err(self.fault(name, "needs a value after a '='")),
+            Some(Some(text)) => text.map(Some).map_err(|_| self.fault(name, "is not UTF-8; save the file as UTF-8")),
         }
-        if directive == "include" {
-            return self.add_file(path, depth);
+    }
+
+    /// Returns the value of an option as [`Self::text`] does, unless it is empty.
+    pub(super) fn get(&self, name: &str) -> Result<Option<String>, String> {
+        Ok(self.text(name)?.filter(|value| !value.is_empty()))
+    }
+
+    /// Returns whether an option is switched on, or `None` if no file has it.
+    ///
+    /// # Errors
+    /// If it has another value.
+    pub(super) fn switch(&self, name: &str) -> Result<Option<bool>, String> {
+        let is_on = |setting: &Setting| setting.is_on().ok_or_else(|| self.fault(name, "must be 1 or 0"));
+        self.settings.get(name).map(is_on).transpose()
+    }
+
+    /// Returns the names of all options that are neither empty nor switched off.
+    pub(super) fn in_effect(&self) -> impl Iterator<Item = &str> {
+        self.settings.iter().filter(|(_, setting)| setting.is_on() != Some(false)).map(|(name, _)| &**name)
+    }
+
+    /// Returns whether an option stands after another one.
+    pub(super) fn follows(&self, name: &str, other: &str) -> bool {
+        let order = |name| self.settings.get(name).map(|setting| setting.order);
+        order(name) > order(other)
+    }
+
+    /// Returns a message that names an option and its line.
+    pub(super) fn fault(&self, name: &str, why: &str) -> String {
+        format!("{}: '{name}' {why}", self.settings.get(name).map_or("", |setting| &setting.place))
+    }
+}
+
+impl Setting {
+    fn is_on(&self) -> Option<bool> {
+        match self.value.as_deref() {
+            None => Some(true),
+            Some([]) => Some(false),
+            Some(value) => switch(&String::from_utf8_lossy(value)),
         }
-        let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
-        let mut files: Vec<PathBuf> = entries.filter(|file| file.extension().is_some_and(|end| end == "cnf")).collect();
-        files.sort_unstable();
-        for file in files {
-            self.add_file(&file, depth);
+    }
+}
+
+/// Prints a warning once, although the files are read again when a server refuses the login.
+pub(super) fn warn(message: &str) {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if lock(&WARNED).insert(message.to_owned()) {
+        log_warn!(PassfileIgnored, "{message}");
+    }
+}
+
+impl Reader {
+    fn add_file(&mut self, path: &Path) -> Result<(), String> {
+        let why = match user_file::read(path, 16) {
+            Err(error) => format!("dlock cannot read it: {}", sys::words(&error)),
+            Ok(file) if file.metadata().is_file() && file.metadata().permissions().mode() & 0o002 != 0 => {
+                "all users may write to it".into()
+            }
+            Ok(_) if self.open.len() > MAX_DEPTH || self.open.iter().any(|open| open == path) => {
+                "it includes itself, or too many files include each other".into()
+            }
+            Ok(file) => {
+                self.open.push(path.to_owned());
+                self.add_lines(path, &file.unmarked())?;
+                self.open.pop();
+                return Ok(());
+            }
+        };
+        warn(&format!("'{}' is ignored, because {why}", path.display()));
+        Ok(())
+    }
+
+    fn add_lines(&mut self, path: &Path, text: &[u8]) -> Result<(), String> {
+        // `None` before the first group.
+        let mut is_ours = None;
+        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let place = || format!("'{}', line {}", path.display(), index + 1);
+            let wrong = |why: &str| Err(format!("{}: {why}", place()));
+            let end = line.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            match line[..end].trim_ascii() {
+                [] | [b'#' | b';', ..] => {}
+                line if line.contains(&0) => return wrong("it is not text; save the file as UTF-8"),
+                [b'!', directive @ ..] => self.include(directive.trim_ascii(), &place())?,
+                [b'[', rest @ ..] => {
+                    let Some(end) = rest.iter().position(|byte| *byte == b']') else {
+                        return wrong("the ']' after the name of the group is missing");
+                    };
+                    is_ours = Some(self.is_read(rest[..end].trim_ascii_end()));
+                    if is_ours == Some(false) && self.is_read(rest[..end].trim_ascii()) {
+                        warn(&format!("{}: the group is ignored; remove the blank after the '['", place()));
+                    }
+                }
+                line => match is_ours {
+                    None => return wrong("an option stands before the first group; write '[client]' above it"),
+                    Some(true) => self.add_option(without_comment(line), place()),
+                    Some(false) => {}
+                },
+            }
+        }
+        Ok(())
+    }
+
+    fn is_read(&self, group: &[u8]) -> bool {
+        let is_named = |name: &str| group.eq_ignore_ascii_case(name.as_bytes());
+        GROUPS.iter().any(|name| is_named(name) || is_named(&format!("{name}{}", self.suffix)))
+    }
+
+    fn add_option(&mut self, line: &[u8], place: String) {
+        let mut parts = line.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
+        let typed = String::from_utf8_lossy(parts.next().unwrap_or_default()).to_ascii_lowercase().replace('_', "-");
+        let mut value = parts.next().map(parse_value);
+        let mut name = &*typed;
+        while let Some((prefix, rest)) = name.split_once('-') {
+            match prefix {
+                "loose" | "enable" => {}
+                // The client asks for no password then.
+                "skip" | "disable" if rest == "password" => value = Some(Vec::new()),
+                "skip" | "disable" => value = Some(if value.as_deref() == Some(b"0") { b"1" } else { b"0" }.to_vec()),
+                _ => break,
+            }
+            name = rest;
+        }
+        let mut longer = FOLLOWED.iter().filter(|full| full.starts_with(name));
+        if let (Some(full), None) = (longer.next(), longer.next()) {
+            name = full;
+        }
+        self.count += 1;
+        self.options.settings.insert(name.to_owned(), Setting { value, place, order: self.count });
+    }
+
+    /// Follows a line that begins with a '!'. As for the client, other words than `include` and `includedir` mean nothing.
+    fn include(&mut self, line: &[u8], place: &str) -> Result<(), String> {
+        let (directive, path) = line.split_at(line.iter().position(u8::is_ascii_whitespace).unwrap_or(line.len()));
+        let path = Path::new(OsStr::from_bytes(path.trim_ascii()));
+        let in_home = self.home.as_ref().zip(path.strip_prefix("~").ok()).map(|(home, rest)| home.join(rest));
+        let path = in_home.as_deref().unwrap_or(path);
+        match directive {
+            b"include" | b"includedir" if path.as_os_str().is_empty() => Err(format!("{place}: the path is missing")),
+            b"include" => self.add_file(path),
+            b"includedir" => {
+                let files: io::Result<Vec<PathBuf>> =
+                    fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+                let mut files = files.map_err(|error| {
+                    format!(
+                        "{place}: cannot read '{}': {}; correct or remove the line",
+                        path.display(),
+                        sys::words(&error)
+                    )
+                })?;
+                files.retain(|file| file.extension().is_some_and(|end| end == "cnf"));
+                files.sort_unstable();
+                files.iter().try_for_each(|file| self.add_file(file))
+            }
+            _ => Ok(()),
         }
     }
 }
 
 /// Returns the part of a line before its comment. A `#` in quotes begins none.
-fn without_comment(text: &str) -> &str {
+fn without_comment(line: &[u8]) -> &[u8] {
     let (mut quote, mut is_escaped) = (None, false);
-    for (at, c) in text.char_indices() {
-        match c {
+    for (at, &byte) in line.iter().enumerate() {
+        match byte {
             _ if is_escaped => is_escaped = false,
-            '\\' => is_escaped = true,
-            '"' | '\'' if quote.is_none() => quote = Some(c),
-            _ if quote == Some(c) => quote = None,
-            '#' if quote.is_none() => return &text[..at],
+            b'\\' => is_escaped = quote.is_some(),
+            b'"' | b'\'' if quote.is_none() => quote = Some(byte),
+            _ if quote == Some(byte) => quote = None,
+            b'#' if quote.is_none() => return &line[..at],
             _ => {}
         }
     }
-    text
+    line
 }
 
-/// Returns a value without the quotes around it, a comment after it, and escapes.
-fn parse_value(text: &str) -> String {
-    let text = without_comment(text).trim();
-    let inner = ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
-    let mut value = String::new();
-    let mut chars = inner.unwrap_or(text).chars();
-    while let Some(c) = chars.next() {
-        if c != '\\' {
-            value.push(c);
+/// Returns a value without the quotes around it, and without escapes.
+fn parse_value(text: &[u8]) -> Vec<u8> {
+    let inner = [b"\"", b"'"].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
+    let mut value = Vec::new();
+    let mut bytes = inner.unwrap_or(text).iter().copied();
+    while let Some(byte) = bytes.next() {
+        if byte != b'\\' {
+            value.push(byte);
             continue;
         }
-        match chars.next() {
-            Some('b') => value.push('\u{8}'),
-            Some('t') => value.push('\t'),
-            Some('n') => value.push('\n'),
-            Some('r') => value.push('\r'),
-            Some('s') => value.push(' '),
-            Some(c @ ('\\' | '"' | '\'')) => value.push(c),
-            other => value.extend(std::iter::once('\\').chain(other)),
+        match bytes.next() {
+            Some(b'b') => value.push(8),
+            Some(b't') => value.push(b'\t'),
+            Some(b'n') => value.push(b'\n'),
+            Some(b'r') => value.push(b'\r'),
+            Some(b's') => value.push(b' '),
+            Some(byte @ (b'\\' | b'"' | b'\'')) => value.push(byte),
+            other => value.extend(std::iter::once(b'\\').chain(other)),
         }
     }
     value
+}
+
+#[cfg(test)]
+impl Options {
+    /// Returns the options of a file with this text.
+    pub(super) fn of(text: &[u8]) -> Result<Self, String> {
+        let mut reader = Reader::default();
+        reader.add_lines(Path::new("my.cnf"), text).map(|()| reader.options)
+    }
 }
 
 #[cfg(test)]
@@ -128,12 +332,10 @@ mod tests {
         std::fs::write(dir.path().join("other.txt"), "[client]\nport = 8\n").expect("written");
         let text = format!(
             "[mysqld]\nport=1\n[client]\n# host=no\nuser = bob # the user\npassword=\"a#b\\\"c\\s\"\nssl_mode=REQUIRED\n\
-             host=mine\n!includedir {}\n[mysql]\ndatabase = d\\s\nsocket = a\"b#c\"d # e\n",
+             host=mine\n!includedir {}\n[mysql]\ndatabase = d\\s\nsocket = a\"b#c\"d # e\nssl-key=a\\#b\n",
             dir.path().display()
         );
-        std::fs::write(dir.path().join(".my.cnf"), text).expect("written");
-        let mut options = Options::default();
-        options.add_file(&dir.path().join(".my.cnf"), 0);
+        let options = Options::of(text.as_bytes()).expect("options");
         for (name, value) in [
             ("user", Some("bob")),
             ("password", Some("a#b\"c ")),
@@ -142,9 +344,18 @@ mod tests {
             ("host", Some("included")),
             ("database", Some("d ")),
             ("socket", Some("a\"b#c\"d")),
+            ("ssl-key", Some("a\\")),
             ("ssl-ca", None),
         ] {
-            assert_eq!(options.get(name).as_deref(), value, "{name}");
+            assert_eq!(options.get(name).expect(name).as_deref(), value, "{name}");
         }
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_a_damaged_file() {
+        crate::damaged_input::check(&[b"# x\n[client]\nloose-password = \"s3cret\" # y\nskip-ssl\n"], |input| {
+            let password = Options::of(input).and_then(|options| options.get("password"));
+            assert!(!password.is_err_and(|why| why.contains("s3cret")));
+        });
     }
 }

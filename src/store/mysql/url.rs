@@ -2,14 +2,18 @@
 //!
 //! The option files of the MySQL client and its environment provide what the URL leaves out.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-use super::address::{Access, Address, SslMode, parse_table};
-use super::option_file::Options;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::address::{Access, Address, parse_table};
+use super::drivers::{self, PARAMETERS, Parameters};
+use super::option_file::{Environment, Options, warn};
+use super::security::Security;
 use crate::secret::Secret;
-use crate::store::net::location::Location;
+use crate::store::net::location::{Location, host};
 use crate::store::net::socket::Endpoint;
-use crate::store::net::tls::Tls;
 use crate::store::net::url::{decode, login_name};
 
 const DEFAULT_PORT: u16 = 3306;
@@ -17,14 +21,8 @@ const DEFAULT_PORT: u16 = 3306;
 /// The sockets of servers that distributions set up.
 const SOCKETS: [&str; 3] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/tmp/mysql.sock"];
 
-/// The parameters that a URL can have.
-const PARAMETERS: [&str; 6] = ["prefix", "socket", "ssl-mode", "ca", "cert", "key"];
-
-/// The parameters that are paths.
-const PATHS: [&str; 4] = ["socket", "ca", "cert", "key"];
-
-/// Returns the value of an environment variable.
-type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+/// Stands for the port of a host that names none.
+const NO_PORT: u16 = 0;
 
 impl Address {
     /// Parses a URL. Relative paths in it start at `here`.
@@ -32,74 +30,96 @@ impl Address {
     /// # Errors
     /// Returns what is wrong with the URL, without any part that may be a password.
     pub fn parse(text: &str, here: &Path) -> Result<Self, String> {
-        let home = std::env::home_dir();
-        Self::read(text, here, &Options::read(home.as_deref()), &|name| std::env::var(name).ok())
+        let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Self::read(text, here, &Options::read(std::env::home_dir(), &environment)?, &environment)
     }
 
     fn read(text: &str, here: &Path, options: &Options, environment: Environment) -> Result<Self, String> {
-        let mut location = Location::read_with_path(text, "mysql://HOST/DATABASE", (&PARAMETERS, &PATHS), here)?;
+        let (text, known) = (without_network(text), PARAMETERS.map(|(name, ..)| name));
+        let mut location = Location::read_with_path(&text, "mysql://HOST/DATABASE", &known, &drivers::kind, here)?;
         // The '/' before it may be part of a password.
         if location.path.contains(['/', '@']) {
             return Err("only '/DATABASE' and '?' may follow the hosts; write a '/' in a password as %2F".into());
         }
-        let environment = |name: &str| environment(name).filter(|value| !value.is_empty());
-        let (user, password) = match location.login.map(|login| login.split_once(':').unwrap_or((login, ""))) {
-            Some((user, password)) => (decode(user)?, decode(password)?),
-            None => Default::default(),
+        let mut parameters = Parameters::translate(std::mem::take(&mut location.parameters))?;
+        let (user, password) = location.login.map_or(("", ""), |login| login.split_once(':').unwrap_or((login, "")));
+        let mut given = |name: &str, typed: &str| {
+            let value = parameters.take(name).map_or_else(|| decode(typed), Ok)?;
+            if value.is_empty() { options.get(name) } else { Ok(Some(value)) }
         };
-        let given = |text: String| Some(text).filter(|text| !text.is_empty());
-        let user = given(user).or_else(|| options.get("user")).map_or_else(login_name, Ok)?;
-        let password = given(password).or_else(|| options.get("password")).or_else(|| environment("MYSQL_PWD"));
-        let database = given(decode(location.path)?).or_else(|| options.get("database"));
-        let database =
-            database.ok_or("it names no database; write one after the host, as in 'mysql://HOST/DATABASE'")?;
+        let user = given("user", user)?.map_or_else(login_name, Ok)?;
+        let password = given("password", password)?.or_else(|| environment("MYSQL_PWD"));
+        let database = given("database", location.path)?
+            .ok_or("it names no database; write one after the host, as in 'mysql://HOST/DATABASE'")?;
         if [&user, &database].into_iter().chain(&password).any(|value| value.contains('\0')) {
             return Err("the user, the password and the database must not contain %00".into());
         }
-        let table = parse_table(&location.take("prefix").unwrap_or_else(|| "dlock".into()))?;
-        let port = options.get("port").or_else(|| environment("MYSQL_TCP_PORT"));
-        let port = port.and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
-        let hosts = match (location.take("socket"), location.has_hosts()) {
+        let table = parse_table(&parameters.take("prefix").unwrap_or_else(|| "dlock".into()))?;
+        let mut hosts = match (parameters.take("socket"), location.has_hosts()) {
             (Some(socket), _) => vec![Endpoint::Unix(socket.into())],
-            (None, true) => location.hosts(port)?,
-            (None, false) => vec![default_server(options, &environment, port)],
+            (None, true) => location.hosts(NO_PORT)?,
+            (None, false) => default_servers(options, environment)?,
         };
-        let mode = location.take("ssl-mode").or_else(|| options.get("ssl-mode"));
-        let tls = with_defaults(location.tls()?, options);
-        // As with the client, the name of an authority is a wish to check the certificate.
-        let usual = if tls.ca.is_some() { SslMode::VerifyCa } else { SslMode::Preferred };
-        let mode = mode.map_or(Ok(usual), |mode| parse_mode(&mode))?;
+        for server in &mut hosts {
+            if let Endpoint::Tcp(_, port @ NO_PORT) = server {
+                *port = default_port(options, environment)?;
+            }
+        }
+        let (mode, security) = Security::of(&mut parameters, options, matches!(hosts[..], [Endpoint::Unix(_)]))?;
         let access = Access { user, password: Secret::new(password.unwrap_or_default()), database };
-        Ok(Self { hosts, access, mode, tls, table, text: location.text })
+        Ok(Self { hosts, access, mode, security, table, text: location.text })
     }
 }
 
-/// Returns the server to use if the URL names none.
-fn default_server(options: &Options, environment: Environment, port: u16) -> Endpoint {
-    if let Some(host) = options.get("host").or_else(|| environment("MYSQL_HOST")).filter(|host| host != "localhost") {
-        return Endpoint::Tcp(host, port);
+/// Rewrites the hosts `tcp(HOST)` and `unix(SOCKET)` of Go.
+fn without_network(text: &str) -> Cow<'_, str> {
+    let (address, query) = text.split_once('?').unwrap_or((text, ""));
+    let inside = |network: &str| {
+        let (login, rest) = address.rsplit_once(network).filter(|(login, _)| login.ends_with(['@', '/']))?;
+        rest.split_once(')').map(|(server, path)| (login, server, path))
+    };
+    if let Some((login, host, path)) = inside("tcp(") {
+        return format!("{login}{host}{path}?{query}").into();
     }
-    let named = options.get("socket").or_else(|| environment("MYSQL_UNIX_PORT")).map(PathBuf::from);
-    let socket = named.or_else(|| SOCKETS.iter().map(PathBuf::from).find(|socket| socket.exists()));
-    socket.map_or_else(|| Endpoint::Tcp("localhost".into(), port), Endpoint::Unix)
+    let Some((login, socket, path)) = inside("unix(") else { return text.into() };
+    format!("{login}{path}?socket={}&{query}", utf8_percent_encode(socket, NON_ALPHANUMERIC)).into()
 }
 
-/// Adds the files of the options to those of the URL.
-fn with_defaults(tls: Tls, options: &Options) -> Tls {
-    let file = |name| options.get(name).map(PathBuf::from);
-    let identity = || file("ssl-cert").zip(file("ssl-key"));
-    Tls { ca: tls.ca.or_else(|| file("ssl-ca")), identity: tls.identity.or_else(identity) }
+/// Returns the port for hosts that name none.
+fn default_port(options: &Options, environment: Environment) -> Result<u16, String> {
+    const RULE: &str = "must be a number from 1 to 65535";
+    let parse = |text: Option<String>| text.map_or(Ok(NO_PORT), |text| text.parse());
+    let mut port = parse(options.get("port")?).map_err(|_| options.fault("port", RULE))?;
+    if port == NO_PORT {
+        port = parse(environment("MYSQL_TCP_PORT")).map_err(|_| format!("MYSQL_TCP_PORT {RULE}"))?;
+    }
+    Ok(if port == NO_PORT { DEFAULT_PORT } else { port })
 }
 
-fn parse_mode(text: &str) -> Result<SslMode, String> {
-    Ok(match text.to_ascii_uppercase().as_str() {
-        "DISABLED" => SslMode::Disabled,
-        "PREFERRED" => SslMode::Preferred,
-        "REQUIRED" => SslMode::Required,
-        "VERIFY_CA" => SslMode::VerifyCa,
-        "VERIFY_IDENTITY" => SslMode::VerifyIdentity,
-        _ => return Err("'ssl-mode' must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY".into()),
-    })
+/// Returns the servers that the client would use, for a URL that names none.
+fn default_servers(options: &Options, environment: Environment) -> Result<Vec<Endpoint>, String> {
+    if let Some(file) = &options.login_file {
+        warn(&format!("'{}' is ignored, because it is encrypted; name the server in the URL", file.display()));
+    }
+    let protocol = options.get("protocol")?.map(|typed| {
+        let known = ["tcp", "socket"].into_iter().find(|known| known.starts_with(&typed.to_ascii_lowercase()));
+        known.ok_or_else(|| options.fault("protocol", "must be tcp or socket"))
+    });
+    let protocol = protocol.transpose()?;
+    match options.text("host")?.or_else(|| environment("MYSQL_HOST")).as_deref() {
+        None | Some("" | "localhost") => {}
+        // MariaDB tries the hosts of a list in turn.
+        Some(list) if list.contains(',') => return list.split(',').map(|text| host(text, NO_PORT)).collect(),
+        Some(name) => return Ok(vec![Endpoint::Tcp(name.to_owned(), NO_PORT)]),
+    }
+    let socket = if protocol == Some("tcp") {
+        None
+    } else {
+        let named = options.get("socket")?.or_else(|| environment("MYSQL_UNIX_PORT")).map(PathBuf::from);
+        let found = named.or_else(|| SOCKETS.iter().map(PathBuf::from).find(|socket| socket.exists()));
+        found.or_else(|| protocol.map(|_| SOCKETS[0].into()))
+    };
+    Ok(vec![socket.map_or_else(|| Endpoint::Tcp("localhost".into(), NO_PORT), Endpoint::Unix)])
 }
 
 #[cfg(test)]
@@ -150,8 +170,31 @@ mod tests {
             ("?ca=c", SslMode::VerifyCa),
             ("?ca=c&ssl-mode=verify_identity", SslMode::VerifyIdentity),
             ("?ca=c&ssl-mode=REQUIRED", SslMode::Required),
+            ("?sslcert=c", SslMode::VerifyCa),
+            ("?sslcert=c&sslkey=k", SslMode::Preferred),
+            ("?sslcert=c&sslaccept=accept_invalid_certs", SslMode::Required),
+            ("?ssl_ca=c&useSSL=true", SslMode::VerifyCa),
         ] {
             assert_eq!(parse(&format!("mysql://u@h/d{query}")).expect(query).mode, mode, "{query}");
+        }
+    }
+
+    #[test]
+    fn only_ssl_mode_in_the_url_lowers_the_demand_of_an_option_file() {
+        for (lines, query, mode) in [
+            ("ssl-verify-server-cert", "useSSL=false", SslMode::VerifyIdentity),
+            ("ssl-verify-server-cert", "tls=skip-verify", SslMode::VerifyIdentity),
+            ("ssl-verify-server-cert\nssl-mode=PREFERRED\nskip-ssl", "", SslMode::VerifyIdentity),
+            ("ssl-verify-server-cert", "ssl-mode=REQUIRED", SslMode::Required),
+            ("ssl-fp=00", "ssl-mode=DISABLED", SslMode::Disabled),
+            ("ssl-mode=DISABLED", "ca=c", SslMode::VerifyCa),
+            ("ssl-mode=REQUIRED\nssl-ca=c", "", SslMode::Required),
+            ("ssl-ca=c\nskip-ssl", "", SslMode::Preferred),
+            ("skip-ssl\nssl-ca=c", "", SslMode::VerifyCa),
+        ] {
+            let options = Options::of(format!("[client]\n{lines}").as_bytes()).expect(lines);
+            let address = Address::read(&format!("mysql://u@h/d?{query}"), Path::new("/"), &options, &|_| None);
+            assert_eq!(address.expect(lines).mode, mode, "{lines} {query}");
         }
     }
 

@@ -132,7 +132,7 @@ fn read(file: &Path) -> Result<String, RequestError> {
     let contents = user_file::read(file, 1).map_err(|error| {
         RequestError::Config(format!("cannot read '{}': {}", file.display(), crate::sys::words(&error)))
     })?;
-    contents.text().map_err(|reason| invalid_file(file, reason))
+    Ok(String::from_utf8_lossy(&contents.unmarked()).replace('\0', ""))
 }
 
 fn invalid_file(file: &Path, reason: &str) -> RequestError {

@@ -5,6 +5,7 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 use super::socket::Endpoint;
+#[cfg(any(feature = "etcd", feature = "nats"))]
 use super::tls::Tls;
 use super::url::{absolute, parameter, written};
 use crate::secret::Secret;
@@ -15,6 +16,17 @@ const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_'
 /// The error for a URL with a path that its store does not have.
 #[cfg(any(feature = "etcd", feature = "nats"))]
 const NO_PATH: &str = "only '?' may follow the hosts; write a '/' in a password as %2F";
+
+/// The kind of a parameter's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::store) enum Value {
+    Text,
+    /// The name of a file, which becomes absolute.
+    Path,
+}
+
+/// A function that returns the kind of a parameter's value, or `None` if the parameter is unknown.
+type Kind<'a> = &'a dyn Fn(&str) -> Option<Value>;
 
 /// The parts of a URL.
 pub(in crate::store) struct Location<'a> {
@@ -29,13 +41,13 @@ pub(in crate::store) struct Location<'a> {
     /// The text after the first `/` that follows the hosts.
     pub(in crate::store) path: &'a str,
     /// The parameters that [`Self::take`] has not returned yet.
-    parameters: Vec<(String, String)>,
+    pub(in crate::store) parameters: Vec<(String, String)>,
     /// The URL with absolute paths.
     pub(in crate::store) text: Secret,
 }
 
 impl<'a> Location<'a> {
-    /// Parses a URL without a path. The parameters are those of [`Self::read_with_path`].
+    /// Parses a URL without a path. Only the parameters in `known` are allowed, and those in `paths` are file names.
     ///
     /// # Errors
     /// A message that says what is wrong. It does not repeat any part that may be a password.
@@ -43,24 +55,26 @@ impl<'a> Location<'a> {
     pub(in crate::store) fn read(
         text: &'a str,
         form: &str,
-        parameters: (&[&str], &[&str]),
+        (known, paths): (&[&str], &[&str]),
         here: &Path,
     ) -> Result<Self, String> {
-        let location = Self::read_with_path(text, form, parameters, here)?;
+        let kind =
+            |name: &str| known.contains(&name).then(|| if paths.contains(&name) { Value::Path } else { Value::Text });
+        let location = Self::read_with_path(text, form, known, &kind, here)?;
         if location.path.is_empty() { Ok(location) } else { Err(NO_PATH.into()) }
     }
 
     /// Parses a URL.
     ///
-    /// `form` is the expected form for the error message. Only the parameters in `known` are allowed. The values of
-    /// those in `paths` are file names, and relative ones start at `here`.
+    /// Error messages show the expected `form` and the `known` parameters. Relative file names start at `here`.
     ///
     /// # Errors
     /// A message that says what is wrong. It does not repeat any part that may be a password.
     pub(in crate::store) fn read_with_path(
         text: &'a str,
         form: &str,
-        (known, paths): (&[&str], &[&str]),
+        known: &[&str],
+        kind: Kind,
         here: &Path,
     ) -> Result<Self, String> {
         let (scheme, rest) = text.split_once("://").ok_or_else(|| format!("write it as '{form}'"))?;
@@ -68,7 +82,7 @@ impl<'a> Location<'a> {
             return Err("it contains a '#'; write a '#' in a password as %23".into());
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let parameters = parameters(query, known, paths, here)?;
+        let parameters = parameters(query, known, kind, here)?;
         let text = Secret::new(written(text, &parameters, PLAIN));
         // Standard URL parsers end the host at the first '/', wherever it is.
         let (rest, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -77,6 +91,7 @@ impl<'a> Location<'a> {
     }
 
     /// Removes a parameter and returns its value, if there is one.
+    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn take(&mut self, name: &str) -> Option<String> {
         let index = self.parameters.iter().position(|(other, _)| other == name)?;
         Some(self.parameters.swap_remove(index).1)
@@ -86,6 +101,7 @@ impl<'a> Location<'a> {
     ///
     /// # Errors
     /// Fails if there is a certificate without a key, or the reverse.
+    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn tls(&mut self) -> Result<Tls, String> {
         Tls::of(["ca", "cert", "key"], |name| self.take(name))
     }
@@ -106,7 +122,7 @@ impl<'a> Location<'a> {
 }
 
 /// Parses `HOST[:PORT]`, where an IPv6 address is in brackets. Surrounding spaces are ignored.
-fn host(text: &str, default_port: u16) -> Result<Endpoint, String> {
+pub(in crate::store) fn host(text: &str, default_port: u16) -> Result<Endpoint, String> {
     let text = text.trim();
     if !text.starts_with('[') && text.matches(':').count() > 1 {
         return Err("write an IPv6 address in brackets, as in '[::1]'".into());
@@ -127,17 +143,23 @@ fn host(text: &str, default_port: u16) -> Result<Endpoint, String> {
 }
 
 /// Parses the parameters after the `?`. Each name may occur once.
-fn parameters(query: &str, known: &[&str], paths: &[&str], here: &Path) -> Result<Vec<(String, String)>, String> {
+fn parameters(query: &str, known: &[&str], kind: Kind, here: &Path) -> Result<Vec<(String, String)>, String> {
     let mut parameters: Vec<(String, String)> = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = parameter(pair)?;
-        if !known.contains(&&*name) {
-            return Err(format!("unknown parameter '{name}' after the '?'"));
-        }
+        let Some(kind) = kind(&name) else {
+            let follows_password = parameters.iter().any(|(name, _)| name.eq_ignore_ascii_case("password"));
+            let unknown = if follows_password {
+                "there is an unknown parameter after the '?'; write a '&' in a password as %26".into()
+            } else {
+                format!("unknown parameter '{name}' after the '?'")
+            };
+            return Err(format!("{unknown}; dlock knows {}", known.join(", ")));
+        };
         if parameters.iter().any(|(other, _)| *other == name) {
             return Err(format!("it contains the parameter '{name}' twice"));
         }
-        let value = if paths.contains(&&*name) { absolute(here, &name, &value)? } else { value };
+        let value = if kind == Value::Path { absolute(here, &name, &value)? } else { value };
         parameters.push((name, value));
     }
     Ok(parameters)

@@ -2,6 +2,8 @@
 
 pub(super) mod cancel;
 pub(super) mod credentials;
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(super) mod drivers;
 pub(super) mod error;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats"))]
 pub(super) mod location;
@@ -13,8 +15,8 @@ pub(super) mod socket;
 pub(super) mod stream;
 pub(super) mod tls;
 pub(super) mod url;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(super) mod verifier;
+pub(super) mod x509;
 
 /// Converts bytes to text. Invalid UTF-8 is replaced.
 ///

@@ -39,12 +39,47 @@ pub(in crate::store) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Strin
     })
 }
 
-/// Returns a file and its text. The text is empty if the file holds none.
+/// Returns the files in a directory that have such an extension, sorted by name.
+///
+/// # Errors
+/// If the directory cannot be read or has no such file. `wanted` is the name of the files' contents in messages.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(in crate::store) fn files_in(
+    folder: &Path,
+    is_wanted: fn(&str) -> bool,
+    wanted: &str,
+) -> Result<Vec<std::path::PathBuf>, String> {
+    let missing = format!("there is no {wanted} in '{}'", folder.display());
+    let entries = std::fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<std::path::PathBuf> =
+        entries.map_err(|error| format!("{missing}: {}", crate::sys::words(&error)))?;
+    files.retain(|file| file.extension().is_some_and(|end| is_wanted(&end.to_string_lossy())));
+    files.sort_unstable();
+    if files.is_empty() { Err(missing) } else { Ok(files) }
+}
+
+/// Reads the revocation lists in a directory. OpenSSL names them by the hash of their issuer: HASH.r0, HASH.r1 and so on.
+///
+/// # Errors
+/// If one cannot be read, or if there is none. OpenSSL then trusts no certificate either.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Vec<T>, String> {
+    let mut lists = Vec::new();
+    for file in files_in(folder, |end| end.starts_with('r'), "revocation list")? {
+        lists.extend(all(&file, "revocation list")?);
+    }
+    Ok(lists)
+}
+
+/// Returns a file and its text. Bytes outside the PEM blocks do not matter.
 fn read(path: &Path, wanted: &str) -> Result<(Contents, String), String> {
     // Some lists of revoked certificates are long.
     let contents = user_file::read(path, 64)
         .map_err(|error| format!("cannot read {wanted} from '{}': {}", path.display(), crate::sys::words(&error)))?;
-    let text = contents.text().unwrap_or_default();
+    // A file that was joined from others may have their last and first bytes before a block. MySQL ends files with a zero.
+    let text = String::from_utf8_lossy(&contents.unmarked())
+        .replace(['\0', '\u{1a}', '\u{feff}', char::REPLACEMENT_CHARACTER], "\n")
+        .replace("----------BEGIN ", "-----\n-----BEGIN ");
     Ok((contents, text))
 }
 
@@ -82,7 +117,7 @@ fn fault(path: &Path, contents: &Contents, text: &str, wanted: &str) -> String {
         };
         return format!("'{shown}' is DER; convert it with: openssl {tool} -inform der -in '{shown}' -out NEW.pem");
     }
-    if let Err(why) = contents.text() {
+    if let (0, Err(why)) = (begins, contents.text()) {
         return format!("'{shown}' is not a PEM file: {why}");
     }
     let why = if begins == 0 && text.starts_with("ssh-") {

@@ -5,14 +5,16 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::WantsClientCert;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, ConfigBuilder, RootCertStore};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, InconsistentKeys, SupportedProtocolVersion};
 
 use super::pem;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 use super::stream::{DeadlineSocket, Stream};
+use super::verifier::Verifier;
+use super::x509::Certificate;
 use crate::store::ErrorKind;
 
 /// The PEM files for TLS.
@@ -95,19 +97,25 @@ impl TlsConfig {
 /// A message that says why they cannot be used.
 #[cfg(any(feature = "etcd", feature = "nats", feature = "redis"))]
 pub(in crate::store) fn read(tls: &Tls) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("tls: {error}"))?.with_root_certificates(roots(tls)?);
-    with_identity(builder, tls)
+    let trusted = super::verifier::Trusted::read(tls.ca.as_slice(), Vec::new())?;
+    config(Verifier::new(Some(trusted), true), rustls::DEFAULT_VERSIONS, tls)
 }
 
-/// Completes the settings with the client certificate, if there is one.
-pub(in crate::store) fn with_identity(
-    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+/// Returns the settings for this verifier and these versions of TLS, with the client certificate of `tls`.
+///
+/// # Errors
+/// A message that says why they cannot be used.
+pub(in crate::store) fn config(
+    verifier: Verifier,
+    versions: &[&'static SupportedProtocolVersion],
     tls: &Tls,
 ) -> Result<ClientConfig, String> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(versions);
+    let builder = builder.map_err(|error| format!("tls: {error}"))?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let Some((cert, key)) = &tls.identity else { return Ok(builder.with_no_client_auth()) };
-    let config = builder.with_client_auth_cert(pem::certificates(cert)?, pem::key(key)?);
-    config.map_err(|error| match error {
+    let identity = certified_key(pem::certificates(cert)?, pem::key(key)?).map(SingleCertAndKey::from);
+    identity.map(|identity| builder.with_client_cert_resolver(Arc::new(identity))).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => format!(
             "the key in '{}' does not match the first certificate in '{}'; put the client certificate before those of \
              its authorities",
@@ -118,27 +126,24 @@ pub(in crate::store) fn with_identity(
     })
 }
 
+/// Joins a client certificate with its key. Its version of X.509 does not matter: only the server verifies it.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let Some(old) = chain.first().and_then(|first| Certificate::parse(first)).filter(|first| first.is_version_1) else {
+        return CertifiedKey::from_der(chain, key, &provider());
+    };
+    let key = provider().key_provider.load_private_key(key)?;
+    if key.public_key().is_some_and(|public| public.as_ref() != old.key_info()) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
 /// Returns the implementation of the cryptography.
 pub(in crate::store) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
-}
-
-/// Returns the trusted authorities.
-pub(in crate::store) fn roots(tls: &Tls) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    let Some(ca) = &tls.ca else {
-        // Some of the system's certificates may be unreadable. That does not matter as long as there are others.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return if roots.is_empty() {
-            Err("this system has no trusted certificate authorities; name a file with '?ca=' or '?sslrootcert='".into())
-        } else {
-            Ok(roots)
-        };
-    };
-    for certificate in pem::certificates(ca)? {
-        roots.add(certificate).map_err(|error| format!("'{}': {error}", ca.display()))?;
-    }
-    Ok(roots)
 }
 
 /// Completes the TLS handshake.
@@ -180,7 +185,11 @@ pub(in crate::store) fn words(error: &rustls::Error, ca: &str, own: &str) -> (Er
             "its certificate has expired".into()
         }
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => match &*format!("{why:?}") {
-            "CaUsedAsEndEntity" => "its certificate is a CA certificate; it needs one with CA:FALSE".into(),
+            "CaUsedAsEndEntity" => {
+                format!(
+                    "its certificate is a CA certificate; name that very certificate with '{ca}', or use one with CA:FALSE"
+                )
+            }
             "UnsupportedCertVersion" => "its certificate is of X.509 version 1; it needs one of version 3".into(),
             why => format!("its certificate is not valid: {why}"),
         },

@@ -1,64 +1,124 @@
-//! Checks the certificates of servers whose clients by convention may trust less than TLS demands.
+//! Checks the certificates of servers as far as the settings demand it, and as the servers' own clients do.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme};
 
-use super::tls;
+use super::x509::{Certificate, NAME_CONSTRAINTS, SUBJECT_ALT_NAME};
+use super::{pem, tls};
 
-/// A verifier that checks a server's certificate as far as the settings demand it.
+/// A verifier for the certificate of a server.
 ///
 /// It always checks that the server has the key of its certificate.
 #[derive(Debug)]
 pub(in crate::store) struct Verifier {
     /// `None` if any certificate will do.
-    pub(in crate::store) trusted: Option<Trusted>,
+    trusted: Option<Trusted>,
     /// Whether the certificate must name the host.
-    pub(in crate::store) checks_name: bool,
-    pub(in crate::store) crypto: Arc<CryptoProvider>,
+    checks_name: bool,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// The authorities to trust.
 #[derive(Debug)]
 pub(in crate::store) struct Trusted {
     verifier: Arc<WebPkiServerVerifier>,
-    /// Certificates of authorities that servers may also show as their own.
+    /// Certificates that servers may also show as their own.
     certificates: Vec<CertificateDer<'static>>,
+    /// Whether a certificate without a `subjectAltName` may name its host as `commonName`.
+    accepts_common_name: bool,
 }
 
 impl Trusted {
-    /// Trusts the authorities in `roots`. With `revocations`, their certificates are checked against these lists.
+    /// Trusts the authorities in these files, or without files those of the system. Certificates are checked against the
+    /// lists in `revocations`, if there are any.
     ///
     /// # Errors
     /// If the lists or the authorities cannot be used.
-    pub(in crate::store) fn by(
-        roots: RootCertStore,
-        certificates: Vec<CertificateDer<'static>>,
-        revocations: Option<Vec<CertificateRevocationListDer<'static>>>,
+    pub(in crate::store) fn read(
+        files: &[PathBuf],
+        revocations: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Self, String> {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider());
-        // With revocation lists, even the certificate of an authority must be checked against them.
-        let certificates = if revocations.is_some() { Vec::new() } else { certificates };
-        let builder = match revocations {
-            Some(lists) => builder.with_crls(lists).enforce_revocation_expiration(),
-            None => builder,
-        };
+        let mut roots = RootCertStore::empty();
+        let mut certificates = Vec::new();
+        for file in files {
+            for certificate in pem::certificates(file)? {
+                roots.add(certificate.clone()).map_err(|error| format!("'{}': {error}", file.display()))?;
+                certificates.push(certificate);
+            }
+        }
+        if files.is_empty() {
+            // Some of the system's certificates may be unreadable. That does not matter as long as there are others.
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        if roots.is_empty() {
+            let remedy = "name a file with '?ca=' or '?sslrootcert='";
+            return Err(format!("this system has no trusted certificate authorities; {remedy}"));
+        }
+        let accepts_common_name = !files.is_empty() && !certificates.iter().any(limits_names);
+        let mut builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider());
+        if !revocations.is_empty() {
+            // Even the certificate of an authority must be checked against the lists.
+            certificates.clear();
+            builder = builder.with_crls(revocations).enforce_revocation_expiration();
+        }
         let verifier = builder.build().map_err(|error| format!("tls: {error}"))?;
-        Ok(Self { verifier, certificates })
+        Ok(Self { verifier, certificates, accepts_common_name })
     }
 
-    /// Returns whether the error is that a server shows the certificate of a trusted authority as its own.
+    /// Returns whether the error is only that a server shows a trusted certificate itself.
     ///
-    /// That is the usual way to set up a single server, and OpenSSL accepts it. All other checks of the certificate
-    /// itself come before this one.
+    /// That is the usual way to set up a single server, and OpenSSL accepts it.
     fn is_shown_itself(&self, certificate: &CertificateDer, error: &Error) -> bool {
         let Error::InvalidCertificate(CertificateError::Other(OtherError(why))) = error else { return false };
-        format!("{why:?}") == "CaUsedAsEndEntity" && self.certificates.contains(certificate)
+        ["CaUsedAsEndEntity", "UnsupportedCertVersion"].contains(&&*format!("{why:?}"))
+            && self.certificates.contains(certificate)
+    }
+}
+
+/// Returns whether an authority may only certify some names. `rustls` does not apply these limits to a `commonName`.
+fn limits_names(certificate: &CertificateDer) -> bool {
+    Certificate::parse(certificate).is_none_or(|certificate| certificate.has_extension(NAME_CONSTRAINTS))
+}
+
+fn parse<'a>(certificate: &'a CertificateDer) -> Result<Certificate<'a>, CertificateError> {
+    Certificate::parse(certificate).ok_or(CertificateError::BadEncoding)
+}
+
+fn check_validity(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
+    match certificate.validity().ok_or(CertificateError::BadEncoding)? {
+        (first, _) if now < first => Err(CertificateError::NotValidYet),
+        (_, last) if now > last => Err(CertificateError::Expired),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a certificate names the host. As with OpenSSL, the `commonName` only counts without a `subjectAltName`.
+fn check_name(der: &CertificateDer, name: &ServerName, accepts_common_name: bool) -> Result<(), Error> {
+    let certificate = parse(der)?;
+    let is_common_name =
+        certificate.common_name().is_some_and(|common| common.eq_ignore_ascii_case(name.to_str().as_bytes()));
+    if accepts_common_name && is_common_name && !certificate.has_extension(SUBJECT_ALT_NAME) {
+        return Ok(());
+    }
+    if certificate.is_version_1 {
+        let error = CertificateError::NotValidForNameContext { expected: name.to_owned(), presented: Vec::new() };
+        return Err(error.into());
+    }
+    verify_server_name(&ParsedCertificate::try_from(der)?, name)
+}
+
+impl Verifier {
+    pub(in crate::store) fn new(trusted: Option<Trusted>, checks_name: bool) -> Self {
+        Self { trusted, checks_name, algorithms: tls::provider().signature_verification_algorithms }
     }
 }
 
@@ -73,17 +133,17 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         match trusted.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+            // `rustls` checks the name last.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
-            Err(error) if trusted.is_shown_itself(end_entity, &error) => {
-                if self.checks_name {
-                    verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
-                }
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
+            )) => {}
+            Err(error) if trusted.is_shown_itself(end_entity, &error) => check_validity(&parse(end_entity)?, now)?,
+            verified => return verified,
         }
+        if self.checks_name {
+            check_name(end_entity, name, trusted.accepts_common_name && !intermediates.iter().any(limits_names))?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -92,7 +152,17 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signed, &self.crypto.signature_verification_algorithms)
+        if ParsedCertificate::try_from(cert).is_ok() {
+            return verify_tls12_signature(message, cert, signed, &self.algorithms);
+        }
+        let (kind, key) = parse(cert)?.key().ok_or(CertificateError::BadEncoding)?;
+        let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
+        let algorithm = algorithms.find(|algorithm| algorithm.public_key_alg_id().as_ref() == kind);
+        match algorithm.map(|algorithm| algorithm.verify_signature(key, message, signed.signature())) {
+            Some(Ok(())) => Ok(HandshakeSignatureValid::assertion()),
+            _ => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -101,10 +171,13 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signed, &self.crypto.signature_verification_algorithms)
+        if ParsedCertificate::try_from(cert).is_ok() {
+            return verify_tls13_signature(message, cert, signed, &self.algorithms);
+        }
+        verify_tls13_signature_with_raw_key(message, &parse(cert)?.key_info().into(), signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.crypto.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
