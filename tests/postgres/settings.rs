@@ -9,6 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use super::access::{ENCODED, SECRET, strict};
+use crate::support::certificates::revoke;
 use crate::support::fake::Fake;
 use crate::support::postgres::{ADMIN, Server, has_postgres, shared_server};
 use crate::support::{DLOCK, Done, Store, command, finish, wait_for};
@@ -119,26 +120,13 @@ fn home_with_certificate(server: &Server, authority: &str) -> String {
     home.display().to_string()
 }
 
-/// Revokes the server's certificate. The revocation list is in `revoked.pem`.
-fn revoke(server: &Server) {
-    let settings = "[ca]\ndefault_ca=d\n[d]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\ndefault_crl_days=2\n";
-    for (name, text) in [("settings", settings), ("index", ""), ("number", "01\n")] {
-        fs::write(server.path(name), text).expect("a file");
-    }
-    for action in ["-revoke server.pem", "-gencrl -out revoked.pem"] {
-        let words = format!("ca -config settings -keyfile ca.key -cert ca.pem {action}");
-        let done = finish(command("openssl").args(words.split(' ')).current_dir(server.path("")));
-        assert!(done.status.success(), "{done:#?}");
-    }
-}
-
 #[test]
 fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
     if !has_postgres() {
         return;
     }
     let server = strict();
-    revoke(&server);
+    revoke(&server.path(""));
     let file = |name: &str| server.path(name).display().to_string();
     let (own, other) = (home_with_certificate(&server, "ca.pem"), home_with_certificate(&server, "other.pem"));
     let (ca, other_ca, revoked) = (file("ca.pem"), file("other.pem"), file("revoked.pem"));
@@ -167,6 +155,7 @@ fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
         ("gssencmode=require", &[], Err((78, "cannot encrypt with GSSAPI"))),
         ("", &[("PGGSSENCMODE", "require")], Err((78, "cannot encrypt with GSSAPI"))),
         ("sslmode=require", &[("HOME", &own), ("PGSSLCRL", &revoked)], Err((77, "Revoked"))),
+        ("sslrootcert=system", &[("SSL_CERT_FILE", &ca), ("PGSSLCRL", &revoked)], Err((77, "Revoked"))),
         // A revocation list is ignored without authorities that could verify it.
         ("sslmode=require", &[("PGSSLCRL", &revoked)], Ok(())),
         ("sslmode=require", &[("HOME", &own), ("PGSSLCRLDIR", "/nothing")], Err((78, "no revocation list"))),
@@ -297,4 +286,60 @@ fn a_service_is_read_from_the_same_file_as_by_psql() {
     alice.args(user).args([&*binary, "-S", "postgres://?service=prod", "run", "k", "--", "true"]);
     let done = finish(alice.envs([("HOME", &latin), ("PGSYSCONFDIR", &right)]).current_dir("/"));
     done.says(78, &["cannot read the service file", "permission denied"]);
+}
+
+#[test]
+fn files_as_editors_write_them_provide_the_password_or_are_reported() {
+    if !has_postgres() {
+        return;
+    }
+    let server = strict();
+    let (home, host) = (tempfile::tempdir().expect("a directory"), &server.host);
+    let variables = [("HOME", home.path().to_str().expect("UTF-8"))];
+    let service = format!("[s]\nhost = {host}\nport = 6390\ndbname = postgres\nuser = bob\n");
+    let run_with = |services: &str| {
+        secret_file(&home.path().join(".pg_service.conf"), services.as_bytes());
+        run("postgres://?service=s", &variables)
+    };
+    check(&run_with(&format!("{service}password = {SECRET}\n")), Ok(()), "blanks");
+    // libpq takes this blank for a part of the password.
+    check(&run_with(&format!("{service}password= {SECRET}\n")), Err((77, "authentication failed")), "libpq");
+    check(&run_with(&format!("\u{feff}{service}")), Err((78, "byte order mark")), "a mark");
+    let line = format!("\u{feff}*:*:*:bob:{}\r\n", SECRET.replace(':', "\\:"));
+    for bytes in [line.clone().into_bytes(), line.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+        secret_file(&home.path().join(".pgpass"), &bytes);
+        check(&run_with(&service), Ok(()), "a password file with a mark");
+    }
+    let home = home_with_certificate(&server, "ca.pem");
+    fs::write(format!("{home}/.postgresql/root.crl"), "damaged").expect("a file");
+    let done = run(&format!("postgres://bob:{ENCODED}@{host}:6390/postgres"), &[("HOME", &home)]);
+    done.says(0, &["revoked certificates are not recognized", "root.crl"]);
+}
+
+#[test]
+fn the_tls_parameters_of_drivers_keep_their_demands() {
+    if !has_postgres() {
+        return;
+    }
+    let server = strict();
+    let [ca, other] = ["ca.pem", "other.pem"].map(|name| server.path(name).display().to_string());
+    let untrusted = Err((77, "not from a trusted authority"));
+    for (prefix, query, system, expected) in [
+        ("", "sslaccept=strict", &ca, Ok(())),
+        ("", "sslmode=require&sslaccept=strict", &other, untrusted),
+        ("", "sslaccept=strict&sslcert=CA", &other, Ok(())),
+        ("", "sslaccept=accept_invalid_certs&sslcert=OTHER", &other, Ok(())),
+        ("", "ssl-ca=/nothing", &ca, Err((78, "with the authorities to trust"))),
+        ("", "ssl-ca=CA", &other, Ok(())),
+        ("", "ssl-ca=OTHER", &ca, untrusted),
+        ("", "sslmode=no-verify", &other, Ok(())),
+        ("", "sslmode=verify-full&ssl=true", &ca, Err((78, "with the authorities to trust"))),
+        ("jdbc:", "ssl=true", &ca, Err((78, "with the authorities to trust"))),
+        ("jdbc:", "ssl=true&sslrootcert=CA", &other, Ok(())),
+        ("jdbc:", "ssl=true&sslfactory=org.postgresql.ssl.NonValidatingFactory", &other, Ok(())),
+        ("jdbc:", "ssl=true&sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory", &other, untrusted),
+    ] {
+        let files = query.replace("=CA", &format!("={ca}")).replace("=OTHER", &format!("={other}"));
+        check(&run(&format!("{prefix}{}?{files}", server.url()), &[("SSL_CERT_FILE", system)]), expected, query);
+    }
 }

@@ -11,6 +11,7 @@ mod close;
 mod connection;
 mod crowd;
 mod doctor;
+mod drivers;
 mod error;
 mod hosts;
 mod look;

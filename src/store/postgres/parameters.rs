@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{User, geteuid};
 
-use super::service;
+use super::{drivers, service};
 use crate::secret::Secret;
 use crate::store::net::url::{self, absolute, decode};
+use crate::url_scheme::without_java_prefix;
 
 /// The parameters that dlock uses, and the environment variables that stand for them.
-const USED: [(&str, &str); 27] = [
+pub(super) const USED: [(&str, &str); 27] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
@@ -93,7 +94,7 @@ impl Parameters {
         // Container definitions often set variables to an empty text. libpq treats some of these as unset, and rejects
         // others.
         let environment: Environment = &|name| environment(name).filter(|value| !value.is_empty());
-        let mut parameters = Self::of_url(text, here)?;
+        let mut parameters = Self::of_url(text, here, environment)?;
         let service = parameters.take_bytes("service").or_else(|| environment("PGSERVICE"));
         for (name, value) in service.map_or(Ok(Vec::new()), |name| service::read(&name, environment))? {
             parameters.add(&name, value, None);
@@ -118,17 +119,14 @@ impl Parameters {
         }
     }
 
-    fn of_url(text: &str, here: &Path) -> Result<Self, String> {
+    fn of_url(text: &str, here: &Path, environment: Environment) -> Result<Self, String> {
         let (_, rest) = text.split_once("://").ok_or("it is written postgres://HOST/DATABASE")?;
         if rest.contains('#') {
             return Err("it has a '#', which is written %23 in a password".into());
         }
-        let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
-        let mut query_pairs = Vec::new();
-        for pair in query.into_iter().flat_map(|query| query.split('&')).filter(|pair| !pair.is_empty()) {
-            query_pairs.push(parameter(pair, here, &query_pairs)?);
-        }
-        let mut parameters = Self { all: Vec::new(), query: query_pairs };
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let is_jdbc = without_java_prefix(text).is_some();
+        let mut parameters = Self { all: Vec::new(), query: parse_query(query, is_jdbc, here, environment)? };
         let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
         if database.contains('@') {
             return Err(
@@ -219,30 +217,28 @@ pub(super) fn path(bytes: Vec<u8>) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// Returns whether libpq or dlock has a parameter of this name.
-pub(super) fn is_known(name: &str) -> bool {
-    USED.iter().any(|(used, _)| *used == name) || IGNORED.contains(&name)
+/// Returns the names of all parameters that libpq or dlock has.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    USED.into_iter().map(|(name, _)| name).chain(IGNORED)
 }
 
-/// Reads a parameter behind the `?`.
-fn parameter(pair: &str, here: &Path, others: &[(String, String)]) -> Result<(String, String), String> {
-    let (name, value) = url::parameter(pair)?;
-    let (name, value) = match (&*name, &*value) {
-        ("ssl", "true") => ("sslmode".into(), "require".into()),
-        ("requiressl", value) => ("sslmode".into(), if value.starts_with('1') { "require" } else { "prefer" }.into()),
-        _ => (name, value),
-    };
-    if !is_known(&name) {
-        let after_password = others.iter().any(|(name, _)| name == "password");
-        return Err(match &*name {
-            _ if after_password => "a '&' in a password is written %26".into(),
-            "ssl" => "'ssl' must be true or left out; use 'sslmode' for other choices".into(),
-            name => format!("dlock knows no '{name}' behind the '?'"),
-        });
+/// Reads the parameters behind the `?`.
+fn parse_query(
+    query: &str,
+    is_jdbc: bool,
+    here: &Path,
+    environment: Environment,
+) -> Result<Vec<(String, String)>, String> {
+    // Java decodes a '+' to a blank.
+    let query = if is_jdbc { query.replace('+', "%20") } else { query.to_owned() };
+    let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(url::parameter).collect::<Result<_, _>>()?;
+    let mut pairs = drivers::translate(pairs, is_jdbc, environment)?;
+    for (name, value) in &mut pairs {
+        if PATHS.contains(&&**name) && !value.is_empty() && !(name == "sslrootcert" && value == "system") {
+            *value = absolute(here, name, value)?;
+        }
     }
-    let is_path = PATHS.contains(&&*name) && !value.is_empty() && !(name == "sslrootcert" && value == "system");
-    let value = if is_path { absolute(here, &name, &value)? } else { value };
-    Ok((name, value))
+    Ok(pairs)
 }
 
 /// Returns the names and the ports of `HOST[:PORT],…`, where an IPv6 address stands in brackets.

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use crate::message_code::log_warn;
+use crate::sys;
+use crate::user_file;
 
 /// The text of a password file.
 pub(super) struct Passwords(Vec<u8>);
@@ -20,7 +22,14 @@ impl Passwords {
             log_warn!(PassfileIgnored, "'{}' is not used: others may read it; 'chmod 600' it", path.display());
             return None;
         }
-        std::fs::read(path).ok().map(Self)
+        match user_file::read(path, 16) {
+            // A line that libpq finds comes before one that a byte order mark hides from it.
+            Ok(contents) => Some(Self([contents.bytes(), b"\n", &contents.unmarked()].concat())),
+            Err(error) => {
+                log_warn!(PassfileIgnored, "'{}' is not used: {}", path.display(), sys::words(&error));
+                None
+            }
+        }
     }
 
     /// Returns the password of the first line for this host, port, database and user.

@@ -1,11 +1,11 @@
 //! Service files, which keep connection parameters under a name (libpq, "The Connection Service File").
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::PathBuf;
 
-use super::parameters::{Environment, home, is_known, path};
+use super::parameters::{Environment, home, names, path};
+use crate::message_code::log_warn;
 use crate::sys;
+use crate::user_file;
 
 /// The folder of the system-wide service file, as Debian builds libpq.
 const SYSTEM: &str = "/etc/postgresql-common";
@@ -32,18 +32,24 @@ pub(super) fn read(name: &[u8], environment: Environment) -> Result<Service, Str
     let common = Some(folder.join("pg_service.conf")).filter(|file| file.exists());
     let files: Vec<PathBuf> = own.into_iter().chain(common).collect();
     for file in &files {
-        let mut text = Vec::new();
-        let opened = File::open(file).map_err(|error| {
+        // libpq takes a directory for an empty file.
+        if file.is_dir() {
+            log_warn!(PassfileIgnored, "'{}' is not used: it is a directory", file.display());
+            continue;
+        }
+        let contents = user_file::read(file, 16).map_err(|error| {
             format!(
                 "cannot read the service file '{}': {}; correct PGSERVICEFILE or the file",
                 file.display(),
                 sys::words(&error)
             )
         })?;
-        // libpq ignores read errors: a file ends at the error, and a directory is an empty file.
-        let _ = { opened }.read_to_end(&mut text);
-        if let Some(service) = find(&text, name).map_err(|why| format!("'{}', {why}", file.display()))? {
+        if let Some(service) = find(contents.bytes(), name).map_err(|why| format!("'{}', {why}", file.display()))? {
             return Ok(service);
+        }
+        // libpq would go on to the next file, which may have another server under this name.
+        if !matches!(find(&contents.unmarked(), name), Ok(None)) {
+            return Err(format!("'{}' begins with a byte order mark; save it as UTF-8 without one", file.display()));
         }
     }
     let places = files.iter().map(|file| format!("'{}'", file.display())).collect::<Vec<_>>().join(" or ");
@@ -81,9 +87,9 @@ fn find(text: &[u8], name: &[u8]) -> Result<Option<Service>, String> {
             "service" => return wrong("a service cannot name another service"),
             // A key without a password needs none, and dlock reads no other keys.
             "sslpassword" => {}
-            // A password may begin with a blank.
-            "password" => service.push((parameter, value.to_vec())),
-            known if is_known(known) => service.push((parameter, value.trim_ascii().to_vec())),
+            // For libpq, a password may begin with a blank. It refuses a blank before the '='.
+            "password" if line.starts_with(b"password=") => service.push((parameter, value.to_vec())),
+            known if names().any(|name| name == known) => service.push((parameter, value.trim_ascii().to_vec())),
             _ => return wrong("dlock knows no parameter of this name"),
         }
     }

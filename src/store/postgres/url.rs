@@ -13,6 +13,7 @@ use super::parameters::{Environment, Parameters, home};
 use super::security::{Mode, Security};
 use crate::secret::Secret;
 use crate::store::net::url::{login_name, written};
+use crate::url_scheme::canonical;
 
 /// The characters of a query value that are not escaped.
 const UNESCAPED: &AsciiSet =
@@ -29,7 +30,7 @@ impl Address {
 
     fn read(text: &str, here: &Path, environment: Environment) -> Result<Self, String> {
         let mut parameters = Parameters::collect(text, here, environment)?;
-        let text = Secret::new(written(text, &parameters.query, UNESCAPED));
+        let text = Secret::new(written(&canonical(text), &parameters.query, UNESCAPED));
         let user = parameters.take("user").map_or_else(login_name, Ok)?;
         let database = parameters.take("dbname").unwrap_or_else(|| user.clone());
         let lists = ["host", "hostaddr", "port"].map(|name| parameters.take(name));
@@ -194,6 +195,10 @@ mod tests {
             ("", &[][..], Mode::Prefer),
             ("?ssl=true", &[], Mode::Require),
             ("?ssl=true&sslmode=verify-full", &[], Mode::VerifyFull),
+            ("?sslmode=verify-full&ssl=true", &[], Mode::VerifyFull),
+            ("?ssl=false", &[("PGSSLMODE", "require")], Mode::Require),
+            ("?ssl-ca=c", &[("PGSSLMODE", "verify-full")], Mode::VerifyFull),
+            ("?sslmode=require&sslaccept=strict", &[], Mode::VerifyFull),
             ("?requiressl=1", &[], Mode::Require),
             ("?requiressl=0", &[("PGSSLMODE", "require")], Mode::Prefer),
             ("", &[("PGREQUIRESSL", "1")], Mode::Require),
