@@ -38,6 +38,8 @@ mod once_per;
 mod outage;
 mod output;
 mod overhead;
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod pasted_urls;
 mod pauses;
 #[cfg(feature = "postgres")]
 mod postgres;

@@ -12,6 +12,7 @@ use url::{Host, Url};
 
 use super::address::{Access, Address, Endpoint, Sentinels, Servers};
 use crate::secret::Secret;
+use crate::store::net::drivers::{is_harmless, switch};
 use crate::store::net::tls::Tls;
 use crate::store::net::url::{absolute, decode};
 
@@ -21,6 +22,16 @@ const SENTINEL_PORT: u16 = 26379;
 
 /// Parameters that are paths.
 const PATHS: [&str; 6] = ["ca", "cert", "key", "sentinel_ca", "sentinel_cert", "sentinel_key"];
+
+/// The parameters that all URLs can have, and the further ones for a socket and for sentinels.
+const KNOWN: &str = "prefix, wait_replicas, ca, cert, key, tls_name";
+const KNOWN_FOR_SOCKET: &str = "prefix, wait_replicas, db, user, password";
+const KNOWN_FOR_SENTINELS: &str =
+    "sentinel_user, sentinel_password, sentinel_tls, sentinel_ca, sentinel_cert, sentinel_key";
+
+/// The names that redis-py has for parameters of dlock.
+const OTHER_NAMES: [(&str, &str); 4] =
+    [("ssl_ca_certs", "ca"), ("ssl_certfile", "cert"), ("ssl_keyfile", "key"), ("username", "user")];
 
 /// The characters that are percent-encoded in the names of parameters.
 const ESCAPED_IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
@@ -35,6 +46,17 @@ impl Address {
     /// A message that says what is wrong. It contains no part that may be a password.
     pub fn parse(text: &str, here: &Path) -> Result<Self, String> {
         let (mut url, hosts) = split(text)?;
+        // Lettuce names the master after a '#'.
+        if url.scheme().ends_with("+sentinel")
+            && url.path().trim_matches('/').bytes().all(|byte| byte.is_ascii_digit())
+            && let Some(master) = url
+                .fragment()
+                .filter(|master| !master.contains('@') && url.query().is_none_or(|query| !query.contains("password")))
+        {
+            let path = format!("/{master}{}", url.path());
+            url.set_path(&path);
+            url.set_fragment(None);
+        }
         if url.fragment().is_some() {
             return Err("it contains a '#'; write a '#' in a password as %23".into());
         }
@@ -187,6 +209,11 @@ impl Parameters {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             // A '+' is not decoded to a blank, because passwords contain it more often than blanks.
             let (name, value) = (decode(name)?, decode(value)?);
+            let name = OTHER_NAMES.iter().find(|(other, _)| *other == name).map_or(name, |(_, own)| (*own).to_owned());
+            // 'protocol' is the version of RESP. An '@' shows that the '?' belongs to a password.
+            if (is_harmless(&name) || name == "protocol") && !pair.contains('@') {
+                continue;
+            }
             if all.iter().any(|(other, _)| *other == name) {
                 return Err(format!("it contains the parameter '{name}' twice"));
             }
@@ -214,15 +241,24 @@ impl Parameters {
     /// the path `/1`.
     fn normalize(&mut self, url: &mut Url) -> Result<(), String> {
         let scheme = url.scheme().to_owned();
-        match self.take("ssl").as_deref() {
-            None | Some("false") => {}
-            Some("true") if scheme.starts_with("rediss") => {}
-            Some("true") if scheme == "redis+unix" => return Err("a Unix socket does not support TLS".into()),
-            Some("true") => {
+        match self.take("ssl").map(|value| switch(&value).ok_or("'ssl' must be 'true' or 'false'")).transpose()? {
+            None | Some(false) => {}
+            Some(true) if scheme.starts_with("rediss") => {}
+            Some(true) if scheme == "redis+unix" => return Err("a Unix socket does not support TLS".into()),
+            Some(true) => {
                 let secure = scheme.replacen("redis", "rediss", 1);
                 url.set_scheme(&secure).map_err(|()| "use the scheme 'rediss' for TLS")?;
             }
-            Some(_) => return Err("'ssl' must be 'true' or 'false'".into()),
+        }
+        if url.scheme().starts_with("rediss")
+            && self.take("ssl_cert_reqs").is_some_and(|value| !value.to_ascii_lowercase().ends_with("required"))
+        {
+            return Err("dlock always checks the certificate; replace 'ssl_cert_reqs' by 'ca=FILE'".into());
+        }
+        if scheme.ends_with("+sentinel")
+            && let Some(master) = self.take("sentinelMasterId")
+        {
+            url.set_path(&format!("/{}{}", utf8_percent_encode(&master, NON_ALPHANUMERIC), url.path()));
         }
         if ["redis", "rediss"].contains(&&*scheme)
             && let Some(db) = self.take("db")
@@ -273,7 +309,7 @@ impl Parameters {
     fn reject_unused(&self, kind: &str) -> Result<(), String> {
         match self.pairs.first() {
             None => Ok(()),
-            Some((name, _)) if ["ca", "cert", "key", "tls_name"].contains(&&**name) => {
+            Some((name, _)) if ["ca", "cert", "key", "tls_name", "ssl_cert_reqs"].contains(&&**name) => {
                 Err(format!("'{name}' requires TLS: use 'rediss{kind}://'"))
             }
             Some((name, _)) if kind == "+sentinel" && PATHS.contains(&&**name) => {
@@ -288,7 +324,14 @@ impl Parameters {
                 Err("there is an unknown parameter after the '?'; write a '&' in a password as %26".into())
             }
             Some((name, _)) if name.starts_with("sentinel_") => Err(format!("'{name}' requires 'redis+sentinel://'")),
-            Some((name, _)) => Err(format!("unknown parameter '{name}' after the '?'")),
+            Some((name, _)) => {
+                let known = match kind {
+                    "+unix" => KNOWN_FOR_SOCKET.into(),
+                    "+sentinel" => format!("{KNOWN}, {KNOWN_FOR_SENTINELS}"),
+                    _ => KNOWN.to_owned(),
+                };
+                Err(format!("unknown parameter '{name}' after the '?'; dlock knows {known}"))
+            }
         }
     }
 }
