@@ -337,9 +337,10 @@ fn wait_for_key(
                     let until = since.after(store_timeout * CROWDED_FACTOR);
                     if !limits.wait.unwrap_or(until).left().is_zero() {
                         unreachable_since = Some(BootInstant::now());
-                        backoff(crowded_backoff.min(store_timeout));
-                        // The slower the store is, the less often its clients ask.
-                        crowded_backoff = CROWDED_BACKOFF.1.min((crowded_backoff * 2).max(took * 8));
+                        // The slower the store is, the less often its clients ask. That leaves it to the holders.
+                        let pause = crowded_backoff.max(took * 8).min(CROWDED_BACKOFF.1);
+                        backoff(pause.min(store_timeout));
+                        crowded_backoff = CROWDED_BACKOFF.1.min(pause * 2);
                         continue;
                     }
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{io, mem, thread};
 
 use super::{MAX_BACKOFF, backoff, backoff_after_refusals};
-use crate::clock::{BootInstant, Deadline};
+use crate::clock::{BootInstant, Deadline, jitter};
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::EventSender;
 use crate::joint_deadline::LeaseNumber;
@@ -113,19 +113,22 @@ impl Heartbeat {
         let stop_at = |deadline| self.stop_at(deadline);
         let mut last_renewal = deadline.moment().before(self.ttl);
         let (mut failed, mut refused) = (0, 0);
+        // When the first attempt of a renewal began, and how long the store took for the last renewal or the grant.
+        let (mut began, mut took) = (last_renewal, self.held_since.since(last_renewal));
         loop {
             if failed == 0 {
-                self.sleep(last_renewal.after(self.interval));
+                self.sleep(last_renewal.after(self.interval + self.relief(took)));
+                began = BootInstant::now();
                 if stop_at(deadline).left().is_zero() {
                     return self.send_lost(NOT_IN_TIME.into());
                 }
             }
             let sent = BootInstant::now();
-            let timeout = self.timeout(failed).min(stop_at(deadline).left());
+            let timeout = self.timeout(failed, took, stop_at(deadline).left());
             match self.store.renew(&self.key, self.level, self.ttl, timeout) {
                 Ok(Renewed::Until(_)) => {
                     (failed, refused) = (0, 0);
-                    last_renewal = sent;
+                    (last_renewal, took) = (sent, BootInstant::now().since(began));
                     deadline = Deadline::of_lease(sent, self.ttl);
                     self.events.send(Event::Renewed(self.number, deadline));
                 }
@@ -176,13 +179,24 @@ impl Heartbeat {
         }
     }
 
-    /// Returns the timeout of a renewal after `failed` failed attempts.
+    /// Returns how much later than usual to renew if the store `took` this long for the last request.
+    ///
+    /// So many holders ask an overloaded store less often, and those that began together spread out. The delay leaves at least
+    /// half of the time for attempts, and more than the store took.
+    fn relief(&self, took: Duration) -> Duration {
+        let spare = (self.interval * 2).saturating_sub(took.saturating_mul(3) / 2);
+        took.saturating_add(jitter(took)).min(self.interval / 2).min(spare)
+    }
+
+    /// Returns the timeout of a renewal after `failed` failed attempts, with so much time `left`.
     ///
     /// It is a third of the interval, so that several attempts fit in. If that is less than a second, it doubles with
-    /// each failure up to one second, because the store may be far away.
-    fn timeout(&self, failed: u32) -> Duration {
+    /// each failure up to one second, because the store may be far away. A store that `took` long for the last request
+    /// gets up to half of the time: to give up on it would add to its load.
+    fn timeout(&self, failed: u32, took: Duration, left: Duration) -> Duration {
         let third = self.interval / 3;
-        third.saturating_mul(2_u32.saturating_pow(failed)).min(third.max(Duration::from_secs(1)))
+        let usual = third.saturating_mul(2_u32.saturating_pow(failed)).min(third.max(Duration::from_secs(1)));
+        usual.max(took.saturating_mul(8).min(left / 2)).min(left)
     }
 
     fn send_lost(&self, reason: String) {
