@@ -5,6 +5,7 @@ mod collisions;
 mod cost;
 mod network;
 mod oracle;
+mod overload;
 mod refusals;
 mod servers;
 mod settings;

@@ -3,7 +3,7 @@
 //! dlock checks the security settings before it answers the server. So no password reaches a server that does not meet
 //! them.
 
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 
 use bytes::BytesMut;
 use fallible_iterator::FallibleIterator as _;
@@ -15,6 +15,7 @@ use postgres_protocol::message::backend::{AuthenticationSaslBody, ErrorResponseB
 use postgres_protocol::message::frontend;
 
 use super::address::Address;
+use super::backlog::Backlog;
 use super::connection::Connection;
 use super::error::{RequestError, SqlError, Stage};
 use super::hosts::Server;
@@ -23,6 +24,7 @@ use super::tls::{PROTOCOL, end_point};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
 use crate::secret::Secret;
+use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
@@ -30,11 +32,11 @@ use crate::store::net::tls::{self, TlsConfig};
 /// Connects to a server and logs in. Tries with and without TLS as `sslmode` allows.
 pub(super) fn connect(
     server: &Server,
-    address: &Address,
-    config: &TlsConfig,
+    credentials: &Credentials<Address>,
+    backlog: &Backlog,
     until: BootInstant,
 ) -> Result<Connection, RequestError> {
-    let tls = match (&server.endpoint, address.security.mode) {
+    let tls = match (&server.endpoint, credentials.access.security.mode) {
         // The connection does not leave this machine.
         (Endpoint::Unix(_), _) | (_, Mode::Disable) => &[false][..],
         (_, Mode::Allow) => &[false, true],
@@ -43,7 +45,7 @@ pub(super) fn connect(
     };
     let mut first_error = None;
     for (index, use_tls) in tls.iter().enumerate() {
-        match connect_with(server, address, config, *use_tls, until) {
+        match connect_with(server, credentials, backlog, *use_tls, until) {
             // As with libpq, unusable files are no error if TLS is only preferred.
             Err(RequestError::Config(why)) if index == 0 && tls.len() > 1 => {
                 log_warn!(NotEncrypted, "TLS is not used: {why}");
@@ -62,23 +64,46 @@ pub(super) fn connect(
 
 fn connect_with(
     server: &Server,
-    address: &Address,
-    config: &TlsConfig,
+    Credentials { access: address, tls }: &Credentials<Address>,
+    backlog: &Backlog,
     use_tls: bool,
     until: BootInstant,
 ) -> Result<Connection, RequestError> {
-    let socket = DeadlineSocket::over(server.endpoint.connect(until)?, until);
-    let stream = match &server.endpoint {
-        Endpoint::Tcp(..) if use_tls => start_tls(socket, server, address, config)?,
-        Endpoint::Tcp(..) => Stream::Plain(socket),
-        Endpoint::Unix(_) => {
+    let connect = || {
+        let socket = DeadlineSocket::over(server.endpoint.connect(until)?, until);
+        if matches!(server.endpoint, Endpoint::Unix(_)) {
             check_peer(&socket, address)?;
-            Stream::Plain(socket)
         }
+        Ok(socket)
     };
-    let mut connection = Connection::over(&server.endpoint, stream);
+    let ask = |message: &[u8]| backlog.ask(&server.endpoint, message, until, connect);
+    let startup = startup_message(address)?;
+    let mut connection = if use_tls {
+        let mut request = BytesMut::new();
+        frontend::ssl_request(&mut request);
+        let socket = if address.security.is_direct { connect()? } else { ask(&request)? };
+        let mut connection = Connection::over(&server.endpoint, start_tls(socket, server, address, tls)?);
+        connection.write(&startup, until)?;
+        connection
+    } else {
+        Connection::over(&server.endpoint, Stream::Plain(ask(&startup)?))
+    };
     Login { connection: &mut connection, server, address, until, password: None, proof: ServerProof::None }.run()?;
     Ok(connection)
+}
+
+fn startup_message(address: &Address) -> Result<BytesMut, RequestError> {
+    let access = &address.access;
+    let mut parameters = vec![
+        ("user", &*access.user),
+        ("database", &*access.database),
+        ("application_name", &*access.application),
+        ("client_encoding", "UTF8"),
+    ];
+    parameters.extend(access.options.as_deref().map(|options| ("options", options)));
+    let mut bytes = BytesMut::new();
+    frontend::startup_message(parameters, &mut bytes).map_err(RequestError::Io)?;
+    Ok(bytes)
 }
 
 /// Checks that the server behind a socket runs as the user that `requirepeer` names.
@@ -92,7 +117,7 @@ fn check_peer(socket: &DeadlineSocket, address: &Address) -> Result<(), RequestE
     Err(RequestError::Login(format!("'requirepeer' demands that it runs as user '{wanted}', and it does not")))
 }
 
-/// Starts TLS.
+/// Starts TLS, after the request for it if the settings need one.
 ///
 /// Returns the plain connection if the server does not support TLS and the settings only prefer it.
 fn start_tls(
@@ -103,9 +128,6 @@ fn start_tls(
 ) -> Result<Stream, RequestError> {
     let security = &address.security;
     if !security.is_direct {
-        let mut request = BytesMut::new();
-        frontend::ssl_request(&mut request);
-        socket.write_all(&request)?;
         // Read one byte only. Unencrypted data behind it must not be taken for data from inside TLS.
         let mut answer = [0];
         socket.read_exact(&mut answer)?;
@@ -149,7 +171,6 @@ enum ServerProof {
 
 impl Login<'_> {
     fn run(mut self) -> Result<(), RequestError> {
-        self.start()?;
         let mut accepted = false;
         loop {
             match self.connection.receive(self.until)? {
@@ -187,20 +208,6 @@ impl Login<'_> {
                 _ => return Err(RequestError::Protocol),
             }
         }
-    }
-
-    fn start(&mut self) -> Result<(), RequestError> {
-        let access = &self.address.access;
-        let mut parameters = vec![
-            ("user", &*access.user),
-            ("database", &*access.database),
-            ("application_name", &*access.application),
-            ("client_encoding", "UTF8"),
-        ];
-        parameters.extend(access.options.as_deref().map(|options| ("options", options)));
-        let mut bytes = BytesMut::new();
-        frontend::startup_message(parameters, &mut bytes).map_err(RequestError::Io)?;
-        self.connection.write(&bytes, self.until)
     }
 
     /// Checks that the settings allow an answer to a request of this kind.

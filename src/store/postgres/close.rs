@@ -48,5 +48,6 @@ impl PostgresBackend {
             drop(self.watched.closed.wait_timeout_while(open, LAST_WORDS, |open| *open > 0));
         }
         self.idle.clear();
+        self.backlog.clear();
     }
 }

@@ -6,17 +6,20 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::PostgresBackend;
 use super::connection::{Connection, QueryResult, Statement, plain};
 use super::error::{RequestError, ServerError};
-use crate::clock::BootInstant;
+use super::{PostgresBackend, lock};
+use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::store::overflow::Access;
 use crate::store::row::requests_key;
 
-/// Returns whether this user has at least half of its connections. Returns as well whether dlock alone has half of them, or
-/// all programs of this user have three quarters.
-const USAGE: &str = "SELECT used * 2 >= most, own * 2 >= most OR used * 4 >= most * 3 FROM \
+/// Returns whether this user has at least half of its connections, and dlock a quarter and more than a few. A holder that
+/// gives up its connection may not get one again, so it does not make room for other programs.
+///
+/// Returns as well whether dlock alone has half of the connections, or all programs of this user have three quarters.
+const USAGE: &str = "SELECT used * 2 >= most AND own * 4 >= most AND own > least(8, most / 2 - 1), \
+     own * 2 >= most OR used * 4 >= most * 3 FROM \
      (SELECT count(*) AS used, count(*) FILTER (WHERE application_name = current_setting('application_name')) AS own \
       FROM pg_stat_activity WHERE usename = current_user) AS used, \
      (SELECT least(current_setting('max_connections')::int, nullif(rolconnlimit, -1)) AS most \
@@ -30,6 +33,11 @@ const IS_BUSY: &str = "SELECT sum(numbackends) * 2 >= least(current_setting('max
 
 /// How long a newcomer waits for the row of a key before it checks whether too few connections are left.
 const NEWCOMER_PATIENCE: Duration = Duration::from_millis(30);
+
+/// How long a holder relies on the finding that holders are many. Up to as much is added at random.
+///
+/// To ask at each heartbeat would cost a busy server a quarter more.
+const CROWDED_SPAN: Duration = Duration::from_secs(5);
 
 impl PostgresBackend {
     /// Locks the row of a key for `change`, and reads its record.
@@ -50,8 +58,7 @@ impl PostgresBackend {
                 Err(failure) if failure.is_locked_out() => {
                     let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], until)?;
                     if is_true(results.first(), 0) && self.has_no_room(until)? {
-                        self.idle.clear();
-                        return Err(RequestError::Server(ServerError::Crowded).unchanged());
+                        return Err(self.make_room());
                     }
                     self.note_row(key, results.last());
                     if let Some(result) = self.join_overflow(key, me, until, change)? {
@@ -64,9 +71,24 @@ impl PostgresBackend {
         self.lock_row(key, is_newcomer, until.left(), until).map(Access::Row)
     }
 
+    /// Closes the connections of a client that may not join a queue, and returns the error for it.
+    pub(super) fn make_room(&self) -> RequestError {
+        // A process that was served may hold another key, and then needs its connection.
+        if !self.was_served.load(Ordering::Relaxed) {
+            self.idle.clear();
+        }
+        RequestError::Server(ServerError::Crowded).unchanged()
+    }
+
     /// Returns whether holders should disconnect between their heartbeats.
     pub(super) fn is_crowded(&self, until: BootInstant) -> Result<bool, RequestError> {
-        usage(|statements| self.execute(statements, until)).map(|(is_half_used, _)| is_half_used)
+        if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
+            return Ok(true);
+        }
+        let (has_many_holders, _) = usage(|statements| self.execute(statements, until))?;
+        *lock(&self.crowded_until) =
+            has_many_holders.then(|| BootInstant::now().after(CROWDED_SPAN + jitter(CROWDED_SPAN)));
+        Ok(has_many_holders)
     }
 
     /// Returns whether further waiters have to try again later.
@@ -74,20 +96,17 @@ impl PostgresBackend {
         usage(|statements| self.execute(statements, until)).map(|(_, has_no_room)| has_no_room)
     }
 
-    /// Returns an error if a change adds `me` to a queue although too few connections are left.
-    pub(super) fn check_room(
+    /// Returns whether a change adds `me` to a queue although too few connections are left.
+    pub(super) fn lacks_room(
         connection: &mut Connection,
         me: Option<LevelId>,
         (before, after): (&Record, &Record),
         until: BootInstant,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         let joins = me.is_some_and(|me| {
             before.standing(me) == LevelState::Gone && matches!(after.standing(me), LevelState::Waiting(_))
         });
-        if joins && usage(|statements| connection.execute(statements, until))?.1 {
-            return Err(RequestError::Server(ServerError::Crowded));
-        }
-        Ok(())
+        Ok(joins && usage(|statements| connection.execute(statements, until))?.1)
     }
 }
 

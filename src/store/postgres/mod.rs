@@ -7,6 +7,7 @@
 
 mod address;
 mod auth;
+mod backlog;
 mod close;
 mod connection;
 mod crowd;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::backlog::Backlog;
 use self::close::WatchedConnections;
 use self::error::RequestError;
 use self::notify::Channels;
@@ -70,6 +72,7 @@ pub struct PostgresBackend {
     /// The time limit of an operation, unless the caller sets another one.
     timeout: Duration,
     idle: Pool<Connection>,
+    backlog: Backlog,
     watched: WatchedConnections,
     /// Commits to which the server has not replied.
     unconfirmed: Mutex<Vec<UnconfirmedCommit>>,
@@ -79,6 +82,8 @@ pub struct PostgresBackend {
     overflow_entries: OwnEntries,
     /// Whether this process may not join a queue, because its user has too few connections left.
     was_refused: AtomicBool,
+    /// Until when a holder relies on its last finding that holders are many.
+    crowded_until: Mutex<Option<BootInstant>>,
     /// Whether the server has answered a change of this process.
     was_served: AtomicBool,
     /// The keys whose rows were locked when this process needed them, and which transactions had used these rows by then.
@@ -107,11 +112,13 @@ impl PostgresBackend {
             creates_tables,
             timeout,
             idle: Pool::default(),
+            backlog: Backlog::default(),
             watched: WatchedConnections::default(),
             unconfirmed: Mutex::default(),
             written: Mutex::default(),
             overflow_entries: OwnEntries::new(schema::MAX_ENTRY),
             was_refused: AtomicBool::new(false),
+            crowded_until: Mutex::default(),
             was_served: AtomicBool::new(false),
             locked_rows: Mutex::default(),
             polling: AtomicBool::new(false),
@@ -136,8 +143,7 @@ impl PostgresBackend {
     }
 
     fn open(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        let credentials = self.credentials.get();
-        Connection::open(&credentials.access, &credentials.tls, until)
+        Connection::open(&self.credentials.get(), &self.backlog, until)
     }
 
     /// Executes statements over an idle connection or a new one.

@@ -138,8 +138,7 @@ impl PostgresBackend {
     ) -> Result<Option<T>, RequestError> {
         if self.was_refused.swap(false, Ordering::Relaxed) && self.has_no_room(until)? {
             // Each second attempt does not lock the row for nothing. The others notice a key that is free now.
-            self.idle.clear();
-            return Err(RequestError::Server(ServerError::Crowded).unchanged());
+            return Err(self.make_room());
         }
         if let Some(result) = self.release_unread(key, me, until, notifies, change)? {
             return Ok(Some(result));
@@ -170,11 +169,14 @@ impl PostgresBackend {
         let mut record = filled.clone();
         let result = change(&mut record, &snapshot.now);
         let was_in_overflow = me.is_some_and(|me| self.overflow_entries.get(key, me).is_some());
-        if !was_in_overflow && let Err(failure) = Self::check_room(&mut connection, me, (&filled, &record), until) {
+        let newcomer = me.filter(|_| !was_in_overflow);
+        let lacks_room = Self::lacks_room(&mut connection, newcomer, (&filled, &record), until);
+        if lacks_room.map_err(|failure| failure.at_server(&server).unchanged())? {
             self.was_refused.store(true, Ordering::Relaxed);
-            // This also frees the connection.
-            self.idle.clear();
-            return Err(failure.at_server(&server).unchanged());
+            if connection.roll_back(until) {
+                self.idle.keep(connection);
+            }
+            return Err(self.make_room().at_server(&server));
         }
         if let Some(me) = me {
             self.join_or_leave_overflow(me, (&filled, &mut record), snapshot.now, &mut overflow);

@@ -5,7 +5,7 @@ mod shared;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
 use nix::sys::signal::{Signal, kill};
@@ -223,6 +223,11 @@ impl Server {
         try_ask(&self.host, sql)
     }
 
+    /// Starts a client that prints a line once it is connected, and then runs the statements of its stdin.
+    pub(crate) fn session(&self) -> Running {
+        Running::start(client(&self.host).args(["-c", "SELECT 1", "-f", "-"]))
+    }
+
     /// Returns a dump of the database as SQL statements.
     pub(crate) fn dump(&self) -> String {
         let dump = program("pg_dump").expect("PostgreSQL includes this program");
@@ -261,11 +266,16 @@ fn ask(host: &str, sql: &str) -> String {
     try_ask(host, sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-fn try_ask(host: &str, sql: &str) -> Result<String, String> {
+fn client(host: &str) -> Command {
     let psql = program("psql").expect("PostgreSQL includes this program");
     let mut psql = command(psql.to_str().expect("its path is UTF-8"));
     psql.args(["-XqAt", "-v", "ON_ERROR_STOP=1", "-h", host, "-p", &PORT.to_string(), "-U", ADMIN, "-d", "postgres"]);
-    let done = finish(psql.args(["-c", sql]).env("PGCONNECT_TIMEOUT", "20"));
+    psql.env("PGCONNECT_TIMEOUT", "20");
+    psql
+}
+
+fn try_ask(host: &str, sql: &str) -> Result<String, String> {
+    let done = finish(client(host).args(["-c", sql]));
     if done.status.success() { Ok(done.stdout.trim_end().to_owned()) } else { Err(done.stderr) }
 }
 

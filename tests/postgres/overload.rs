@@ -1,0 +1,95 @@
+//! A server that has too few connections, or too little time to start new ones.
+
+use std::io::{BufRead as _, BufReader};
+
+use super::lease_end;
+use crate::support::postgres::{Server, has_postgres};
+use crate::support::{Running, Store, wait_for};
+
+#[test]
+fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(Server::start(&["log_connections=on"]));
+    store.run(&["setup"]).is(0, "", "");
+    let connections = || store.postgres().log().matches("connection received").count();
+    for mode in ["prefer", "disable"] {
+        let url = format!("{}?sslmode={mode}", store.postgres().url());
+        let before = connections();
+        store.postgres().freeze();
+        let mut run = Running::start(&mut store.dlock(&["run", "-v", "-S", &url, "k", "--", "true"]));
+        let mut messages = BufReader::new(run.child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
+        assert!(messages.any(|message| message.contains("did not answer in time; trying again")));
+        store.postgres().thaw();
+        assert_eq!(run.finish().status.code(), Some(0));
+        assert_eq!(connections() - before, 1, "{mode}");
+    }
+}
+
+#[test]
+fn holders_keep_their_connections_while_an_application_takes_all_others() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(Server::start(&["max_connections=30"]));
+    store.run(&["setup"]).is(0, "", "");
+    // The application has the user of dlock.
+    let connect = || {
+        let mut client = store.postgres().session();
+        client.read_line().map(|_| client)
+    };
+    let mut monitor = connect().expect("a session");
+    let mut version = || {
+        monitor.write_line("SELECT xmin FROM dlock WHERE key = 'k';");
+        monitor.read_line().expect("a version")
+    };
+    let other = store.hold("z");
+    let mut application: Vec<Running> = std::iter::from_fn(connect).take(20).collect();
+    let holder = store.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
+    // This run holds one key, and finds no room to wait for the other.
+    let both = Running::start(&mut store.dlock(&["run", "--ttl", "6", "a", "--also", "z", "--", "echo", "in"]));
+    wait_for("the first key", || store.status("a")["held"] == true);
+    let (fence, end) = (store.status("a")["fence"].clone(), lease_end(&store));
+    wait_for("a renewal", || lease_end(&store) > end);
+    for _ in 0..5 {
+        let before = version();
+        wait_for("a renewal", || {
+            application.extend(connect());
+            version() != before
+        });
+    }
+    holder.finish().is(7, "", "");
+    for client in application {
+        client.finish();
+    }
+    assert_eq!(store.status("a")["fence"], fence);
+    other.finish().is(0, "", "");
+    both.finish().is(0, "in\n", "");
+}
+
+/// Starts so many runs at once on a server with the usual 100 connections, and checks that all succeed.
+fn all_succeed(count: usize, run: impl Fn(&Store, usize) -> Running) {
+    if has_postgres() {
+        let store = Store::on_own_postgres(Server::start(&["max_connections=100"]));
+        store.run(&["setup"]).is(0, "", "");
+        let runs: Vec<Running> = (0..count).map(|number| run(&store, number)).collect();
+        let failed: Vec<_> = runs.into_iter().map(Running::finish).filter(|done| !done.status.success()).collect();
+        assert!(failed.is_empty(), "{} of {count} failed, the first with {:#?}", failed.len(), failed[0]);
+    }
+}
+
+/// Run this and the next test by hand, on the release build: `tests/run overload:: --ignored --test-threads 1`.
+#[test]
+#[ignore = "the load needs an idle machine"]
+fn two_hundred_holders_keep_short_leases() {
+    all_succeed(200, |store, number| {
+        Running::start(&mut store.dlock(&["run", "--ttl", "6", &number.to_string(), "--", "sleep", "25"]))
+    });
+}
+
+#[test]
+#[ignore = "the load needs an idle machine"]
+fn none_of_nine_hundred_runs_at_once_is_lost() {
+    all_succeed(900, |store, _| Running::start(&mut store.dlock(&["run", "k", "--", "true"])));
+}
