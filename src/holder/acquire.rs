@@ -351,10 +351,7 @@ fn wait_for_key(
                 let error = last_error.insert(earlier_error.unwrap_or(error));
                 if time < MIN_TIMEOUT {
                     thread::sleep(time);
-                    let tried = crowded_since.map_or(store_timeout, |since| {
-                        Duration::from_secs(BootInstant::now().since(since).as_secs()).max(store_timeout)
-                    });
-                    wait.lock().result = Some(Err(timed_out(error, tried)));
+                    wait.lock().result = Some(Err(timed_out(error, time_tried(crowded_since, store_timeout))));
                     return;
                 }
                 refusals = if error.is_temporary() { 0 } else { refusals + 1 };
@@ -368,6 +365,12 @@ fn wait_for_key(
             }
         }
     }
+}
+
+/// Returns for how long dlock has tried a store, which may have had no connection left since some time.
+fn time_tried(crowded_since: Option<BootInstant>, store_timeout: Duration) -> Duration {
+    let seconds = crowded_since.map_or(0, |since| BootInstant::now().since(since).as_secs());
+    Duration::from_secs(seconds).max(store_timeout)
 }
 
 /// Returns the timeout of a request. `time` is how long dlock still tries the store.

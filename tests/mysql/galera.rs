@@ -48,7 +48,9 @@ fn waiters_at_both_nodes_take_turns_and_no_release_is_lost() {
     };
     for round in 0..5 {
         let runs: Vec<Running> = (0..8).map(|number| run(round * 8 + number)).collect();
-        runs.into_iter().for_each(|run| run.finish().is(0, "", ""));
+        for run in runs {
+            run.finish().is(0, "", "");
+        }
     }
     assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     assert_rule!(journal.fences().is_sorted_by(|one, next| one < next), "{:?}", journal.fences());
@@ -76,7 +78,7 @@ fn a_lagging_node_does_not_confirm_a_lease_that_was_taken_away() {
     let mut backup =
         Running::start(second.mysql_client().args(["-e", "FLUSH TABLES WITH READ LOCK; SELECT 1; \\! cat"]));
     backup.read_line().expect("the node is paused");
-    first.run(&["unlock", "k", "--force", "--yes"]).is(0, "", "");
+    first.run(&["unlock", "k", "--force", "--yes"]).says(0, &["was held by a script"]);
     check().says(69, &["did not answer in time"]);
     backup.finish();
     wait_for("the node to catch up", || check().status.code() != Some(69));

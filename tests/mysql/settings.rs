@@ -35,7 +35,9 @@ fn no_default_of_a_session_changes_a_result() {
         let status = store.run(&["status"]).stdout;
         assert!(status.contains("büro") && status.contains('€'), "{setting}: {status}");
         assert_eq!(findings(&store), [""; 0], "{setting}");
-        holders.into_iter().for_each(|holder| holder.finish().is(0, "", ""));
+        for holder in holders {
+            holder.finish().is(0, "", "");
+        }
         waiter.finish().is(0, "in\n", "");
         assert_eq!(store.status("büro")["held"], false, "{setting}");
     }

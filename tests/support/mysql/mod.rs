@@ -120,7 +120,9 @@ impl Server {
         // Without a sync for each commit the tests are faster. They do not cover a crash of the machine.
         let usual = ["innodb-flush-log-at-trx-commit=0", "sync-binlog=0", "innodb-buffer-pool-size=32M"];
         let mut all: Vec<String> = [&usual, settings].concat().into_iter().map(|name| format!("--{name}")).collect();
-        all.iter_mut().for_each(|setting| *setting = setting.replace("$HOST", &host));
+        for setting in &mut all {
+            *setting = setting.replace("$HOST", &host);
+        }
         all.extend([
             format!("--datadir={}", path("data")),
             format!("--socket={}", path("socket")),
