@@ -117,7 +117,8 @@ const FAMILIES: [Family; 14] = [
             // A command that was asked to end and exited with 0 counts here, but not for `--once-per`.
             let exited =
                 |event: &&Event| event.ending.as_ref().is_some_and(|ending| ending.exit == Some(0) && !ending.also);
-            record.events.iter().filter(exited).chain(record.last_success()).map(|event| event.at).max().map(timestamp)
+            let times = record.events.iter().filter(exited).chain(record.last_success()).map(|event| event.at);
+            times.chain(record.secondary_success).max().map(timestamp)
         },
     },
     Family {

@@ -3,17 +3,19 @@
 //! The list of pauses comes first, then the keys that have a record. So a key that is used for the first time meanwhile is
 //! either among them, or its client finds the pause in the list.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::support::paused_keys::{change_all, patterns, select};
 use super::support::{key_filter::KeyFilter, messages};
 use crate::cli;
+use crate::clock::BootInstant;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::message_code::{MessageCode, log_warn};
-use crate::model::{Key, OwnerInfo, Pause};
-use crate::store::{OpenMode, Store, StoreError};
+use crate::model::{Key, Pause, Record};
+use crate::store::{Inspected, OpenMode, Store, StoreError};
 
 /// Pauses keys. Their present holders go on.
 pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -31,11 +33,13 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
         let new = Pause { lease, since, pattern, left: duration, info: info.clone() };
         let known = earlier.iter().find(|earlier| earlier.pattern == new.pattern);
         let pause = known.map_or(new.clone(), |known| Pause { lease: known.lease, since: known.since, ..new });
-        let listed = super::retry(settings, || store.pause(&Key::pauses(), &pause, None));
+        let end = BootInstant::now().after(duration);
+        let listed =
+            super::retry(settings, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None));
         let (keys, seen) = super::retry(settings, || select(&*store, &pause.pattern))?;
-        let paused = change_all(settings, &keys, |key| store.pause(key, &pause, None));
+        let paused = mark(settings, &*store, &keys, &pause, end);
         result = result.and(listed).and(seen).and(paused);
-        let until = messages::local_time(store.now().after(duration));
+        let until = messages::local_time(store.now().after(end.left()));
         messages::report(MessageCode::Paused, &format!("'{}' is paused until {until}", pause.pattern));
         held.extend(still_held(settings, &*store, &keys)?);
     }
@@ -49,16 +53,26 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
     Ok(ExitStatus::OK)
 }
 
-/// Ends a pause for all keys that it includes.
-pub(super) fn end(settings: &Settings, store: &dyn Store, pause: &Pause, by: &OwnerInfo) -> Result<(), StoreError> {
-    let revoke = |key: &Key| store.revoke(key, &[pause.lease], true, by).map(drop);
-    let (keys, seen) = super::retry(settings, || select(store, &pause.pattern))?;
-    let ended = change_all(settings, &keys, revoke);
-    let removed = super::retry(settings, || revoke(&Key::pauses()));
-    // A client that found the pause in the list meanwhile has paused another key.
-    let (mut later, _) = super::retry(settings, || select(store, &pause.pattern))?;
-    later.retain(|key| keys.binary_search(key).is_err());
-    seen.and(ended).and(removed).and(change_all(settings, &later, revoke))
+/// Pauses these keys until the time `end` of this machine.
+fn mark(
+    settings: &Settings,
+    store: &dyn Store,
+    keys: &[Key],
+    pause: &Pause,
+    end: BootInstant,
+) -> Result<(), StoreError> {
+    let records = super::retry(settings, || store.inspect_all(keys))?;
+    let is_new =
+        |record: &Inspected| record.as_ref().is_ok_and(|record| record.as_ref().is_none_or(Record::may_miss_pauses));
+    let new: BTreeSet<&Key> =
+        keys.iter().zip(&records).filter(|(_, record)| is_new(record)).map(|(key, _)| key).collect();
+    change_all(settings, keys, |key| {
+        // Once a record has a pause, clients no longer look for others in the list.
+        if new.contains(key) {
+            pauses::apply(store, key, None)?;
+        }
+        store.pause(key, &Pause { left: end.left(), ..pause.clone() }, None)
+    })
 }
 
 /// Returns the keys that are held by a run or a script.
@@ -66,6 +80,6 @@ fn still_held(settings: &Settings, store: &dyn Store, keys: &[Key]) -> Result<Ve
     // A record that cannot be read only causes a warning here.
     let filter = KeyFilter::Every { prefix: String::new(), free: true };
     let read = super::retry(settings, || filter.read_keys(store, keys))?;
-    let is_held = |record: &crate::model::Record| record.holders.iter().any(|holder| !holder.is_cooling());
+    let is_held = |record: &Record| record.holders.iter().any(|holder| !holder.is_cooling());
     Ok(read.records.into_iter().filter(is_held).map(|record| record.key).collect())
 }

@@ -104,7 +104,7 @@ impl SharedWait {
 /// returns `None` if the wait would never end.
 ///
 /// The caller needs the key together with the leases in `held`. If one of them is lost, the wait ends like one that timed
-/// out, and [`LeaseSet::lost`] returns its key.
+/// out, and [`LeaseSet::lost`] returns its key. So it does if one of their keys is paused.
 ///
 /// # Errors
 /// [`StoreError`] if the store did not answer.
@@ -164,6 +164,9 @@ pub fn acquire(
                 drop(state);
                 if let Some(result) = result {
                     return finish_wait(store, key, request, result);
+                }
+                if held.is_paused() {
+                    wait_until = Some(started);
                 }
             }
             Woken::Event(Event::Signal(signal @ (Signal::SIGWINCH | Signal::SIGCONT | Signal::SIGTSTP))) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Lease;
 use super::heartbeat::Heartbeat;
+use super::pause_watch::PauseWatch;
 use crate::event::Event;
 use crate::event_loop::EventLoop;
 use crate::joint_deadline::{JointDeadline, LeaseNumber};
@@ -28,13 +29,16 @@ pub struct LeaseSet {
     kept: usize,
     deadlines: JointDeadline,
     lost: Option<LeaseNumber>,
+    pause_watch: Option<PauseWatch>,
+    is_paused: bool,
 }
 
 impl LeaseSet {
     /// Creates a set without leases.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, leases: Vec::new(), kept: 0, deadlines: JointDeadline::default(), lost: None }
+        let deadlines = JointDeadline::default();
+        Self { store, leases: Vec::new(), kept: 0, deadlines, lost: None, pause_watch: None, is_paused: false }
     }
 
     /// Returns the store of the leases.
@@ -114,6 +118,20 @@ impl LeaseSet {
         self.lost.and_then(|lease| self.key_of(lease))
     }
 
+    /// Begins to look for a pause of the present keys, while the caller waits for another one.
+    pub(crate) fn watch_pauses(&mut self, events: &EventLoop) -> io::Result<()> {
+        let keys: Vec<Key> = self.leases.iter().filter(|lease| lease.is_new()).map(|lease| lease.key.clone()).collect();
+        if !keys.is_empty() {
+            self.pause_watch = Some(PauseWatch::start(Arc::clone(&self.store), keys, events.sender())?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a key was paused before the set was complete. A key of an enclosing run does not count.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused || self.pause_watch.as_ref().is_some_and(PauseWatch::is_paused)
+    }
+
     /// Asks the store for the leases that were acquired before the last one. [`LeaseSet::lost`] returns the result.
     ///
     /// A heartbeat may not have noticed yet that its lease was lost during the wait for the next key.
@@ -121,10 +139,13 @@ impl LeaseSet {
     /// # Errors
     /// [`StoreError`] if the store does not answer, or cannot read a record.
     pub fn check_earlier(&mut self) -> Result<(), StoreError> {
+        self.pause_watch = None;
         let Some((_, earlier @ [_, ..])) = self.leases.split_last() else { return Ok(()) };
         let keys: Vec<Key> = earlier.iter().map(|lease| lease.key.clone()).collect();
         for (lease, record) in earlier.iter().zip(self.store.inspect_all(&keys)?) {
-            let state = record?.map_or(LevelState::Gone, |record| record.standing(lease.level));
+            let record = record?;
+            self.is_paused |= lease.is_new() && record.as_ref().is_some_and(|record| record.pauses().next().is_some());
+            let state = record.map_or(LevelState::Gone, |record| record.standing(lease.level));
             if state != (LevelState::Holding { revoked: false }) {
                 self.lost.get_or_insert(lease.number);
             }

@@ -3,6 +3,7 @@
 mod acquire;
 mod heartbeat;
 mod lease_set;
+mod pause_watch;
 pub mod pauses;
 mod requester;
 
@@ -171,6 +172,11 @@ impl Lease {
         self.level
     }
 
+    /// Returns whether this process has begun the lease, and not entered that of an enclosing run.
+    fn is_new(&self) -> bool {
+        self.level == self.id
+    }
+
     /// Returns the fencing token of the lease.
     #[must_use]
     pub const fn fence(&self) -> Fence {
@@ -240,7 +246,7 @@ impl Lease {
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
         self.is_ending.store(true, Ordering::Relaxed);
         // A short lease soon ends by itself.
-        let timeouts = if ending.is_some_and(|ending| ending.once_per && ending.is_success()) {
+        let timeouts = if ending.is_some_and(CommandExit::must_be_recorded) {
             (self.ttl.max(RELEASE_TIMEOUT), self.ttl.max(RELEASE_TIMEOUT))
         } else if has_failed {
             (RELEASE_ATTEMPT_TIMEOUT, RELEASE_ATTEMPT_TIMEOUT)
@@ -280,6 +286,8 @@ fn release_within(
     let mut attempt_timeout = RELEASE_ATTEMPT_TIMEOUT;
     let mut maybe_released = false;
     let mut outage = None;
+    let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
+    let mut refusals = 0;
     loop {
         let sent = BootInstant::now();
         let result = store.release(key, level, ending.cloned(), attempt_timeout.min(until.left()));
@@ -305,8 +313,14 @@ fn release_within(
                 outage = Some(error);
                 backoff(MAX_BACKOFF / 4);
             }
-            // An earlier attempt without an answer has released the level.
-            Ok(Released::NotYours) if maybe_released => return Ok(Released::Freed),
+            // A renewal is repeated after any error, too.
+            Err(error) if must_be_recorded && store.capabilities().beats && until.left() > MAX_BACKOFF => {
+                outage = Some(error);
+                refusals += 1;
+                backoff(backoff_after_refusals(refusals).min(until.left() / 2));
+            }
+            // An earlier attempt without an answer has released the level. The store itself would know that of a success.
+            Ok(Released::NotYours) if maybe_released && !must_be_recorded => return Ok(Released::Freed),
             // The lease existed when the store became unreachable, and has ended since.
             Ok(Released::NotYours) if ending.is_some() => return outage.map_or(Ok(Released::NotYours), Err),
             result => return result,

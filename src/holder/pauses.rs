@@ -4,8 +4,13 @@
 //! new key looks for a pause that includes it. If the list of pauses cannot be read, the client keeps the key: a lock must
 //! not depend on more than its own record.
 
+use std::cmp::Reverse;
+
 use crate::message_code::log_info;
-use crate::model::{AcquireRequest, AcquireResult, Key, LevelId, OwnerInfo, Pause, Record, matches};
+use crate::model::{
+    AcquireRequest, AcquireResult, Event, EventKind, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Timestamp,
+    matches,
+};
 use crate::store::{Store, StoreError};
 
 /// Returns the pauses that are in force.
@@ -13,7 +18,11 @@ use crate::store::{Store, StoreError};
 /// # Errors
 /// [`StoreError`] if the store does not answer.
 pub fn list(store: &dyn Store) -> Result<Vec<Pause>, StoreError> {
-    Ok(in_force(store, store.inspect(&Key::pauses())?.as_ref()))
+    let mut pauses: Vec<Pause> =
+        store.inspect_all_pauses()?.iter().flat_map(|list| in_force(store, Some(list))).collect();
+    pauses.sort_by_key(|pause| (pause.since, pause.lease));
+    pauses.dedup_by_key(|pause| pause.lease);
+    Ok(pauses)
 }
 
 fn in_force(store: &dyn Store, list: Option<&Record>) -> Vec<Pause> {
@@ -40,30 +49,60 @@ pub(super) fn heed(
     Ok(is_paused.unwrap_or_default())
 }
 
-/// Pauses a key that no run has used yet, if a pause includes it. Returns whether that is so, or `None` if the list of
-/// pauses cannot be read.
+/// Gives a key that no run has used yet all pauses that include it. Returns whether there are any, or `None` if the list
+/// of pauses cannot be read.
 ///
 /// `instead_of` is a level that holds the key and gives it back.
 ///
 /// # Errors
 /// [`StoreError`]: it is unknown whether the key is paused.
-pub(super) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId>) -> Result<Option<bool>, StoreError> {
-    let read = || store.inspect_pauses(key).map(|list| in_force(store, list.as_ref()));
-    let pauses = match read() {
+pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId>) -> Result<Option<bool>, StoreError> {
+    let read = || {
+        let mut pauses = in_force(store, store.inspect_pauses(key)?.as_ref());
+        pauses.retain(|pause| matches(&pause.pattern, key));
+        // After the first one, other clients rely on the record. This process may die before the next.
+        pauses.sort_by_key(|pause| Reverse(pause.left));
+        Ok::<_, StoreError>(pauses)
+    };
+    let mut listed = match read() {
+        Ok(pauses) if pauses.is_empty() => return Ok(Some(false)),
         Ok(pauses) => pauses,
         Err(error) => {
             log_info!(NotNotified, "cannot check whether '{key}' is paused: {error}");
             return Ok(None);
         }
     };
-    let mut is_paused = false;
-    for pause in pauses.iter().filter(|pause| matches(&pause.pattern, key)) {
-        store.pause(key, pause, instead_of.take())?;
-        is_paused = true;
-        // A pause that has ended meanwhile was not ended for this key.
-        if read()?.iter().all(|other| other.lease != pause.lease) {
-            store.revoke(key, &[pause.lease], true, &OwnerInfo::default())?;
-        }
+    let record = || store.inspect_head(key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
+    let before = record()?;
+    // A grant knows better than the record whether it may have missed a pause.
+    if instead_of.is_none() && !before.may_miss_pauses() {
+        return Ok(Some(false));
     }
-    Ok(Some(is_paused))
+    let mut applied: Vec<LeaseId> = Vec::new();
+    // A pause that begins meanwhile may not find the record.
+    while let Some(pause) =
+        listed.iter().find(|pause| !applied.contains(&pause.lease) && !before.was_resumed(pause.lease))
+    {
+        store.pause(key, pause, instead_of.take())?;
+        applied.push(pause.lease);
+        listed = read()?;
+    }
+    if applied.is_empty() {
+        return Ok(Some(false));
+    }
+    // A pause that has ended meanwhile, or that the key was taken out of, may have come back by this call.
+    let after = record()?;
+    applied.retain(|lease| {
+        listed.iter().all(|pause| pause.lease != *lease) || resumed_at(&after, *lease) > resumed_at(&before, *lease)
+    });
+    if !applied.is_empty() {
+        store.revoke(key, &applied, true, &OwnerInfo::default())?;
+    }
+    Ok(Some(true))
+}
+
+/// Returns when a pause was last ended for a key.
+fn resumed_at(record: &Record, pause: LeaseId) -> Option<Timestamp> {
+    let is_end = |event: &&Event| event.kind == EventKind::Resumed && event.lease == pause.short();
+    record.interventions.iter().rfind(is_end).map(|event| event.at)
 }

@@ -39,6 +39,11 @@ impl CommandExit {
     pub fn is_success(&self) -> bool {
         self.exit == Some(0) && !self.stopped && !self.also
     }
+
+    /// Returns whether this is a success on which later runs with `--once-per` depend.
+    pub(crate) fn must_be_recorded(&self) -> bool {
+        self.once_per && self.is_success()
+    }
 }
 
 /// The kinds of events.
@@ -91,6 +96,9 @@ pub struct Event {
     /// Whether the lease was given back before it was used, because the key was paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
+    /// Whether `ending` is not that of the key's job: the lease was not exclusive, or a nested run has reported it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) secondary: bool,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -122,10 +130,10 @@ impl EventKind {
 }
 
 impl Event {
-    /// Returns whether a command has succeeded, and held the key until its end.
+    /// Returns whether the job of the key has succeeded, and held the key until its end.
     #[must_use]
     pub fn is_success(&self) -> bool {
-        self.kind == EventKind::Released && self.ending.as_ref().is_some_and(CommandExit::is_success)
+        self.kind == EventKind::Released && !self.secondary && self.ending.as_ref().is_some_and(CommandExit::is_success)
     }
 
     pub(super) fn by(self, by: &OwnerInfo) -> Self {

@@ -164,6 +164,7 @@ impl Record {
             revoked: false,
             info: request.info.clone(),
             pause: None,
+            ending: None,
             unknown: serde_json::Map::new(),
         };
         self.counters.grants += 1;
@@ -244,7 +245,8 @@ impl Record {
 
     /// Removes a waiter from the queue, or a level from its lease. The end of the last level ends the lease.
     ///
-    /// `ending` is `None` if no command was run. The minimum hold time then does not apply.
+    /// `ending` is `None` if no command was run. The minimum hold time then does not apply. A repeated release of a success
+    /// for `--once-per` returns [`Released::Freed`].
     pub fn release(&mut self, clock: &dyn Clock, level: LevelId, mut ending: Option<CommandExit>) -> Released {
         self.prune(clock, None);
         let pauses_seen = ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.pauses_seen));
@@ -267,18 +269,15 @@ impl Record {
         }
         let Some(index) = self.holders.iter().position(|holder| holder.levels.iter().any(|level| level.id == id))
         else {
-            return Released::NotYours;
+            return if self.has_recorded(id, ending.as_ref()) { Released::Freed } else { Released::NotYours };
         };
-        let holder = &mut self.holders[index];
-        holder.levels.retain(|level| level.id != id);
+        self.holders[index].levels.retain(|level| level.id != id);
+        let event = self.note_ending(now, index, id, ending);
+        let holder = &self.holders[index];
         if !holder.levels.is_empty() {
             return Released::Left;
         }
-        let cooling = ending.is_some() && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
-        let event = holder.event(EventKind::Released, now, now.since(holder.granted_at), ending);
-        if event.is_success() {
-            self.success = Some(event.clone());
-        }
+        let cooling = event.ending.is_some() && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
         if keep_event {
             self.push_event(event);
         }

@@ -16,6 +16,7 @@ mod pause;
 mod record;
 mod refusal;
 mod request;
+mod success;
 mod timestamp;
 
 pub use self::event_log::EventLog;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::history::EventKind;
+use super::history::{Event, EventKind};
 use super::owner::OwnerInfo;
 use super::record::{Holder, Record, Unknown};
 use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
@@ -54,6 +54,7 @@ impl Record {
                 revoked: false,
                 info: pause.info.clone(),
                 pause: Some(pause.pattern.clone()),
+                ending: None,
                 unknown: Unknown::new(),
             };
             // Redis has the holders in the order of their fences.
@@ -77,6 +78,17 @@ impl Record {
     #[must_use]
     pub fn may_miss_pauses(&self) -> bool {
         !self.pauses_seen && self.key != Key::pauses()
+    }
+
+    /// Returns the last time that a pause was begun, changed or ended for this key.
+    pub(crate) fn last_intervention(&self, pause: LeaseId) -> Option<&Event> {
+        let short = pause.short();
+        self.interventions.iter().rfind(|event| event.lease == short)
+    }
+
+    /// Returns whether the key was taken out of a pause.
+    pub(crate) fn was_resumed(&self, pause: LeaseId) -> bool {
+        self.last_intervention(pause).is_some_and(|event| event.kind == EventKind::Resumed)
     }
 
     /// Returns the additional holders of a paused key, one for each pause.

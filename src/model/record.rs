@@ -54,9 +54,12 @@ pub struct Record {
     pub events: EventLog,
     /// Statistics since the record was created.
     pub counters: Counters,
-    /// The release of the last run whose command succeeded. Older versions keep it, but only note their own in `events`.
+    /// The release of the last job that succeeded. Older versions keep it, but only note their own in `events`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) success: Option<Event>,
+    /// When a command that was not the key's job last succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secondary_success: Option<Timestamp>,
     /// The last [`MAX_INTERVENTIONS`] unlocks and pauses, oldest first. Runs push them out of `events`, but not from here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub interventions: Vec<Event>,
@@ -117,6 +120,9 @@ pub struct Holder {
     /// The pattern of the keys that are paused, if this is no lease but a pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<String>,
+    /// How the outermost run has ended, while nested ones go on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ending: Option<CommandExit>,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -203,6 +209,7 @@ impl Record {
             events: EventLog::default(),
             counters: Counters::default(),
             success: None,
+            secondary_success: None,
             interventions: Vec::new(),
             refused: Vec::new(),
             pauses_seen: false,
@@ -301,20 +308,6 @@ impl Record {
         self.events.iter().skip(last_known.map_or(0, |index| index + 1)).filter(move |event| event.at >= since)
     }
 
-    /// Returns the release of the last run whose command succeeded.
-    #[must_use]
-    pub fn last_success(&self) -> Option<&Event> {
-        let released = self.events.iter().filter(|event| event.is_success());
-        // Fences rise, even if the clock is set back.
-        released.chain(&self.success).max_by_key(|event| event.fence)
-    }
-
-    /// Replaces the success that is kept besides the events.
-    #[cfg(feature = "redis")]
-    pub(crate) fn keep_success(&mut self, success: Option<Event>) {
-        self.success = success;
-    }
-
     /// Returns the user who unlocked this lease, or `None` if the record has no such event.
     #[must_use]
     pub fn unlocked_by(&self, lease: LeaseId) -> Option<&OwnerInfo> {
@@ -370,8 +363,8 @@ impl Record {
     /// Other records only describe processes, which do not survive it either.
     #[must_use]
     pub fn must_last(&self) -> bool {
-        let is_awaited =
-            |success: &Event| success.ending.as_ref().is_some_and(|ending| ending.once_per && self.holders.is_empty());
+        let is_over = self.holders.iter().all(|holder| holder.ending.is_some());
+        let is_awaited = |success: &Event| is_over && success.ending.as_ref().is_some_and(|ending| ending.once_per);
         self.is_timed() || !self.passed.is_none() || self.success.as_ref().is_some_and(is_awaited)
     }
 
@@ -440,6 +433,7 @@ impl Holder {
             ending,
             by: None,
             withdrawn: false,
+            secondary: false,
             unknown: Unknown::new(),
         }
     }

@@ -138,6 +138,10 @@ impl Store for RefreshingStore {
         self.request(|store| store.inspect_pauses(key))
     }
 
+    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
+        self.request(|store| store.inspect_all_pauses())
+    }
+
     fn now(&self) -> Timestamp {
         self.store.now()
     }

@@ -167,6 +167,14 @@ pub trait Store: Send + Sync {
         self.inspect(&Key::pauses())
     }
 
+    /// Returns all copies of the record of [`Key::pauses`] that can be read. They differ if a server has missed a change.
+    ///
+    /// # Errors
+    /// [`StoreError`] if none can be read.
+    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
+        Ok(self.inspect(&Key::pauses())?.into_iter().collect())
+    }
+
     /// Returns the store's time as far as this process knows it.
     ///
     /// It serves to display ages. The store itself decides when a lease ends.

@@ -210,7 +210,7 @@ fn report_release(
     match result {
         Ok(Released::NotYours) => {}
         Ok(_) => log_info!(Released, "released '{key}'"),
-        Err(error) if ending.is_some_and(|exit| exit.once_per && exit.is_success()) => {
+        Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
             log_error!(NotReleased, "cannot record the success of '{key}', so the next run repeats it: {error}");
         }
         Err(error) => {

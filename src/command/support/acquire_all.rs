@@ -34,12 +34,14 @@ enum Attempt {
     GaveUp(ExitStatus),
     /// This key was lost before the others were granted.
     Lost(Key),
+    /// A key was paused before the others were granted.
+    Paused,
 }
 
 impl Acquisition<'_> {
     /// Waits for all keys. Returns their leases, or the exit status if a key could not be acquired.
     ///
-    /// If a key is lost while dlock waits for another one, it releases all keys and starts again.
+    /// If a key is lost or paused while dlock waits for another one, it releases all keys and starts again.
     pub(super) fn acquire_all(
         &self,
         events: &mut EventLoop,
@@ -55,6 +57,10 @@ impl Acquisition<'_> {
                 }
                 Ok(Attempt::Lost(key)) => {
                     log_warn!(Waiting, "lost '{key}' while waiting for another key; acquiring all keys again");
+                    acquire::release_each(&mut leases, &|_| None, false);
+                }
+                Ok(Attempt::Paused) => {
+                    log_info!(Waiting, "a key was paused while waiting for another one; acquiring all keys again");
                     acquire::release_each(&mut leases, &|_| None, false);
                 }
                 Ok(Attempt::GaveUp(status)) => {
@@ -83,6 +89,7 @@ impl Acquisition<'_> {
         };
         for key in self.plan.keys() {
             keep(leases, events)?;
+            leases.watch_pauses(events).map_err(|error| ExitError::os("cannot look for pauses", &error))?;
             let attempt = self.acquire_key(key, leases, wait_until, events, report)?;
             if !matches!(attempt, Attempt::Granted) {
                 return Ok(attempt);
@@ -91,6 +98,9 @@ impl Acquisition<'_> {
         retry(self.settings, || leases.check_earlier())?;
         if let Some(key) = leases.lost() {
             return Ok(Attempt::Lost(key.clone()));
+        }
+        if leases.is_paused() {
+            return Ok(Attempt::Paused);
         }
         if self.plan.also.is_empty() || self.plan.terms.min_hold.is_zero() {
             return Ok(Attempt::Granted);
@@ -154,6 +164,7 @@ impl Acquisition<'_> {
                 Attempt::GaveUp(ExitStatus::Signal(signal as i32))
             }
             (_, Some(lost)) => Attempt::Lost(lost.clone()),
+            (Acquired::Busy(..), None) if leases.is_paused() => Attempt::Paused,
             (Acquired::Busy(holders, waiting), None) => {
                 let (status, message) = acquire::report_busy(&terms, self.settings, store, &holders, waiting);
                 report.set_holders(&holders, store.now());

@@ -100,7 +100,8 @@ impl KeyFilter {
         let list = store.inspect(&Key::pauses())?;
         for pause in list.iter().flat_map(Record::pauses) {
             let pattern = pause.pause.as_deref().unwrap_or_default();
-            for record in new.iter_mut().filter(|record| matches(pattern, &record.key)) {
+            let lacks = |record: &Record| record.hold(pause.lease).is_none() && !record.was_resumed(pause.lease);
+            for record in new.iter_mut().filter(|record| matches(pattern, &record.key) && lacks(record)) {
                 record.holders.push(pause.clone());
             }
         }

@@ -97,12 +97,14 @@ impl FileBackend {
             return Ok(());
         }
         // The fence contains the time of the last hold, also if the clock was wrong when the file was written.
-        let held_at = i64::try_from(record.fence.0).unwrap_or(i64::MAX);
+        // A key that was taken out of a pause needs its record for that, even if it was never held.
+        let used_at = record.interventions.last().map_or(0, |event| event.at.micros()).max(record.fence.0);
+        let used_at = i64::try_from(used_at).unwrap_or(i64::MAX);
         if record != snapshot.record || !page.is_first() {
             // The next day continues with this page, which is in the first slot then.
             let generation = (page.generation + 1).next_multiple_of(2);
             format::write(file, &Page { generation, record: record.encode(), ..page }).map_err(error)
-        } else if wall_clock() - held_at > micros(kept) {
+        } else if wall_clock() - used_at > micros(kept) {
             self.directory.delete(&self.directory.file_name(key)).map_err(error)
         } else if metadata.len() > format::SLOT_SIZE && self.directory.free_space() > MIN_FREE {
             format::cut(file, &page).map_err(error)

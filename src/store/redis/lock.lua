@@ -202,13 +202,14 @@ local function count(what) counts[what] = (counts[what] or tonumber(fields[what]
 -- Returns the user's data without the process, which matters only as long as it holds the key.
 local function without_process(info) return (info:gsub(',"process":"[^"]*"', '')) end
 
-local function event(kind, hold, micros, ending, by, at)
+local function event(kind, hold, micros, ending, by, at, secondary)
   return cjson.encode({at = int(at or now), kind = kind, lease = hold.lease:sub(1, 8), fence = hold.fence,
-    info = without_process(hold.info), micros = int(math.max(micros, 0)), ending = ending, by = by})
+    info = without_process(hold.info), micros = int(math.max(micros, 0)), ending = ending, by = by,
+    secondary = secondary or nil})
 end
 
-local function note(kind, hold, since, ending, by, at)
-  noted[#noted + 1] = event(kind, hold, (at or now) - tonumber(since), ending, by, at)
+local function note(kind, hold, since, by, at)
+  noted[#noted + 1] = event(kind, hold, (at or now) - tonumber(since), nil, by, at)
 end
 
 -- Keeps an unlock or a pause apart from the events, which later runs push out.
@@ -319,7 +320,7 @@ local function prune(caller)
       if not was_cooling then count('expiries') end
       if not (was_cooling and (kept or hold.pause)) then
         -- The hold may have ended long before this call.
-        note(was_cooling and 'cooled' or 'expired', hold, hold.granted_at, nil, nil, math.min(last, now))
+        note(was_cooling and 'cooled' or 'expired', hold, hold.granted_at, nil, math.min(last, now))
       end
       if kept then at = at + 1 else finish(at) end
     end
@@ -343,9 +344,11 @@ local function start_of(other) return record:sub(1, -#(stem(key) .. 'record') - 
 
 -- Returns 1 if a pause may include this key although its record does not say so.
 --
--- In a cluster, the list of pauses is on another node. A user may also lack access to it.
+-- In a cluster, the list of pauses is on another node. A user may also lack access to it. A node of a quorum may have
+-- lost it.
 local function may_be_paused()
   if fields.pauses_seen then return 0 end
+  if node then return 1 end
   local list = redis.pcall('HGETALL', start_of('dlock:pauses') .. 'record')
   if list.err then return 1 end
   for at = 1, #list, 2 do
@@ -503,10 +506,37 @@ local function renew(id, ttl)
   return {'until', level['until']}
 end
 
+local function is_success(ending)
+  local done = ending and cjson.decode(ending)
+  return done and done.exit == 0 and not done.stopped and not done.also
+end
+
+-- Notes how a level has ended, as in src/model/success.rs. Returns the event for the end of its lease, and its ending.
+local function note_ending(hold, id, own)
+  local is_outermost, ending = id == hold.lease, hold.ending or own
+  local is_job = hold.mode == 'exclusive' and (is_outermost or hold.ending)
+  if is_outermost and #hold.levels > 0 then hold.ending = ending end
+  local secondary = not is_job and is_success(ending)
+  local text = event('released', hold, now - tonumber(hold.granted_at), ending, nil, nil, secondary)
+  if is_outermost and is_job and is_success(own) then
+    changed.success = text
+  elseif secondary and #hold.levels == 0 then
+    changed.secondary_success = now
+  end
+  return text, ending
+end
+
 -- Leaves the queue, or removes one level. Removing the last level ends the hold.
-local function release(id, ending)
+local function release(id, own)
+  own = own ~= '' and own or nil
   local hold, at, _, place = find_level(id)
   if not hold then
+    local recorded = fields.success and is_success(own) and cjson.decode(own).once_per and cjson.decode(fields.success)
+    if recorded and recorded.lease == id:sub(1, 8) then
+      -- Write the success again, so that a WAIT after this call covers it.
+      changed.success = fields.success
+      return {'freed'}
+    end
     if not call('ZSCORE', queue, id) then return {'not yours'} end
     leave_queue(id)
     return {'unqueued'}
@@ -514,12 +544,11 @@ local function release(id, ending)
   table.remove(hold.levels, place)
   changed['h:' .. hold.lease] = hold
   if hold.revoked then call('DEL', wake .. id) end
+  local text, ending = note_ending(hold, id, own)
   if #hold.levels > 0 then return {'left'} end
-  note('released', hold, hold.granted_at, ending ~= '' and ending or nil)
-  local done = ending ~= '' and cjson.decode(ending)
-  if done and done.exit == 0 and not done.stopped and not done.also then changed.success = noted[#noted] end
+  noted[#noted + 1] = text
   -- Without an exit status no command ran, so there is no reason to keep the key taken for the minimum hold time.
-  if ending ~= '' and is_before(hold.hold_until) and not hold.revoked then return {'cooling'} end
+  if ending and is_before(hold.hold_until) and not hold.revoked then return {'cooling'} end
   finish(at)
   return {'freed'}
 end
@@ -560,7 +589,7 @@ local function unlock(force, by, first)
         if hold.pause then
           note_intervention(event('resumed', hold, now - tonumber(hold.granted_at), nil, by))
         else
-          note('evicted', hold, hold.granted_at, nil, by)
+          note('evicted', hold, hold.granted_at, by)
           note_intervention(noted[#noted])
           count('evictions')
         end
@@ -570,7 +599,7 @@ local function unlock(force, by, first)
         if not hold.revoked then
           hold.revoked = true
           changed['h:' .. lease] = hold
-          note('revoked', hold, hold.granted_at, nil, by)
+          note('revoked', hold, hold.granted_at, by)
           note_intervention(noted[#noted])
         end
         told = told + 1
@@ -811,8 +840,15 @@ local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil
 local last = int(last_end())
 
 -- Update the indexes before the record. If the server refuses one of these commands, no lease is left behind.
-if answer[1] == 'granted' or answer[1] == 'until' then
-  if call('ZADD', index, last, key) == 1 then call('ZREMRANGEBYSCORE', index, '-inf', int(now - KEPT * 1000000)) end
+if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
+  if call('ZADD', index, last, key) == 1 then
+    call('ZREMRANGEBYSCORE', index, '-inf', int(now - KEPT * 1000000))
+    -- A pause finds its keys in the index, which may have lost this one before its record.
+    if answer[1] == 'granted' and fields.pauses_seen then
+      fields.pauses_seen, gone[#gone + 1] = nil, 'pauses_seen'
+      answer[5] = may_be_paused()
+    end
+  end
   call('EXPIRE', index, KEPT)
 end
 if volatile or #gone > 0 or next(changed) then

@@ -16,7 +16,7 @@ use crate::store::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepRe
 const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 
 /// The fields of a record that exist while the key is free.
-const KEPT_FIELDS: [&str; 10] = [
+const KEPT_FIELDS: [&str; 11] = [
     "fence",
     "layout",
     "last_ticket",
@@ -24,6 +24,7 @@ const KEPT_FIELDS: [&str; 10] = [
     "expiries",
     "evictions",
     "success",
+    "secondary_success",
     "refused",
     "interventions",
     "pauses_seen",

@@ -359,8 +359,11 @@ impl Store for RedisStore {
         within: Duration,
     ) -> Result<Released, StoreError> {
         let pauses_seen = if ending.as_ref().is_some_and(|ending| ending.pauses_seen) { "1" } else { "" };
+        let replicas =
+            if ending.as_ref().is_some_and(CommandExit::must_be_recorded) { self.address.replicas } else { 0 };
         let ending = ending.map_or_else(String::new, |ending| json!(ending).to_string());
-        let reply = self.run_script(key, "release", &[&level.secret(), &ending, pauses_seen], within);
+        let reply =
+            self.run_script_for(None, replicas, key, "release", &[&level.secret(), &ending, pauses_seen], within);
         // Do this after the release, which records the exit status. This only ends what a late request may still be
         // granted.
         self.cancel_unanswered(key, level, "release");

@@ -213,6 +213,7 @@ impl Reply {
             "queue": queue,
             "events": events,
             "success": success,
+            "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,
             "refused": refused,
             "interventions": interventions,
             "pauses_seen": fields.contains_key("pauses_seen"),
@@ -290,10 +291,11 @@ fn parse_number(number: &str) -> Result<Json, RequestError> {
     number.parse::<u64>().map(Json::from).map_err(|_| invalid_record())
 }
 
-/// Returns whether the reply gives something that must not be lost: a lease, an extension or a place in the queue.
+/// Returns whether the reply gives something that must not be lost: a lease, an extension, a place in the queue, or
+/// the end of a job.
 pub(super) fn must_persist(reply: &Value) -> bool {
     let Value::Array(parts) = reply else { return false };
-    matches!(parts.first().and_then(text), Some("granted" | "until" | "queued"))
+    matches!(parts.first().and_then(text), Some("granted" | "until" | "queued" | "freed" | "left" | "cooling"))
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "84666a2b7a4cc164572904f412b66692fbc68d90";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "7aedd8e09b41e312d8c5adeaee6138e5eb7b581f";
 
 #[cfg(test)]
 mod tests {

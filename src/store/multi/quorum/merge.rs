@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::pauses;
 use super::tally::majority;
 use crate::model::{Event, EventKind, Holder, LevelId, MAX_EVENTS, Record, Timestamp, Waiter};
 
@@ -16,10 +17,13 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     records.sort_by_key(|record| std::cmp::Reverse(record.fence));
     let mut merged = records.first()?.clone();
     let may_be_majority = |count: usize| count + silent >= majority(nodes);
-    merged.holders = holders(&records, may_be_majority);
+    merged.holders = pauses::in_force(nodes, &records.iter().collect::<Vec<_>>());
+    merged.holders.extend(holders(&records, may_be_majority));
+    merged.holders.sort_by_key(|holder| holder.pause.is_some());
     merged.queue = queue(&records, &merged.holders);
     merged.events = events(&records, may_be_majority).into();
     merged.keep_success(success(&records));
+    merged.secondary_success = records.iter().filter_map(|record| record.secondary_success).max();
     // Each node has noted most of them, and one of them the latest.
     let last = |events: &Vec<Event>| events.last().map(|event| event.at);
     merged.interventions =
@@ -34,7 +38,7 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
 
 fn holders(records: &[Record], may_be_majority: impl Fn(usize) -> bool) -> Vec<Holder> {
     let mut holders: Vec<(usize, Holder)> = Vec::new();
-    for hold in records.iter().flat_map(|record| &record.holders) {
+    for hold in records.iter().flat_map(|record| &record.holders).filter(|hold| hold.pause.is_none()) {
         match holders.iter_mut().find(|(_, known)| (known.lease, known.fence) == (hold.lease, hold.fence)) {
             Some((count, known)) => {
                 *count += 1;

@@ -7,6 +7,7 @@
 
 mod merge;
 mod node;
+mod pauses;
 mod propose;
 mod tally;
 mod voter;
@@ -129,9 +130,19 @@ impl Quorum {
 
     /// Does the work of [`Store::inspect`], with a timeout.
     fn inspect_within(&self, key: &Key, within: Duration) -> Result<Option<Record>, StoreError> {
-        let asked = key.clone();
-        let records = self.gather(within, move |node, _| node.inspect(&asked))?;
-        Ok(merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect()))
+        Ok(self.merge(key, self.read(key, within)?))
+    }
+
+    /// Returns the records of a key on the nodes that answer.
+    fn read(&self, key: &Key, within: Duration) -> Result<Vec<(usize, Option<Record>)>, StoreError> {
+        let key = key.clone();
+        self.gather(within, move |node, _| node.inspect(&key))
+    }
+
+    /// Merges the records of a key, and corrects the nodes that have other pauses.
+    fn merge(&self, key: &Key, records: Vec<(usize, Option<Record>)>) -> Option<Record> {
+        self.correct_pauses(key, &records);
+        merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect())
     }
 
     /// Returns the error for a missing majority.
@@ -272,6 +283,9 @@ impl Store for Quorum {
     ) -> Result<Released, StoreError> {
         let until = BootInstant::now().after(within);
         let asked = key.clone();
+        // Each majority must know a success that later runs depend on.
+        let must_be_recorded = ending.as_ref().is_some_and(CommandExit::must_be_recorded);
+        let counts = |answer: &Released| !must_be_recorded || *answer != Released::NotYours;
         let mut round = {
             let mut state = self.state();
             state.ended.insert(level);
@@ -286,7 +300,7 @@ impl Store for Quorum {
         };
         let mut count = 0;
         while let Some(answered) = round.next(until) {
-            count += usize::from(answered.1.is_ok());
+            count += usize::from(answered.1.as_ref().is_ok_and(counts));
             collect(answered);
             if count == self.majority() {
                 break;
@@ -295,14 +309,14 @@ impl Store for Quorum {
         if count == self.majority() {
             self.finish_sending(&mut round, level, collect);
         }
-        if answers.len() < self.majority() {
+        let gone = answers.iter().filter(|answer| **answer == Released::NotYours).count();
+        if count < self.majority() && gone < self.majority() {
             errors.extend(timeout_errors(&self.nodes, &round.silent));
             return Err(self.majority_error(errors));
         }
         let is = |answer: Released| answers.contains(&answer);
         let best =
             [Released::Freed, Released::Cooling, Released::Left, Released::Unqueued].into_iter().find(|a| is(*a));
-        let gone = answers.iter().filter(|answer| **answer == Released::NotYours).count();
         Ok(best.filter(|_| gone < self.majority()).unwrap_or(Released::NotYours))
     }
 
@@ -319,6 +333,10 @@ impl Store for Quorum {
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
+        if run.reason == "paused" {
+            // A read gives the pause to nodes that have lost it.
+            [key, &Key::pauses()].into_iter().try_for_each(|key| self.inspect_within(key, within).map(drop))?;
+        }
         let (key, run) = (key.clone(), run.clone());
         self.gather(within, move |node, within| node.note_refusal(&key, &run, within)).map(drop)
     }
@@ -335,7 +353,7 @@ impl Store for Quorum {
         let asked = keys.to_vec();
         let records = self.gather(self.timeout, move |node, _| node.inspect_all(&asked))?;
         let mut columns: Vec<_> = records.into_iter().map(|(index, records)| (index, records.into_iter())).collect();
-        let row = |_| {
+        let row = |key| {
             let row = columns.iter_mut().filter_map(|(index, records)| Some((*index, records.next()?)));
             let (records, errors): (Vec<_>, Vec<_>) = row.partition(|(_, record)| record.is_ok());
             if records.len() < self.majority() {
@@ -343,8 +361,7 @@ impl Store for Quorum {
                     errors.into_iter().filter_map(|(index, error)| Some((index, error.err()?))).collect(),
                 ));
             }
-            let records = records.into_iter().filter_map(|(_, record)| record.ok()).collect();
-            Ok(merge::merge(self.nodes.len(), records))
+            Ok(self.merge(key, records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect()))
         };
         Ok(keys.iter().map(row).collect())
     }

@@ -103,13 +103,24 @@ impl Quorum {
         }
         let mut started = BootInstant::now();
         let mut fence = next_fence(seen);
-        let mut too_low = false;
+        let (mut too_low, mut has_corrected) = (false, false);
         loop {
             let proposal = Some(Proposal { fence, again: false });
             let Some((tally, decision)) = self.vote(key, &AcquireRequest { proposal, ..ask.clone() }, until) else {
                 return Ok(AcquireResult::Refused(Refusal::Lost));
             };
+            // While a node is down, another one that has missed the end of a pause prevents a majority.
+            let may_be_stale = matches!(decision, VoteDecision::Busy(..) | VoteDecision::Queued(_))
+                && !tally.errors.is_empty()
+                && tally.agreed().next().is_some()
+                && !std::mem::replace(&mut has_corrected, true);
+            let has_ended_pause =
+                may_be_stale && self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records));
             match decision {
+                _ if has_ended_pause && until.left() > GRACE => {
+                    self.withdraw_votes(key, ask.level, &tally);
+                    fence = next_fence(fence);
+                }
                 VoteDecision::Won(grant)
                     if Deadline::of_lease(started, ask.ttl.unwrap_or_default()).moment().left().is_zero() =>
                 {

@@ -224,6 +224,14 @@ impl Store for Ring {
         self.or_if_blank(self.node_of(key).inspect(&Key::pauses()), || None)
     }
 
+    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
+        let mut copies = self.ask_all(|node| self.or_if_blank(node.inspect(&Key::pauses()), || None))?;
+        if copies.iter().any(Result::is_ok) {
+            copies.retain(|copy| !copy.as_ref().is_err_and(StoreError::is_temporary));
+        }
+        copies.into_iter().filter_map(Result::transpose).collect()
+    }
+
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
         self.node_of(key).note_refusal(key, run, within)
     }

@@ -1,0 +1,51 @@
+//! Notices that a key is paused while its holder still waits for another key.
+//!
+//! Stores tell a holder only about changes of its own lease. So a thread reads the records from time to time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::Duration;
+use std::{io, thread};
+
+use crate::event::Event;
+use crate::event_loop::EventSender;
+use crate::model::Key;
+use crate::signal;
+use crate::store::Store;
+
+/// The time between two reads.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// A thread that looks for a pause of some keys, until this is dropped.
+pub(super) struct PauseWatch {
+    is_paused: Arc<AtomicBool>,
+    /// Ends the thread when it is dropped.
+    _alive: Sender<()>,
+}
+
+impl PauseWatch {
+    /// Starts the thread. It sends [`Event::Waited`] when it has found a pause.
+    pub(super) fn start(store: Arc<dyn Store>, keys: Vec<Key>, events: EventSender) -> io::Result<Self> {
+        let (alive, dropped) = mpsc::channel();
+        let watch = Self { is_paused: Arc::default(), _alive: alive };
+        let is_paused = Arc::clone(&watch.is_paused);
+        let run = move || {
+            while dropped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+                // An error only delays the news. The records are read again before a command starts.
+                let mut records = keys.iter().filter_map(|key| store.inspect_head(key).ok().flatten());
+                if records.any(|record| record.pauses().next().is_some()) {
+                    is_paused.store(true, Ordering::Relaxed);
+                    return events.send(Event::Waited);
+                }
+            }
+        };
+        signal::with_signals_blocked(|| thread::Builder::new().name("pauses".into()).spawn(run))?;
+        Ok(watch)
+    }
+
+    /// Returns whether one of the keys was paused.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,55 @@
+//! Which run is the job of a key, and when it has last succeeded.
+//!
+//! The job is the outermost run of an exclusive lease. Its result counts from its own end, whenever nested runs end.
+
+use super::history::{CommandExit, Event, EventKind};
+use super::record::Record;
+use super::{LevelId, Mode, Timestamp};
+
+impl Record {
+    /// Returns the release of the last job that succeeded.
+    #[must_use]
+    pub fn last_success(&self) -> Option<&Event> {
+        let released = self.events.iter().filter(|event| event.is_success());
+        // Fences rise, even if the clock is set back.
+        released.chain(&self.success).max_by_key(|event| event.fence)
+    }
+
+    /// Replaces the success that is kept besides the events.
+    #[cfg(feature = "redis")]
+    pub(crate) fn keep_success(&mut self, success: Option<Event>) {
+        self.success = success;
+    }
+
+    /// Notes how a level of the holder at `index` has ended. Returns the event for the end of its lease.
+    pub(super) fn note_ending(
+        &mut self,
+        now: Timestamp,
+        index: usize,
+        level: LevelId,
+        ending: Option<CommandExit>,
+    ) -> Event {
+        let holder = &mut self.holders[index];
+        let is_outermost = level == holder.lease;
+        let (has_succeeded, is_known) = (ending.as_ref().is_some_and(CommandExit::is_success), holder.ending.is_some());
+        let ending = holder.ending.clone().or(ending);
+        if is_outermost && !holder.levels.is_empty() {
+            holder.ending.clone_from(&ending);
+        }
+        let mut event = holder.event(EventKind::Released, now, now.since(holder.granted_at), ending);
+        let is_job = holder.mode == Mode::Exclusive && (is_outermost || is_known);
+        event.secondary = !is_job && event.ending.as_ref().is_some_and(CommandExit::is_success);
+        if has_succeeded && is_outermost && is_job {
+            self.success = Some(event.clone());
+        } else if event.secondary && holder.levels.is_empty() {
+            self.secondary_success = Some(now);
+        }
+        event
+    }
+
+    /// Returns whether a release repeats one that has recorded a success for `--once-per`.
+    pub(super) fn has_recorded(&self, level: LevelId, ending: Option<&CommandExit>) -> bool {
+        ending.is_some_and(CommandExit::must_be_recorded)
+            && self.success.as_ref().is_some_and(|success| success.lease == level.short())
+    }
+}

@@ -1,0 +1,94 @@
+//! Keeps the pauses of a key on all nodes.
+//!
+//! A pause has no heartbeat that would bring it back to a node after a restart. So it counts as long as one node has it and
+//! no node knows of its end, and each client that reads a record corrects the nodes that differ.
+
+use std::time::Duration;
+
+use super::node::Round;
+use super::tally::majority;
+use super::{Quorum, SEND_TIMEOUT};
+use crate::clock::BootInstant;
+use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Record, Timestamp};
+use crate::store::Store as _;
+
+/// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.
+const MIN_LEFT: Duration = Duration::from_secs(1);
+
+/// Returns the pauses that are in force, by the records of the nodes that answered. The quorum has `nodes` nodes.
+pub(super) fn in_force(nodes: usize, records: &[&Record]) -> Vec<Holder> {
+    let mut leases: Vec<LeaseId> = records.iter().flat_map(|record| record.pauses()).map(|pause| pause.lease).collect();
+    leases.sort_unstable();
+    leases.dedup();
+    let mut pauses: Vec<Holder> =
+        leases.into_iter().filter_map(|lease| decide(nodes, records, lease)).cloned().collect();
+    pauses.sort_by_key(|pause| pause.fence);
+    pauses
+}
+
+/// Returns a pause if it is in force. A majority decides that, or else the node that has heard of the pause last.
+fn decide<'a>(nodes: usize, records: &[&'a Record], lease: LeaseId) -> Option<&'a Holder> {
+    let latest = |records: &[&'a Record]| records.iter().copied().max_by_key(|record| last_news(record, lease));
+    let (with, without): (Vec<&Record>, Vec<&Record>) = records.iter().partition(|record| record.hold(lease).is_some());
+    // A node that has lost its data knows nothing. One with a full list of later events may have dropped the end.
+    let knows_of_end =
+        |record: &&&Record| last_news(record, lease).is_some() || record.interventions.len() >= MAX_INTERVENTIONS;
+    if with.len() >= majority(nodes) {
+        latest(&with)?.hold(lease)
+    } else if without.iter().filter(knows_of_end).count() >= majority(nodes) {
+        None
+    } else {
+        latest(records)?.hold(lease)
+    }
+}
+
+/// Returns when a node was last told to begin, change or end a pause.
+fn last_news(record: &Record, lease: LeaseId) -> Option<Timestamp> {
+    record.last_intervention(lease).map(|event| event.at).or(record.hold(lease).map(|pause| pause.granted_at))
+}
+
+impl Quorum {
+    /// Gives the pauses in force to the nodes that lack them, and ends all others. Returns whether it has ended one.
+    ///
+    /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
+    pub(super) fn correct_pauses(&self, key: &Key, seen: &[(usize, Option<Record>)]) -> bool {
+        let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
+        let pauses = in_force(self.nodes.len(), &records);
+        let (mut rounds, mut has_ended) = (Vec::new(), false);
+        let until = BootInstant::now().after(SEND_TIMEOUT);
+        for (index, record) in seen {
+            let now = self.now();
+            let lasts = |pause: &&Holder| pause.hold_until.is_some_and(|end| end.since(now) >= MIN_LEFT);
+            // A node that has heard of the end only now is ahead of the others.
+            let lacks = |pause: &&Holder| {
+                let news = |record: &Record| last_news(record, pause.lease);
+                let is_behind = |own: &Record| records.iter().any(|other| news(other) > news(own));
+                record.as_ref().is_none_or(|own| own.hold(pause.lease).is_none() && is_behind(own))
+            };
+            let missing: Vec<_> =
+                pauses.iter().filter(lasts).filter(lacks).filter_map(|pause| pause.as_pause(now)).collect();
+            let own = record.iter().flat_map(Record::pauses).filter(lasts).map(|pause| pause.lease);
+            let over: Vec<LeaseId> = own.filter(|lease| pauses.iter().all(|pause| pause.lease != *lease)).collect();
+            if missing.is_empty() && over.is_empty() {
+                continue;
+            }
+            has_ended |= !over.is_empty();
+            let (key, by) = (key.clone(), ended_by(&records, &over));
+            rounds.push(Round::begin(&self.nodes, [*index], until, move |node, _| {
+                missing.iter().try_for_each(|pause| node.pause(&key, pause, None))?;
+                if over.is_empty() { Ok(()) } else { node.revoke(&key, &over, true, &by).map(drop) }
+            }));
+        }
+        // The process may exit right after this.
+        for mut round in rounds {
+            round.next(until);
+        }
+        has_ended
+    }
+}
+
+/// Returns the user who has ended one of these pauses, as far as a node knows.
+fn ended_by(records: &[&Record], leases: &[LeaseId]) -> OwnerInfo {
+    let mut users = records.iter().flat_map(|record| leases.iter().filter_map(|lease| record.unlocked_by(*lease)));
+    users.next().cloned().unwrap_or_default()
+}
