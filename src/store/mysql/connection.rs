@@ -1,6 +1,6 @@
 //! A connection to a MySQL or MariaDB server, with statements as text (MySQL, "Command Phase").
 //!
-//! Every operation has a deadline. Several statements take one round trip, except with Galera.
+//! Every operation has a deadline. Several statements take one round trip.
 
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ impl Connection {
         }
     }
 
-    /// Executes statements, and returns the result of each.
+    /// Executes statements in one round trip, and returns the result of each.
     ///
     /// If the server refuses one, it does not execute the following ones.
     pub(super) fn execute(
@@ -128,29 +128,11 @@ impl Connection {
         statements: &[String],
         until: BootInstant,
     ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
-        // Galera may abort a transaction between two statements of one request. It then reports success for the rest, also
-        // for the `COMMIT`.
-        let per_request = if self.is_galera { 1 } else { statements.len().max(1) };
-        let mut all = Vec::with_capacity(statements.len());
-        for statements in statements.chunks(per_request) {
-            if let Some(failure) = self.request(statements, &mut all, until)? {
-                return Ok((all, Some(failure)));
-            }
-        }
-        Ok((all, None))
-    }
-
-    /// Sends statements in one request, and adds their results to `results`. Returns the error if the server refuses one.
-    fn request(
-        &mut self,
-        statements: &[String],
-        results: &mut Vec<QueryResult>,
-        until: BootInstant,
-    ) -> Result<Option<RequestError>, RequestError> {
         // An error does not report whether a transaction is open, but every result before it does.
         let mut state = std::mem::replace(&mut self.state, State::Unusable);
         self.sequence = 0;
         self.write_packet(&[&[QUERY], statements.join("; ").as_bytes()].concat(), until)?;
+        let mut results = Vec::with_capacity(statements.len());
         loop {
             match self.read_result(until) {
                 Ok((result, status)) => {
@@ -158,12 +140,12 @@ impl Connection {
                     state = if status & IN_TRANSACTION == 0 { State::Idle } else { State::InTransaction };
                     if status & MORE_RESULTS == 0 {
                         self.state = state;
-                        return Ok(None);
+                        return Ok((results, None));
                     }
                 }
                 Err(failure @ RequestError::Server(_)) => {
                     self.state = state;
-                    return Ok(Some(failure));
+                    return Ok((results, Some(failure)));
                 }
                 Err(failure) => return Err(failure),
             }

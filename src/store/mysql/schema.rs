@@ -55,21 +55,32 @@ impl Statements {
     ///
     /// The clock and the liveness are read after the row is locked.
     pub(super) fn lock(&self, key: &Key, gate: Option<&str>, patience: Option<u64>) -> Vec<String> {
-        let (Self { records, .. }, name) = (self, literal(key.as_str()));
         let (seconds, wait) = patience.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
         let limits =
             format!("SET SESSION wait_timeout = {IDLE_SECONDS}, innodb_lock_wait_timeout = {}", seconds.max(1));
         let pass =
             gate.map(|gate| format!("SELECT 9223372036854775807 + IF(GET_LOCK('{gate}', {seconds}) <=> 1, 0, 1)"));
-        let read = [
-            // A proxy may have chosen a session with other settings.
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED".into(),
-            "START TRANSACTION READ WRITE".into(),
-            format!("SELECT record, version FROM {records} WHERE name = {name} FOR UPDATE{wait}"),
+        // A proxy may have chosen a session with other settings.
+        let begin = ["SET TRANSACTION ISOLATION LEVEL READ COMMITTED".into(), "START TRANSACTION READ WRITE".into()];
+        [limits]
+            .into_iter()
+            .chain(pass)
+            .chain(begin)
+            .chain(self.read_with(key, &format!(" FOR UPDATE{wait}")))
+            .collect()
+    }
+
+    /// Reads the same as [`Self::lock`], without a lock or a transaction.
+    pub(super) fn read_to_change(&self, key: &Key) -> Vec<String> {
+        self.read_with(key, "").into()
+    }
+
+    fn read_with(&self, key: &Key, lock: &str) -> [String; 3] {
+        [
+            format!("SELECT record, version FROM {} WHERE name = {}{lock}", self.records, literal(key.as_str())),
             format!("SELECT {CLOCK}, CONNECTION_ID(), {READ_ONLY}"),
             self.liveness(key),
-        ];
-        [limits].into_iter().chain(pass).chain(read).collect()
+        ]
     }
 
     /// Reads the liveness of the waiters, and then the record of a key with the clock.

@@ -3,6 +3,10 @@
 //! The first round trip locks the row of a key and reads its record. The second one writes the changed record and commits.
 //! The server waits only a second for the second one, so that a frozen client does not block others. It refuses to write
 //! if the second one arrives after the client has given up.
+//!
+//! Galera has no locks across its nodes. It aborts one of two transactions, and if that happens between two statements of a
+//! request, it reports success for the `COMMIT`. So there dlock uses no transaction: a single statement replaces the version
+//! of the record that the first round trip has read.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,15 +38,22 @@ impl MysqlBackend {
         mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, RequestError> {
         let mut creates_tables = self.creates_tables;
-        let mut losses = 0;
+        let (mut losses, mut is_contended) = (0, false);
+        let mut back_off = || {
+            losses = BACKOFF.1.min(losses + 1);
+            std::thread::sleep(jitter(BACKOFF.0 * losses).min(until.left()));
+        };
         loop {
             match self.attempt(key, me, until, &mut change) {
                 Ok(Some(result)) => return Ok(result),
                 Ok(None) => {}
                 Err(failure) if failure.is_collision() || failure.is_interrupted() && !failure.is_ambiguous() => {
                     log::debug!("{}; retrying", self.error(failure));
-                    losses = BACKOFF.1.min(losses + 1);
-                    std::thread::sleep(jitter(BACKOFF.0 * losses).min(until.left()));
+                    back_off();
+                }
+                Err(RequestError::Contended) => {
+                    is_contended = true;
+                    back_off();
                 }
                 Err(failure)
                     if failure.may_lack_named_locks() && !self.lacks_named_locks.swap(true, Ordering::Relaxed) =>
@@ -64,7 +75,7 @@ impl MysqlBackend {
                 Err(failure) => return Err(failure),
             }
             if until.left().is_zero() {
-                return Err(RequestError::Timeout.unchanged());
+                return Err(if is_contended { RequestError::Contended } else { RequestError::Timeout }.unchanged());
             }
         }
     }
@@ -78,8 +89,7 @@ impl MysqlBackend {
 
     /// Tries a change once.
     ///
-    /// Returns `None` if it did not take effect, because this process was stopped in the transaction, or because another
-    /// client came first.
+    /// Returns `None` if it did not take effect, because this process was stopped in the transaction.
     fn attempt<T>(
         &self,
         key: &Key,
@@ -146,9 +156,7 @@ impl MysqlBackend {
         let after = is_there(&record, overflow.own.is_some());
         // The clients that read the new record find this one present.
         statements.extend(after.filter(|_| has_presence).map(|me| self.appear(me)));
-        let committed_at = statements.len();
-        statements.extend(["COMMIT".into(), USUAL_TIMEOUT.into()]);
-        statements.extend(connection.gate.as_deref().map(open_gate));
+        let (committed_at, clean_up) = add_commit(&mut statements, &connection);
         statements.extend(before.filter(|_| after.is_none() && has_presence).map(|me| self.disappear(me)));
         if connection.has_ended() {
             return Ok(None);
@@ -158,7 +166,11 @@ impl MysqlBackend {
                 connection.gate = None;
                 if has_changed && results[0].changed == 0 {
                     self.idle.keep(connection);
-                    return Ok(None);
+                    return if until.left().is_zero() { Ok(None) } else { Err(RequestError::Contended) };
+                }
+                if !clean_up.is_empty() {
+                    // The change has taken effect. A later one deletes the rows that stay after an error.
+                    let _ = connection.execute(&clean_up, until);
                 }
                 let mut ended = evicted(&row.snapshot.current, &record, me);
                 if after.is_some() {
@@ -205,7 +217,12 @@ impl MysqlBackend {
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
             let gate = self.gate(key);
             connection.gate.clone_from(&gate);
-            match connection.execute(&self.statements.lock(key, gate.as_deref(), patience), until) {
+            let statements = if connection.is_galera {
+                self.statements.read_to_change(key)
+            } else {
+                self.statements.lock(key, gate.as_deref(), patience)
+            };
+            match connection.execute(&statements, until) {
                 Ok(results) => Ok((connection, results)),
                 Err(failure) => {
                     let failure = failure.at_server(&connection.server).unchanged();
@@ -273,6 +290,18 @@ impl MysqlBackend {
             created => created.map(drop),
         }
     }
+}
+
+/// Completes the statements of a change. Returns the index of the one that makes it take effect, and the statements that
+/// have to follow in another request.
+fn add_commit(statements: &mut Vec<String>, connection: &Connection) -> (usize, Vec<String>) {
+    if connection.is_galera {
+        return (0, statements.split_off(1));
+    }
+    let committed_at = statements.len();
+    statements.extend(["COMMIT".into(), USUAL_TIMEOUT.into()]);
+    statements.extend(connection.gate.as_deref().map(open_gate));
+    (committed_at, Vec::new())
 }
 
 /// Returns the first version of a row that does not exist yet. With the clock, a row that was deleted does not get an old
