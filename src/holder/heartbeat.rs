@@ -113,9 +113,11 @@ impl Heartbeat {
         let stop_at = |deadline| self.stop_at(deadline);
         let mut last_renewal = deadline.moment().before(self.ttl);
         let (mut failed, mut refused) = (0, 0);
-        // When the first attempt of a renewal began, and how long the store took for the last renewal or the grant.
-        let (mut began, mut took) = (last_renewal, self.held_since.since(last_renewal));
+        // When the first attempt of a renewal began, and how long the store took for the last two renewals or the grant.
+        let (mut began, mut durations) = (last_renewal, [Duration::ZERO, self.held_since.since(last_renewal)]);
         loop {
+            // One slow answer is no sign of an overload.
+            let took = durations[0].min(durations[1]);
             if failed == 0 {
                 self.sleep(last_renewal.after(self.interval + self.relief(took)));
                 began = BootInstant::now();
@@ -128,7 +130,7 @@ impl Heartbeat {
             match self.store.renew(&self.key, self.level, self.ttl, timeout) {
                 Ok(Renewed::Until(_)) => {
                     (failed, refused) = (0, 0);
-                    (last_renewal, took) = (sent, BootInstant::now().since(began));
+                    (last_renewal, durations) = (sent, [durations[1], BootInstant::now().since(began)]);
                     deadline = Deadline::of_lease(sent, self.ttl);
                     self.events.send(Event::Renewed(self.number, deadline));
                 }
@@ -179,7 +181,7 @@ impl Heartbeat {
         }
     }
 
-    /// Returns how much later than usual to renew if the store `took` this long for the last request.
+    /// Returns how much later than usual to renew if the store `took` this long for each of the last requests.
     ///
     /// So many holders ask an overloaded store less often, and those that began together spread out. The delay leaves at least
     /// half of the time for attempts, and more than the store took.
@@ -191,7 +193,7 @@ impl Heartbeat {
     /// Returns the timeout of a renewal after `failed` failed attempts, with so much time `left`.
     ///
     /// It is a third of the interval, so that several attempts fit in. If that is less than a second, it doubles with
-    /// each failure up to one second, because the store may be far away. A store that `took` long for the last request
+    /// each failure up to one second, because the store may be far away. A store that `took` long for the last requests
     /// gets up to half of the time: to give up on it would add to its load.
     fn timeout(&self, failed: u32, took: Duration, left: Duration) -> Duration {
         let third = self.interval / 3;

@@ -1,9 +1,13 @@
 //! A server that has too few connections, or too little time to start new ones.
 
 use std::io::{BufRead as _, BufReader};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::lease_end;
+use crate::support::address::PORT;
 use crate::support::postgres::{Server, has_postgres};
+use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Running, Store, wait_for};
 
 #[test]
@@ -25,6 +29,32 @@ fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began()
         assert_eq!(run.finish().status.code(), Some(0));
         assert_eq!(connections() - before, 1, "{mode}");
     }
+}
+
+#[test]
+fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
+    if !has_postgres() {
+        return;
+    }
+    let near = Store::on_own_postgres(Server::start(&[]));
+    let drops_next = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&drops_next);
+    let balancer =
+        Relay::before(&near.postgres().host, PORT, Connections::default(), move |Pair { client, server }| {
+            if count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_err() {
+                pump((&client, &server), |_| Verdict::Forward);
+                pump((&server, &client), |_| Verdict::Forward);
+            }
+        });
+    let far = Store::new().at_url(&near.url().replace(&near.postgres().host, balancer.host()));
+    let holder = far.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
+    drops_next.store(1, Ordering::Relaxed);
+    balancer.cut();
+    for _ in 0..2 {
+        let end = lease_end(&near);
+        wait_for("a renewal", || lease_end(&near) > end);
+    }
+    holder.finish().is(7, "", "");
 }
 
 #[test]
