@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::support::address::new_host;
-use crate::support::certificates::SelfSigned;
+use crate::support::certificates::{SelfSigned, openssl};
 use crate::support::{Done, Store, etcd, has, nats, postgres, redis, wait_for};
 
 const KINDS: [SelfSigned; 4] =
@@ -52,6 +52,24 @@ fn redis_may_show_a_self_signed_certificate() {
         let options = ["--tls-port", &port, "--tls-cert-file", cert, "--tls-key-file", key, "--tls-auth-clients", "no"];
         (redis::Server::start_at(program, host, &options), format!("rediss://{host}:{port}?ca="))
     });
+}
+
+#[test]
+fn redis_may_not_show_a_self_signed_certificate_for_clients() {
+    let Some(program) = redis::tls::with_tls().pop().filter(|_| has("openssl")) else { return };
+    for (purposes, code) in [("clientAuth", 77), ("clientAuth,serverAuth", 0)] {
+        let (files, host, port) = (Store::new(), new_host(), redis::tls::PORT.to_string());
+        let extensions = format!("-addext subjectAltName=IP:{host} -addext extendedKeyUsage={purposes}");
+        openssl(
+            files.dir.path(),
+            &format!("req -x509 -newkey rsa:2048 -nodes -keyout k -out c -subj /CN=s {extensions}"),
+        );
+        let [cert, key] = ["c", "k"].map(|name| files.path(name).display().to_string());
+        let options =
+            ["--tls-port", &port, "--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
+        let _server = redis::Server::start_at(program, &host, &options);
+        assert_eq!(run(&format!("rediss://{host}:{port}?ca={cert}")).status.code(), Some(code), "{purposes}");
+    }
 }
 
 #[test]

@@ -74,7 +74,9 @@ pub fn secrets(text: &str) -> Vec<String> {
             found.push(format!("{login}@"));
         }
     }
-    if let Some((login, _)) = split_go_login(text) {
+    // Go also has `LOGIN@/DATABASE` and `LOGIN@(HOST)/DATABASE`.
+    let short_form = || text.rsplit_once("@/").or(text.rsplit_once("@(")).filter(|(login, _)| !login.contains("://"));
+    if let Some((login, _)) = split_go_login(text).or_else(short_form) {
         let login = login.strip_prefix("--").and_then(|flag| flag.split_once('=')).map_or(login, |(_, login)| login);
         found.extend(login.contains(':').then(|| format!("{login}@")));
     }
@@ -107,6 +109,8 @@ mod tests {
             ("\u{201c}redis://:marker@h", "redis://:marker@h"),
             ("--store=redis://bob:marker@h/1", "redis://bob:marker@h/1"),
             ("nats://marker@h", "marker@"),
+            ("root:marker@/d", "root:marker@"),
+            ("root:marker@(h)/d", "root:marker@"),
             ("https://me@h nats://marker@h", "marker@"),
             ("--store=u:marker@tcp(h)/d", "u:marker@"),
             ("echo redis://u:marker@h; mail a@b", "redis://u:marker@h;"),

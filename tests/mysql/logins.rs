@@ -88,8 +88,8 @@ fn a_login_that_the_server_refuses_is_not_repeated_quickly() {
     let mut holder = store.holding("k", &["--ttl", "18", "-k", "1"], "echo ready; cat >/dev/null");
     let waiter = store.waiting("k", &["--store-timeout", "12"], "echo never");
     let before = counter(&store, "Aborted_connects");
-    // MySQL may accept the old password as long as its hash is in the cache.
-    store.mysql_sql("ALTER USER dlock IDENTIFIED BY 'other'; FLUSH PRIVILEGES");
+    // A new password would not do: MySQL may accept the old one as long as its hash is in the cache.
+    store.mysql_sql("ALTER USER dlock REQUIRE X509");
     for session in store.mysql_sql("SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'dlock'").lines() {
         // It may have ended by itself.
         let _ = store.mysql().try_ask(&format!("KILL CONNECTION {session}"));

@@ -46,6 +46,9 @@ impl Security {
             url.take("ssl-mode").map(|mode| parse_mode(&mode).ok_or(format!("'ssl-mode' {MODES}"))).transpose()?;
         let files = Tls::of(["ca", "cert", "key"], |name| url.take(name))?;
         if chosen == Some(SslMode::Disabled) {
+            if url.least_mode >= Some(SslMode::Required) {
+                return Err("'ssl-mode' switches TLS off, and another parameter demands it; remove one of them".into());
+            }
             return Ok((
                 SslMode::Disabled,
                 Self { files, authorities: None, revoked: [None, None], versions: Vec::new() },

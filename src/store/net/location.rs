@@ -148,7 +148,7 @@ fn parameters(query: &str, known: &[&str], kind: Kind, here: &Path) -> Result<Ve
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = parameter(pair)?;
         let Some(kind) = kind(&name) else {
-            let follows_password = parameters.iter().any(|(name, _)| name.eq_ignore_ascii_case("password"));
+            let follows_password = parameters.iter().any(|(name, _)| name.to_ascii_lowercase().ends_with("password"));
             let unknown = if follows_password {
                 "there is an unknown parameter after the '?'; write a '&' in a password as %26".into()
             } else {

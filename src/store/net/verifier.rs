@@ -94,6 +94,9 @@ fn parse<'a>(certificate: &'a CertificateDer) -> Result<Certificate<'a>, Certifi
 }
 
 fn check_validity(certificate: &Certificate, now: UnixTime) -> Result<(), CertificateError> {
+    if !certificate.is_for_servers() {
+        return Err(CertificateError::InvalidPurpose);
+    }
     match certificate.validity().ok_or(CertificateError::BadEncoding)? {
         (first, _) if now < first => Err(CertificateError::NotValidYet),
         (_, last) if now > last => Err(CertificateError::Expired),

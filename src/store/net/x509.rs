@@ -16,6 +16,10 @@ const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 pub(super) const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
 pub(super) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 
+/// The object identifiers `extKeyUsage` and `id-kp-serverAuth`.
+const KEY_PURPOSES: &[u8] = &[0x55, 0x1d, 37];
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+
 /// An element of DER.
 #[derive(Clone, Copy)]
 struct Element<'a> {
@@ -118,6 +122,14 @@ impl<'a> Certificate<'a> {
         let mut parts = self.key_info.parts();
         // A bit string begins with the number of its unused bits.
         Some((parts.next()?.content, parts.next()?.content.strip_prefix(&[0])?))
+    }
+
+    /// Returns whether a server may use the certificate: it lists no purposes, or that one among them.
+    pub(super) fn is_for_servers(&self) -> bool {
+        let mut extensions = self.extensions.into_iter().flat_map(Element::parts);
+        let Some(extension) = extensions.find(|extension| extension.has_id(KEY_PURPOSES)) else { return true };
+        let purposes = extension.parts().last().and_then(|value| value.parts().next());
+        purposes.is_some_and(|purposes| purposes.parts().any(|purpose| purpose.content == SERVER_AUTH))
     }
 
     pub(super) fn has_extension(&self, id: &[u8]) -> bool {

@@ -22,6 +22,8 @@ struct Translation {
     trusts_system: bool,
     /// Whether the driver is told not to check the certificate.
     skips_check: bool,
+    /// Whether a parameter had the password of a key. What follows may be a part of it.
+    has_key_password: bool,
     /// The file with the authorities, if it is named under another name than `sslrootcert`.
     authority: Option<String>,
     schema: Option<String>,
@@ -94,7 +96,8 @@ impl Translation {
                 }
             }
             // These demand nothing, so the variables and the defaults of libpq decide. dlock reads no encrypted keys.
-            ("ssl", "false" | "False" | "0") | ("sslpassword", _) | ("targetservertype", "any") => {}
+            ("ssl", "false" | "False" | "0") | ("targetservertype", "any") => {}
+            ("sslpassword", _) => self.has_key_password = true,
             ("ssl", typed) => {
                 let mode = mode(typed).ok_or("'ssl' must be true or false; use 'sslmode' for other choices")?;
                 self.set("sslmode", mode);
@@ -122,7 +125,9 @@ impl Translation {
             (spelled, _) => match names().find(|known| spelling(known) == spelled) {
                 Some(known) => self.set(known, value),
                 None if is_harmless(name) => {}
-                None if self.get("password").is_some() => return Err("a '&' in a password is written %26".into()),
+                None if self.get("password").is_some() || self.has_key_password => {
+                    return Err("a '&' in a password is written %26".into());
+                }
                 None => {
                     let known = USED.map(|(name, _)| name).join(", ");
                     return Err(format!("dlock knows no '{name}' behind the '?'; it knows {known}"));
@@ -149,6 +154,11 @@ impl Translation {
             mode.is_none_or(|mode| strength(mode).is_some_and(|found| Some(found) < strength(least)))
         };
         if let Some(least) = self.least_mode.filter(|least| is_weaker(least)) {
+            // The mode of the URL would replace that of the service, which may be stronger.
+            let has_service = self.get("service").is_some() || environment("PGSERVICE").is_some();
+            if has_service && least != "verify-full" && self.get("sslmode").is_none() {
+                return Err("with a service, name the authority with 'sslrootcert', or add 'sslmode'".into());
+            }
             self.set("sslmode", least);
         }
         let has_authority = self.get("sslrootcert").is_some() || environment("PGSSLROOTCERT").is_some();
