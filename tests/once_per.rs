@@ -1,16 +1,51 @@
 //! `--once-per`: one success in a period, on whichever host.
 
 use std::fs;
+use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{DLOCK, Running, Store, on_stores_and_quorum, wait_for};
+use crate::support::{DLOCK, Running, Store, on_stores, on_stores_and_quorum, wait_for};
 
 on_stores_and_quorum![
     a_success_keeps_later_runs_out_and_a_failure_does_not,
     a_run_that_waited_for_a_success_is_left_out,
     of_many_hosts_that_try_at_once_one_runs_the_command,
+    the_outermost_run_decides_whichever_run_ends_last,
 ];
+
+on_stores![a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric];
+
+fn the_outermost_run_decides_whichever_run_ends_last(store: &Store) {
+    for (key, outer, inner, next) in [("a", 1, "exit 0", 0), ("b", 0, "exit 1", 75), ("c", 0, "kill -9 $PPID", 75)] {
+        let [began, ends] = ["began", "ends"].map(|name| store.path(&format!("{key}-{name}")));
+        let wait = |file: &Path| format!("until [ -e {} ]; do sleep 0.02; done", file.display());
+        let nested = format!("'{DLOCK}' run {key} -- sh -c 'touch {}; {}; {inner}'", began.display(), wait(&ends));
+        let script = format!("{nested} >/dev/null 2>&1 & {}; exit {outer}", wait(&began));
+        store.run(&["run", key, "--once-per", "1h", "--", "sh", "-c", &script]).is(outer, "", "");
+        fs::write(ends, "").expect("a file");
+        let done = store.run(&["run", "-q", key, "--once-per", "1h", "--", "true"]);
+        assert_rule_eq!(done.status.code(), Some(next), "{key}: {done:#?}");
+    }
+}
+
+fn a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric(store: &Store) {
+    let last_success = || {
+        let metrics = store.run(&["metrics"]).stdout;
+        metrics.lines().find(|line| line.starts_with("dlock_last_success")).map(str::to_owned)
+    };
+    store.run(&["run", "--slots", "2", "k", "--", "true"]).is(0, "", "");
+    store.run(&["run", "--shared", "k", "--", "true"]).is(0, "", "");
+    let metric = last_success().expect("a reader has succeeded");
+    // These runs push the others out of the events.
+    for _ in 0..17 {
+        store.run(&["run", "k", "--once-per", "1h", "--", "false"]).is(1, "", "");
+    }
+    assert_eq!(last_success(), Some(metric));
+    store.run(&["run", "k", "--once-per", "1h", "--", "true"]).is(0, "", "");
+    store.run(&["run", "--shared", "k", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
+}
 
 fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     let once = |script: &str| store.run(&["run", "-n", "k", "--once-per", "1h", "--", "sh", "-c", script]);

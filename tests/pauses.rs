@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{DLOCK, Done, Running, Store, on_all_stores, on_stores_and_quorum};
+use crate::support::{DLOCK, Done, Running, Store, on_all_stores, on_stores_and_quorum, wait_for};
 
 on_all_stores![
     a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended,
@@ -21,6 +21,10 @@ on_stores_and_quorum![
     status_shows_a_pause_once_although_a_run_waits,
     many_keys_are_paused_at_once,
     a_record_that_cannot_be_read_does_not_keep_others_paused,
+    a_pattern_pauses_a_key_whatever_its_past,
+    a_key_that_was_taken_out_stays_free,
+    resume_does_not_claim_to_end_a_part_of_a_pause,
+    a_run_that_waits_for_a_further_key_gives_a_paused_one_back,
 ];
 
 fn json(done: &Done) -> Value {
@@ -189,6 +193,61 @@ fn a_record_that_cannot_be_read_does_not_keep_others_paused(store: &Store) {
     assert_eq!(store.run(&["resume", "*"]).status.code(), Some(73));
     for key in ["a", "z", "new", "newer"] {
         store.run(&["run", "-n", key, "--", "echo", "free"]).is(0, "free\n", "");
+    }
+}
+
+fn a_pattern_pauses_a_key_whatever_its_past(store: &Store) {
+    store.run(&["pause", "resumed", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "resumed"]).is(0, "", "");
+    store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+    store.run(&["pause", "short", "--for", "2s"]).is(0, "", "");
+    wait_for("the end of the short pause", || json(&store.run(&["status", "--json"]))["pauses"][1].is_null());
+    for key in ["resumed", "short"] {
+        store.run(&["run", "-n", key, "--", "true"]).says(75, &["is paused for 59m "]);
+    }
+}
+
+fn a_key_that_was_taken_out_stays_free(store: &Store) {
+    store.run(&["pause", "*", "k*", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "k1", "k2"]).is(0, "", "");
+    if let Some(folder) = store.url().strip_prefix("file:") {
+        // The first pass may only rewrite a file.
+        let directory = dlock::store::FileBackend::open(folder.as_ref(), false).expect("it is ours");
+        for _ in 0..2 {
+            for key in ["k1", "k2"] {
+                let file = std::fs::File::options().write(true).open(store.key_file(key)).expect("it has a file");
+                file.set_modified(std::time::SystemTime::now() - Duration::from_secs(7200)).expect("it is ours");
+            }
+            directory.clean_up(Duration::ZERO, Duration::from_secs(3600));
+        }
+    }
+    store.run(&["run", "-n", "k1", "--", "echo", "free"]).is(0, "free\n", "");
+    store.run(&["run", "--if-fence", "0", "k2", "--", "echo", "free"]).is(0, "free\n", "");
+}
+
+fn resume_does_not_claim_to_end_a_part_of_a_pause(store: &Store) {
+    store.run(&["run", "night/a", "--", "true"]).is(0, "", "");
+    store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "night/*"]).says(1, &["'night/*' is not paused; these are paused: '*'"]);
+    store.run(&["pause", "night/*", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "night/*"]).says(0, &["the pause of 'night/*' has ended, but these go on: '*'"]);
+    store.run(&["run", "-n", "night/a", "--", "true"]).says(75, &["is paused"]);
+}
+
+fn a_run_that_waits_for_a_further_key_gives_a_paused_one_back(store: &Store) {
+    for (pattern, releases_at_once) in [("a", true), ("*", false)] {
+        let mut holder = Some(store.hold("b"));
+        let both = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--", "echo", "in"]));
+        store.await_waiting("b", 1);
+        store.run(&["pause", pattern, "--for", "1h"]).says(0, &["still held"]);
+        if let Some(holder) = holder.take_if(|_| releases_at_once) {
+            holder.finish().is(0, "", "");
+        }
+        store.await_waiting("a", 1);
+        assert_eq!(store.status("a")["held"], false);
+        holder.inspect(|_| assert_eq!(store.status("b")["queue"], serde_json::json!([]))).map(Running::finish);
+        store.run(&["resume", pattern]).is(0, "", "");
+        both.finish().is(0, "in\n", "");
     }
 }
 

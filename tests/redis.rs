@@ -14,6 +14,7 @@ mod groups;
 mod network;
 mod oracle;
 mod partition;
+mod pauses;
 pub(crate) mod quorum;
 mod quorum_loss;
 mod refusals;
@@ -21,6 +22,7 @@ mod restart;
 mod ring;
 mod ring_lists;
 mod sentinel;
+mod successes;
 
 use std::time::SystemTime;
 

@@ -278,7 +278,7 @@ impl Record {
             return Released::Left;
         }
         let cooling = event.ending.is_some() && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
-        if keep_event {
+        if keep_event || cooling {
             self.push_event(event);
         }
         if cooling {

@@ -345,6 +345,10 @@ impl Store for Quorum {
         self.inspect_within(key, self.timeout)
     }
 
+    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        Ok(self.inspect(&Key::pauses())?.inspect(|list| self.correct_exceptions(key, list)))
+    }
+
     fn now(&self) -> Timestamp {
         merge::median(self.nodes.iter().map(|node| node.store.now()).filter(|now| *now != Timestamp::default()))
     }

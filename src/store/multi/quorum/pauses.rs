@@ -9,7 +9,7 @@ use super::node::Round;
 use super::tally::majority;
 use super::{Quorum, SEND_TIMEOUT};
 use crate::clock::BootInstant;
-use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Record, Timestamp};
+use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Pause, Record, Timestamp, matches};
 use crate::store::Store as _;
 
 /// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.
@@ -84,6 +84,31 @@ impl Quorum {
             round.next(until);
         }
         has_ended
+    }
+
+    /// Tells the nodes that have lost it which pauses of the `list` a key was taken out of. Errors are ignored.
+    pub(super) fn correct_exceptions(&self, key: &Key, list: &Record) {
+        let includes = |pause: &Pause| matches(&pause.pattern, key);
+        let pauses: Vec<Pause> =
+            list.pauses().filter_map(|pause| pause.as_pause(self.now())).filter(includes).collect();
+        let seen = if pauses.is_empty() { Vec::new() } else { self.read(key, self.timeout).unwrap_or_default() };
+        let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
+        for pause in pauses {
+            let latest = records.iter().max_by_key(|record| last_news(record, pause.lease));
+            if !latest.is_some_and(|record| record.was_resumed(pause.lease)) {
+                continue;
+            }
+            let is_unaware = |record: &Option<Record>| record.iter().all(|own| last_news(own, pause.lease).is_none());
+            let unaware: Vec<usize> = seen.iter().filter(|(_, own)| is_unaware(own)).map(|(index, _)| *index).collect();
+            let (key, by) = (key.clone(), ended_by(&records, &[pause.lease]));
+            let until = BootInstant::now().after(SEND_TIMEOUT);
+            // A node notes only the end of a pause that it has. If this process dies in between, that one ends by itself.
+            let pause = Pause { left: MIN_LEFT, ..pause };
+            let mut round = Round::begin(&self.nodes, unaware, until, move |node, _| {
+                node.pause(&key, &pause, None).and_then(|()| node.revoke(&key, &[pause.lease], true, &by))
+            });
+            while round.next(until).is_some() {}
+        }
     }
 }
 

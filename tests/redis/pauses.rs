@@ -1,0 +1,91 @@
+//! Pauses on servers that are down for a time, or lose a part of their data.
+
+use crate::support::redis::{REDIS, ServerList, on_both};
+use crate::support::{Store, has, wait_for};
+
+/// The options of servers that keep their data when they are killed.
+const DURABLE: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
+
+/// Returns the exit code of a run that does not wait, once the store can tell.
+fn try_key(store: &Store, key: &str) -> Option<i32> {
+    let mut code = None;
+    wait_for("nodes that may vote", || {
+        code = store.run(&["run", "-n", "--ttl", "2", "--store-timeout", "1", key, "--", "true"]).status.code();
+        code != Some(69)
+    });
+    code
+}
+
+#[test]
+fn a_pause_includes_a_key_that_the_index_has_lost() {
+    on_both(|store| {
+        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+        store.server().ask(&["DEL", "dlock:index"]);
+        store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+        store.run(&["run", "-n", "k", "--", "true"]).says(75, &["is paused"]);
+    });
+}
+
+#[test]
+fn resume_can_be_repeated_on_a_ring() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &DURABLE);
+    let store = Store::new().at(&nodes.url("ring", &[0, 1, 2]));
+    for down in 0..3 {
+        let keys: Vec<String> = (0..24).map(|number| format!("n{down}/{number}")).collect();
+        let pattern = format!("n{down}/*");
+        assert!(keys[..12].iter().all(|key| try_key(&store, key) == Some(0)));
+        store.run(&["pause", &pattern, "--for", "1h"]).is(0, "", "");
+        nodes.0[down].kill();
+        for _ in 0..2 {
+            store.run(&["resume", &pattern, "--store-timeout", "100ms"]).says(69, &["connection refused"]);
+        }
+        nodes.0[down].start_again();
+        store.run(&["resume", &pattern]).is(0, "", "");
+        assert_eq!(keys.iter().find(|key| try_key(&store, key) != Some(0)), None);
+    }
+}
+
+#[test]
+fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    assert_eq!(["used", "out"].map(|key| try_key(&store, key)), [Some(0); 2]);
+    store.run(&["pause", "u*", "o*", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "out"]).is(0, "", "");
+    // No client tries a paused key after the first restart of each pair.
+    for pair in [[0, 1], [2, 0]] {
+        for node in pair {
+            nodes.0[node].kill();
+            nodes.0[node].start_again();
+        }
+        assert_eq!(try_key(&store, "free"), Some(0));
+        assert_eq!(["used", "unused", "out"].map(|key| try_key(&store, key)), [Some(75), Some(75), Some(0)]);
+    }
+}
+
+#[test]
+fn a_node_of_a_quorum_that_missed_the_end_of_a_pause_does_not_bring_it_back() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &DURABLE);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    assert_eq!(try_key(&store, "k"), Some(0));
+    store.run(&["pause", "k*", "--for", "1h"]).is(0, "", "");
+    wait_for("the pause on the first node", || {
+        store.run(&["status", "k"]);
+        nodes.0[0].record("k").keys().any(|field| field.starts_with("h:"))
+    });
+    nodes.0[0].kill();
+    store.run(&["resume", "k*"]).is(0, "", "");
+    nodes.0[0].start_again();
+    nodes.0[1].kill();
+    assert_eq!(["k", "k-new"].map(|key| try_key(&store, key)), [Some(0); 2]);
+    store.run(&["status"]).is(1, "", "");
+}

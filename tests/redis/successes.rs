@@ -1,0 +1,78 @@
+//! The success of a run with `--once-per` is recorded, or dlock says that it is not.
+
+use std::time::{Duration, Instant};
+
+use crate::support::redis::{PORT, REDIS, Server, ServerList};
+use crate::support::{Running, Store, has, wait_for};
+
+const NOT_RECORDED: &str = "cannot record the success of 'k'";
+
+/// Starts a quiet job that succeeds when its stdin is closed.
+fn job(store: &Store, ttl: &str) -> Running {
+    store.holding("k", &["-q", "--once-per", "1h", "--ttl", ttl, "-k", "0.1"], "echo ready; cat >/dev/null")
+}
+
+#[test]
+fn a_success_that_comes_too_late_is_reported() {
+    if !has(REDIS) {
+        return;
+    }
+    let store = Store::on(Server::start(REDIS, &[]));
+    let mut job = job(&store, "9");
+    let granted = Instant::now();
+    // dlock tries for a whole ttl after the end of the job, and so beyond the end of the lease.
+    wait_for("the last moments before a renewal", || granted.elapsed() > Duration::from_secs(2));
+    store.server().freeze();
+    job.close_stdin();
+    wait_for("the end of the lease", || granted.elapsed() > Duration::from_millis(9200));
+    store.server().thaw();
+    let done = job.finish();
+    let is_recorded = store.run(&["run", "k", "--once-per", "1h", "--", "true"]).status.code() == Some(75);
+    assert_eq!((done.status.code(), done.stderr.contains(NOT_RECORDED)), (Some(0), !is_recorded), "{done:#?}");
+}
+
+#[test]
+fn a_success_is_repeated_after_a_refusal() {
+    if !has(REDIS) {
+        return;
+    }
+    let store = Store::on(Server::start(REDIS, &[]));
+    let mut job = job(&store, "60");
+    let refusals = || {
+        let errors: String = store.server().try_ask(&["INFO", "errorstats"]).expect("it answers");
+        errors.lines().find_map(|line| line.strip_prefix("errorstat_NOPERM:count=")?.parse::<u32>().ok())
+    };
+    store.server().ask(&["ACL", "SETUSER", "default", "-evalsha", "-eval"]);
+    job.close_stdin();
+    wait_for("several attempts", || job.has_ended() || refusals() > Some(4));
+    store.server().ask(&["ACL", "SETUSER", "default", "+@all"]);
+    job.finish().is(0, "", "");
+    store.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
+}
+
+#[test]
+fn a_success_that_no_replica_has_is_reported() {
+    if !has(REDIS) {
+        return;
+    }
+    let master = Server::start(REDIS, &["--repl-diskless-sync-delay", "0"]);
+    let mut replica = Server::start(REDIS, &["--replicaof", &master.host, &PORT.to_string()]);
+    let store = Store::new().at(&format!("{}?wait_replicas=1", master.url()));
+    wait_for("the replica", || store.run(&["run", "other", "--", "true"]).status.success());
+    let job = job(&store, "6");
+    replica.kill();
+    job.finish().says(0, &[NOT_RECORDED, "replica"]);
+}
+
+#[test]
+fn a_success_that_only_one_node_of_a_quorum_has_is_reported() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    let job = job(&store, "6");
+    nodes.0[0].kill();
+    nodes.0[1].ask(&["FLUSHALL"]);
+    job.finish().says(0, &[NOT_RECORDED]);
+}
