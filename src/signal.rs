@@ -27,19 +27,34 @@ const FORWARDED: [Signal; 8] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGW
 /// The signals that do not end dlock while it waits for the key.
 const NON_TERMINATING: [Signal; 3] = [SIGWINCH, SIGCONT, SIGTSTP];
 
-/// The last signal that asked dlock to end.
+/// The signals that end dlock while it waits for the key, but do not ask a running command to end.
+const USER_DEFINED: [Signal; 2] = [SIGUSR1, SIGUSR2];
+
+/// The last signal that ends dlock unless its command runs.
 ///
 /// The signal handler sets it immediately, while the event arrives later. The main thread can therefore check for signals
 /// that have just arrived.
 #[derive(Clone, Debug, Default)]
-pub struct PendingSignal(Arc<AtomicUsize>);
+pub struct PendingSignal {
+    end_request: Arc<AtomicUsize>,
+    user_defined: Arc<AtomicUsize>,
+}
 
 impl PendingSignal {
-    /// Returns the signal, or `None` if there was none.
+    /// Returns the signal, or `None` if there was none. A request to end takes precedence over SIGUSR1 and SIGUSR2.
     #[must_use]
     pub fn signal(&self) -> Option<Signal> {
-        i32::try_from(self.0.load(Ordering::SeqCst)).ok().and_then(|number| Signal::try_from(number).ok())
+        load(&self.end_request).or_else(|| load(&self.user_defined))
     }
+
+    /// Returns whether a signal has arrived that asks a command to end: SIGTERM, SIGINT, SIGQUIT or SIGHUP.
+    pub(crate) fn asks_for_end(&self) -> bool {
+        load(&self.end_request).is_some()
+    }
+}
+
+fn load(number: &AtomicUsize) -> Option<Signal> {
+    i32::try_from(number.load(Ordering::SeqCst)).ok().and_then(|number| Signal::try_from(number).ok())
 }
 
 /// The signals that have arrived.
@@ -101,7 +116,8 @@ fn try_listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, Signal
     let pending = PendingSignal::default();
     let terminates = |signal: &Signal| !NON_TERMINATING.contains(signal);
     for signal in FORWARDED.into_iter().chain([SIGINT]).filter(terminates).filter(is_handled) {
-        flag::register_usize(signal as i32, Arc::clone(&pending.0), signal as usize)?;
+        let last = if USER_DEFINED.contains(&signal) { &pending.user_defined } else { &pending.end_request };
+        flag::register_usize(signal as i32, Arc::clone(last), signal as usize)?;
     }
     Ok((pending, reader))
 }

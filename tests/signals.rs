@@ -19,7 +19,8 @@ use crate::support::{
 on_file_and_redis![
     a_signal_to_dlock_reaches_the_command_once,
     the_command_decides_what_a_signal_does,
-    a_signal_at_any_moment_ends_the_run
+    a_signal_at_any_moment_ends_the_run,
+    only_a_signal_that_asks_for_the_end_spoils_a_success
 ];
 
 /// The signals that dlock forwards and that kill a command by default.
@@ -91,6 +92,20 @@ fn a_signal_to_dlock_reaches_the_command_once(store: &Store) {
         }
     }
     end(dlock, listener);
+}
+
+fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
+    let requests = [SIGTERM, SIGHUP, SIGINT, SIGQUIT].map(|signal| ([signal, SIGUSR1], false));
+    for (signals, is_success) in requests.into_iter().chain([([SIGUSR1, SIGUSR2], true)]) {
+        let (mut dlock, listener) = listening(&mut job(store, &["perl", "-e", LISTENER]));
+        for signal in signals {
+            dlock.signal(signal);
+            expect_signal(&mut dlock, signal);
+        }
+        end(dlock, listener);
+        let next = store.run(&["run", "k", "--once-per", "1h", "--", "false"]);
+        assert_eq!(next.status.code(), Some(if is_success { 75 } else { 1 }), "{signals:?}: {next:#?}");
+    }
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl PreparedRun {
         let fault = self.guardian.has_failed().then_some(Code::Os);
         report.set_command_status(outcome.status);
         // If the command never started, `--min-hold` does not apply.
-        let is_stopped = self.signals.signal().is_some();
+        let is_stopped = self.signals.asks_for_end();
         let command_exit = outcome.started.then(|| command_exit(&outcome, fault, is_stopped));
         let ending = |key: &Key| {
             // A success of the command only counts for the key that names it.
