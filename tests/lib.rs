@@ -9,6 +9,7 @@ mod also;
 mod architecture;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
+mod clock_steps;
 mod completion;
 mod config;
 mod contention;

@@ -47,7 +47,6 @@ pub(crate) mod strace;
 mod tcp;
 pub(crate) mod terminal;
 pub(crate) mod tree;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 pub(crate) mod wall_clock;
 
 use std::collections::BTreeMap;

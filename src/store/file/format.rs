@@ -39,8 +39,8 @@ pub(super) struct Page {
     pub(super) generation: u64,
     /// The id of the boot in which it was written.
     pub(super) boot: [u8; 16],
-    /// The difference between the key's clock and `CLOCK_BOOTTIME` in microseconds. It stays the same while leases have
-    /// a TTL.
+    /// The difference between the key's clock and `CLOCK_BOOTTIME` in microseconds. While leases have a TTL, it only
+    /// changes together with their ends.
     pub(super) base: i64,
     /// The encoded record.
     pub(super) record: Vec<u8>,

@@ -222,7 +222,7 @@ impl RecordBackend for FileBackend {
         let Some(file) = self.directory.open_by_name(&self.directory.file_name(key))? else { return Ok(None) };
         let mut snapshot = self.read_snapshot(key, &file, None)?;
         for _ in 0..MAX_READS {
-            let record = snapshot.by_wall_clock();
+            let record = snapshot.current();
             // A release writes the record first, and unlocks the bytes after that. If the record was read before the
             // write and the locks were checked after it, the holder would look dead. So read until nothing changes.
             let newer = self.read_snapshot(key, &file, None)?;
@@ -337,7 +337,7 @@ impl FileBackend {
     fn plan_wait(&self, key: &Key, file: &File, watch: &WaitFor) -> Result<Option<WaitPlan>, StoreError> {
         let me = if let WaitFor::Turn(me) = watch { Some(*me) } else { None };
         let snapshot = self.read_snapshot(key, file, me)?;
-        Ok(wait::plan(&snapshot.record.clone().seen(&snapshot), snapshot.now, watch))
+        Ok(wait::plan(&snapshot.current(), snapshot.now, watch))
     }
 
     /// Returns the waiter for this condition, or `None` if the key has no file.

@@ -120,21 +120,14 @@ impl Snapshot<'_> {
         self
     }
 
-    /// Returns the record as an operation would find it now. Its timestamps are converted to the wall clock, which may
-    /// have been set since the key's clock began.
-    pub(super) fn by_wall_clock(&self) -> Record {
-        self.with_clock(self)
+    /// Returns the record as an operation would find it now.
+    pub(super) fn current(&self) -> Record {
+        self.record.clone().seen(self)
     }
 
     /// Returns the record as it was when it was read, for a key that changes faster than it can be read.
     pub(super) fn as_read(&self) -> Record {
-        self.with_clock(&OutdatedClock(self.now))
-    }
-
-    fn with_clock(&self, clock: &dyn Clock) -> Record {
-        let seen = self.record.clone().seen(clock);
-        let ahead = wall_clock() - micros(BootInstant::now().as_duration()) - self.base;
-        if ahead.unsigned_abs() < MAX_CLOCK_DIFFERENCE { seen } else { seen.moved(ahead) }
+        self.record.clone().seen(&OutdatedClock(self.now))
     }
 }
 
@@ -211,6 +204,17 @@ impl FileBackend {
             Some(page) if record.is_timed() && is_of_this_boot(page) => (page.boot, page.base),
             // No boot has an id of zeros.
             _ => (process::boot_id().unwrap_or_default(), by_wall_clock),
+        };
+        // After a step of the wall clock, the key's clock makes the same step, and so do all ends. New events would
+        // otherwise get wrong times for as long as one fixed time follows another.
+        let step = by_wall_clock - base;
+        let (record, base) = if step.unsigned_abs() < MAX_CLOCK_DIFFERENCE {
+            (record, base)
+        } else if near_to.is_some() {
+            // The times of all waiters have to move.
+            return self.snapshot_from(key, file, me, Extent::Whole, read);
+        } else {
+            (record.moved(step), by_wall_clock)
         };
         let now = at(base);
         let (generation, bytes) = page.map_or((0, Vec::new()), |page| (page.generation, page.record));
