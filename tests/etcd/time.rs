@@ -7,10 +7,11 @@ use dlock::store::Store as _;
 use nix::sys::signal::Signal::SIGKILL;
 
 use super::{BOUNDED, ledger};
-use crate::support::Store;
-use crate::support::etcd::on_both;
 use crate::support::etcd::proxy::Proxy;
+use crate::support::etcd::{Cluster, Server, on_both};
 use crate::support::race::{WITHIN, ask, key};
+use crate::support::wall_clock::WallClock;
+use crate::support::{Store, finish, wait_for};
 
 #[test]
 fn a_lease_that_is_too_short_for_etcd_is_extended() {
@@ -121,6 +122,74 @@ fn the_recorded_end_of_a_lease_counts_unless_the_clock_was_far_off() {
         run(&["-w", "30"]).is(0, "in\n", "");
         let waited = start.elapsed();
         assert!(waited > Duration::from_secs(3) && waited < Duration::from_secs(10), "{waited:?}");
+    });
+}
+
+/// The duration of the pauses and minimum hold times that end in a test.
+const SHORT: Duration = Duration::from_secs(8);
+
+/// Checks that `disturb`, which makes etcd renew all leases, changes the end of no pause and of no minimum hold time.
+///
+/// `disturb` gets the instant at which the first of them began.
+fn check_recorded_ends(mut store: Store, disturb: fn(&mut Store, Instant)) {
+    let clock = WallClock::new(&store);
+    let run = |store: &Store, shift, args: &[&str]| {
+        finish(clock.shift(store.dlock(&["--store-timeout", "30"]).args(args), shift))
+    };
+    let short = format!("{}s", SHORT.as_secs());
+    run(&store, 0, &["run", "old", "--", "true"]).is(0, "", "");
+    run(&store, -7200, &["pause", "long", "--for", "1h"]).is(0, "", "");
+    let start = Instant::now();
+    run(&store, 0, &["run", "cooling", "--min-hold", &short, "--", "true"]).is(0, "", "");
+    for (shift, pattern) in [(0, "old"), (7200, "new*")] {
+        run(&store, shift, &["pause", pattern, "--for", &short]).is(0, "", "");
+    }
+    let written = Instant::now();
+    disturb(&mut store, start);
+    // The writer and the reader each know the time within a second.
+    wait_for("the recorded ends", || written.elapsed() > SHORT + Duration::from_millis(3500));
+    for (shift, key) in [(0, "old"), (-7200, "new"), (0, "cooling")] {
+        run(&store, shift, &["run", "-n", key, "--", "true"]).is(0, "", "");
+    }
+    for shift in [7200, 0] {
+        run(&store, shift, &["run", "-n", "long", "--", "true"]).says(75, &["paused"]);
+    }
+}
+
+#[test]
+fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
+    on_both(|program| {
+        check_recorded_ends(Store::on_own_etcd(Server::start(program, &[])), |store, start| {
+            store.etcd_servers()[0].kill();
+            wait_for("the end of the outage", || start.elapsed() > SHORT);
+            store.etcd_servers()[0].start_again();
+        });
+    });
+}
+
+#[test]
+fn a_pause_and_a_minimum_hold_keep_their_ends_under_a_new_leader() {
+    on_both(|program| {
+        check_recorded_ends(Store::on_own_etcd_cluster(Cluster::start(program)), |store, start| {
+            wait_for("most of the pause", || start.elapsed() > SHORT * 3 / 4);
+            let leader = store.etcd().leader();
+            store.etcd_servers().iter_mut().find(|server| server.host == leader).expect("a leader").kill();
+        });
+    });
+}
+
+#[test]
+fn a_waiter_with_a_wrong_clock_waits_for_the_whole_pause_after_a_restart() {
+    on_both(|program| {
+        let mut store = Store::on_own_etcd(Server::start(program, &[]));
+        let clock = WallClock::new(&store);
+        let start = Instant::now();
+        let mut pause = store.dlock(&["pause", "k", "--for", &format!("{}s", SHORT.as_secs())]);
+        finish(clock.shift(&mut pause, -7200)).is(0, "", "");
+        store.etcd_servers()[0].kill();
+        store.etcd_servers()[0].start_again();
+        finish(clock.shift(&mut store.dlock(&["run", "-q", "k", "--", "true"]), 7200)).is(0, "", "");
+        assert!(start.elapsed() >= SHORT, "{:?}", start.elapsed());
     });
 }
 

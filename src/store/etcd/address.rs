@@ -98,8 +98,11 @@ pub(super) fn liveness_name(level: LevelId) -> String {
 
 /// Returns the name of the liveness key for the minimum time that a lease holds its key, without the prefix.
 pub(super) fn min_hold_name(lease: LeaseId) -> String {
-    lease.secret() + ".min"
+    lease.secret() + MIN_HOLD_SUFFIX
 }
+
+/// The end of the name that [`min_hold_name`] returns.
+pub(super) const MIN_HOLD_SUFFIX: &str = ".min";
 
 /// The range of liveness keys' names, without the prefix: they begin with a hexadecimal digit.
 pub(super) const LIVENESS_RANGE: (&str, &str) = ("0", "g");

@@ -30,7 +30,8 @@ pub(super) struct ClockCheck {
     at: BootInstant,
     /// What this host's clock showed when the host started. It changes if the clock is set.
     clock_start: i64,
-    is_known: bool,
+    /// The date that a member had told by then.
+    date: Option<Timestamp>,
 }
 
 impl EtcdBackend {
@@ -46,13 +47,20 @@ impl EtcdBackend {
 
     /// Returns whether to ask for the time, because no member has told it, or this host's clock was set since.
     pub(super) fn must_ask_time(&self) -> bool {
-        lock(&self.clock_check)
-            .is_none_or(|check| check.was_set() || !check.is_known && BootInstant::now().since(check.at) > ASK_AGAIN)
+        lock(&self.clock_check).is_none_or(|check| {
+            check.was_set() || check.date.is_none() && BootInstant::now().since(check.at) > ASK_AGAIN
+        })
     }
 
     /// Returns whether a member has told the time. If not, [`Self::clock`] is the clock of this host.
     pub(super) fn knows_time(&self) -> bool {
-        lock(&self.clock_check).is_some_and(|check| check.is_known)
+        self.earliest_time().is_some()
+    }
+
+    /// Returns a time that the clock of a member has certainly reached, or `None` if no member has told the time.
+    pub(super) fn earliest_time(&self) -> Option<Timestamp> {
+        let check = (*lock(&self.clock_check))?;
+        Some(check.date?.after(BootInstant::now().since(check.at)))
     }
 
     /// Learns the time of the cluster from the last answer, or from a request of its own if that has no date.
@@ -65,7 +73,7 @@ impl EtcdBackend {
             return;
         };
         let date = date.and_then(|(date, sent)| Some((parse_http_date(&date)?, sent)));
-        let check = ClockCheck { at: BootInstant::now(), clock_start: clock_start(), is_known: date.is_some() };
+        let check = ClockCheck { at: BootInstant::now(), clock_start: clock_start(), date: date.map(|(date, _)| date) };
         let before = lock(&self.clock_check).replace(check);
         let ahead = match date {
             Some((date, sent)) => {

@@ -19,6 +19,8 @@ mod grpc;
 mod hpack;
 mod http2;
 mod lease;
+mod lease_end;
+mod min_hold;
 mod notify;
 mod offer;
 mod overflow;

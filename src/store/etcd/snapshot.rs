@@ -6,7 +6,7 @@
 //!
 //! **Time.** etcd has no clock to decide by. The timestamps in a record come from the clock of the host that wrote it,
 //! and are there to be shown. Before the lock rules run, each end is replaced: with a time after now for live levels,
-//! and with one before now for dead ones.
+//! and with one before now for dead ones. Only a minimum hold time or a pause may [end by the date](super::min_hold).
 //!
 //! **Leases that end too soon.** A lease may be revoked by hand. Members before 3.4.38 and 3.5.23 may also end one
 //! early when a frozen leader wakes up. The holder relies on its lease until it hears of that and has stopped its
@@ -21,12 +21,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::address::{END_SUFFIX, RECORD, liveness_name, min_hold_name, range_end};
+use super::address::{END_SUFFIX, MIN_HOLD_SUFFIX, RECORD, liveness_name, min_hold_name, range_end};
 use super::api::{self, LeaseTtl, Range, Request};
 use super::connection::{Connection, parse};
 use super::error::RequestError;
+use super::lease_end::LeaseEnd;
+use super::min_hold::MinHold;
 use super::{EtcdBackend, events, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
@@ -56,6 +56,8 @@ pub(super) struct Snapshot {
     pub(super) liveness: BTreeMap<String, LivenessKey>,
     /// The ends that the owners of levels wrote down, by the names of the liveness keys.
     pub(super) lease_ends: BTreeMap<String, LeaseEnd>,
+    /// The values of the liveness keys of minimum hold times and pauses, by their names.
+    pub(super) min_holds: BTreeMap<String, String>,
     pub(super) now: Timestamp,
     /// The caller's own level, if it holds the key and its liveness key is gone.
     pub(super) lost_level: Option<LevelId>,
@@ -77,15 +79,6 @@ pub(super) struct WrittenLiveness {
     pub(super) lease: i64,
     /// Until when the owner relies on it, if it holds the key.
     pub(super) end: Option<LeaseEnd>,
-}
-
-/// The end of a level's lease, as its owner wrote it down at the grant or the last renewal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeaseEnd {
-    /// The end, by the clock of the owner's host.
-    until: Timestamp,
-    /// The duration of the lease.
-    span: Duration,
 }
 
 /// The snapshot after the caller's own last write.
@@ -123,6 +116,7 @@ impl Snapshot {
             current: record,
             liveness,
             lease_ends,
+            min_holds: self.min_holds.clone(),
             lost_level: None,
             ..*self
         }
@@ -142,32 +136,6 @@ impl Snapshot {
             hold.revoked |= hold.levels.iter().any(|level| is_gone(liveness_name(level.id)));
         }
         Some(record)
-    }
-}
-
-impl LeaseEnd {
-    pub(super) fn after(now: Timestamp, span: Duration) -> Self {
-        Self { until: now.after(span), span }
-    }
-
-    /// Returns the operation that stores this end beside the liveness key `name`.
-    pub(super) fn put(self, name: &str) -> Value {
-        let text = format!("{} {}", self.until.micros(), self.span.as_micros());
-        api::put(&format!("{name}{END_SUFFIX}"), text.as_bytes(), None)
-    }
-
-    /// Parses a stored end. Malformed text counts as an end in the past.
-    fn decode(text: &str) -> Self {
-        let numbers = text.split_once(' ').and_then(|(until, span)| Some((until.parse().ok()?, span.parse().ok()?)));
-        let (until, span) = numbers.unwrap_or_default();
-        Self { until: Timestamp::from_micros(until), span: Duration::from_micros(span) }
-    }
-
-    /// Returns the time until the end. An end that is further away than twice its duration comes from a clock that
-    /// disagrees, and is ignored.
-    fn left(self, now: Timestamp) -> Option<Duration> {
-        let is_in_future = self.until > now && self.until <= now.after(self.span).after(self.span);
-        is_in_future.then(|| self.until.since(now))
     }
 }
 
@@ -283,6 +251,11 @@ impl EtcdBackend {
             written: record.map_or(0, |kv| kv.mod_revision),
             current: stored.clone().unwrap_or_else(|| Record::new(key.clone())),
             stored,
+            min_holds: liveness
+                .iter()
+                .filter(|(name, _)| name.ends_with(MIN_HOLD_SUFFIX))
+                .map(|(name, kv)| (name.clone(), kv.value.clone()))
+                .collect(),
             liveness: liveness
                 .into_iter()
                 .map(|(name, kv)| (name, LivenessKey { revision: kv.mod_revision, lease: kv.lease }))
@@ -343,7 +316,7 @@ impl EtcdBackend {
         if lock(&self.clock).is_some() {
             return snapshot;
         }
-        let now = snapshot.now;
+        let (now, earliest) = (snapshot.now, self.earliest_time());
         let mut liveness_cache = lock(&self.liveness_cache);
         // Converts an instant of this machine to a timestamp.
         let stamp = |moment: BootInstant| now.after(moment.since(read_at));
@@ -384,7 +357,12 @@ impl EtcdBackend {
                 level.until = Some(end(&name, level.until, &liveness_cache, is_own));
             }
             let name = min_hold_name(hold.lease);
-            hold.hold_until = hold.hold_until.map(|until| end(&name, Some(until), &liveness_cache, false));
+            let by_date = (snapshot.min_holds.get(&name).zip(written_end(&name)))
+                .map(|(value, written)| MinHold { value, until: written.until })
+                .filter(|min_hold| min_hold.goes_by_date(hold, snapshot.member.1))
+                .and_then(|min_hold| Some(min_hold.end(now, earliest?)));
+            let by_lease = hold.hold_until.map(|until| end(&name, Some(until), &liveness_cache, false));
+            hold.hold_until = by_lease.map(|by_lease| by_date.map_or(by_lease, |by_date| by_date.min(by_lease)));
         }
         let queue = &mut snapshot.current.queue;
         liveness_cache

@@ -244,7 +244,7 @@ impl RecordWriter<'_> {
             let lease = self.new_lease(me, span)?;
             grants.extend(lease.grant);
             let name = format!("{prefix}{}", min_hold_name(hold));
-            success.push(api::put(&name, b"", Some(lease.id)));
+            success.push(api::put(&name, self.backend.min_hold_value(snapshot).as_bytes(), Some(lease.id)));
             success.push(self.lease_end(span).put(&name));
         }
         let mut others: Vec<Notification> = notifications(&prefix, snapshot, record, self.me);
