@@ -51,7 +51,7 @@ crate::support::on_a_calm_machine![readers_that_may_take_a_key_at_once_leave_eac
 
 /// Makes another server than `name` the leader.
 #[track_caller]
-fn replace_leader(bucket: &Place, name: &str) {
+pub(super) fn replace_leader(bucket: &Place, name: &str) {
     let ask = format!("$JS.API.STREAM.LEADER.STEPDOWN.{}", bucket.stream());
     wait_for("another leader", || {
         let leader = bucket.leader();

@@ -7,10 +7,11 @@ use dlock::model::{AcquireResult, Timestamp};
 use dlock::store::Store as _;
 
 use super::ledger;
+use super::races::replace_leader;
 use crate::support::nats::proxy::Proxy;
-use crate::support::nats::{NATS, on_both, shared_cluster, shared_server};
+use crate::support::nats::{Cluster, NATS, Server, on_both, shared_cluster, shared_server};
 use crate::support::race::{WITHIN, ask, key};
-use crate::support::{Store, has};
+use crate::support::{Store, has, wait_for};
 
 /// Returns the time of this machine, which the servers use as well.
 fn now() -> Timestamp {
@@ -99,4 +100,41 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
             two.release(&key(), second.level, None, WITHIN).expect("the server answers");
         }
     }
+}
+
+/// Checks that `disturb` changes the end of no pause and of no minimum hold time.
+fn check_recorded_ends(mut store: Store, disturb: fn(&mut Store)) {
+    store.run(&["run", "old", "--", "true"]).is(0, "", "");
+    store.bucket().await_copies();
+    store.run(&["run", "cooling", "--min-hold", "3s", "--", "true"]).is(0, "", "");
+    for (pattern, span) in [("long", "1h"), ("old", "3s"), ("new*", "3s")] {
+        store.run(&["pause", pattern, "--for", span]).is(0, "", "");
+    }
+    let end = now().after(Duration::from_secs(3));
+    wait_for("the recorded ends", || now() > end);
+    disturb(&mut store);
+    let run = |key| store.run(&["run", "-n", "--store-timeout", "30", key, "--", "true"]);
+    for key in ["old", "new", "cooling"] {
+        run(key).is(0, "", "");
+    }
+    run("long").says(75, &["paused"]);
+}
+
+#[test]
+fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
+    on_both(|program| {
+        check_recorded_ends(Store::on_own_nats(Server::start(program, "")), |store| {
+            store.nats_mut()[0].kill();
+            store.nats_mut()[0].start_again();
+        });
+    });
+}
+
+#[test]
+fn a_pause_and_a_minimum_hold_keep_their_ends_under_a_new_leader() {
+    on_both(|program| {
+        check_recorded_ends(Store::on_own_nats_cluster(Cluster::start(program)), |store| {
+            replace_leader(store.bucket(), &store.bucket().leader());
+        });
+    });
 }

@@ -19,7 +19,7 @@
 //!
 //! Each leader has its own clock. A record names the clock that its timestamps refer to, and the time of that clock
 //! when the record was written. Under another leader the timestamps are moved as if no time had passed since. A lease
-//! may then last longer by up to its TTL, but never shorter.
+//! may then last longer by up to its TTL, but never shorter. Pauses and minimum hold times keep their recorded ends.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use super::connection::{Connection, Request, plain};
 use super::error::{RequestError, ServerError};
 use super::schema::{self, StreamInfo};
 use super::swap::{parse_write_reply, swap};
-use super::value::{Liveness, Snapshot, Value, clock_offset};
+use super::value::{Liveness, Snapshot, Value, clock_offset, converted};
 use super::{NatsBackend, ServerTime, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
@@ -389,7 +389,7 @@ impl NatsBackend {
             // A record that was deleted by hand leaves an empty message. A write replaces it like a record.
             None => (None, None),
         };
-        let stored = stored.map(|stored| offset.map_or(stored.clone(), |offset| stored.moved(offset)));
+        let stored = stored.map(|stored| offset.map_or(stored.clone(), |offset| converted(&stored, offset)));
         let mut current = stored.clone().unwrap_or_else(|| Record::new(key.clone()));
         for waiter in &mut current.queue {
             let expiry = liveness.expiries.get(&waiter.lease).copied();

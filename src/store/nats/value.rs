@@ -167,6 +167,22 @@ pub(super) fn clock_offset(headers: &str, clock: &str, now: Timestamp) -> Option
     (header(CLOCK_HEADER)? != clock).then(|| now.micros().wrapping_sub(then).cast_signed())
 }
 
+/// Returns a record of another leader with its timestamps moved by `offset`, the result of [`clock_offset`].
+///
+/// Pauses and minimum hold times keep their ends, or they would begin anew with each read until the record is written.
+/// They only move if the clock of this leader is provably behind.
+pub(super) fn converted(stored: &Record, offset: i64) -> Record {
+    let mut record = stored.clone().moved(offset);
+    for (holder, stored) in record.holders.iter_mut().zip(&stored.holders).filter(|_| offset > 0) {
+        if holder.is_cooling() {
+            holder.clone_from(stored);
+        } else {
+            holder.hold_until = stored.hold_until;
+        }
+    }
+    record
+}
+
 #[cfg(test)]
 mod tests {
     use super::clock_offset;
