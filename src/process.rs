@@ -47,6 +47,22 @@ pub fn boot_id() -> Option<[u8; 16]> {
     *ID
 }
 
+/// A set of signals in `/proc/PID/status`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SignalMask(u64);
+
+impl SignalMask {
+    /// Parses the field `name` of `status`. The set is empty if there is no such field.
+    pub(crate) fn parse(status: &str, name: &str) -> Self {
+        let digits = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        Self(digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or_default())
+    }
+
+    pub(crate) const fn contains(self, signal: Signal) -> bool {
+        self.0 >> (signal as i32 - 1) & 1 == 1
+    }
+}
+
 /// What `/proc/PID/stat` says about a process.
 #[derive(Debug)]
 pub struct Stat {
@@ -144,6 +160,10 @@ pub struct EnclosingRun {
     command: i32,
     /// The first child of the guardian, which is the command, if the kernel lists children.
     first_child: Option<i32>,
+    /// Whether the run has the option `--wait-for-background`.
+    waits_for_background: bool,
+    /// The outermost run inside this one that has that option, and so lasts as long as this process.
+    waiting_run: Option<i32>,
 }
 
 impl EnclosingRun {
@@ -154,8 +174,21 @@ impl EnclosingRun {
     pub fn may_end_first(&self) -> bool {
         // An orphan gets the guardian as its parent, after the command.
         let is_orphan = self.first_child.is_some_and(|first| first != self.command);
-        is_orphan || sys::is_ignored(Signal::SIGINT)
+        let ignores_interrupt = self.waiting_run.map_or_else(
+            || sys::is_ignored(Signal::SIGINT),
+            |pid| {
+                let status = read_proc(&format!("{pid}/status"));
+                status.is_none_or(|status| SignalMask::parse(&status, "SigIgn").contains(Signal::SIGINT))
+            },
+        );
+        !self.waits_for_background && (is_orphan || ignores_interrupt)
     }
+}
+
+/// Returns whether a dlock process has the option `--wait-for-background`, which only the command line can give.
+fn waits_for_background(dlock: i32) -> bool {
+    let arguments = read_proc(&format!("{dlock}/cmdline")).unwrap_or_default();
+    arguments.split('\0').take_while(|word| *word != "--").any(|word| word == "--wait-for-background")
 }
 
 /// Returns the runs around this process, innermost first.
@@ -163,7 +196,7 @@ impl EnclosingRun {
 /// It finds them without their environment, which `sudo` and `env -i` remove.
 #[must_use]
 pub fn enclosing_runs() -> Vec<EnclosingRun> {
-    let mut runs = Vec::new();
+    let (mut runs, mut waiting_run) = (Vec::new(), None);
     let (mut command, mut pid) = (Pid::this().as_raw(), getppid().as_raw());
     // A process that ends while it is read has no parent here, so there is no endless loop.
     while pid > 1
@@ -175,7 +208,9 @@ pub fn enclosing_runs() -> Vec<EnclosingRun> {
         {
             let children = read_proc(&format!("{pid}/task/{pid}/children")).unwrap_or_default();
             let first_child = children.split_ascii_whitespace().next().and_then(|first| first.parse().ok());
-            runs.push(EnclosingRun { dlock, command, first_child });
+            let waits_for_background = waits_for_background(stat.parent);
+            runs.push(EnclosingRun { dlock, command, first_child, waits_for_background, waiting_run });
+            waiting_run = waits_for_background.then_some(stat.parent).or(waiting_run);
         }
         (command, pid) = (pid, stat.parent);
     }

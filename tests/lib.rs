@@ -7,6 +7,7 @@ extern crate harness;
 mod acquire;
 mod also;
 mod architecture;
+mod background;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
 mod clock_steps;

@@ -18,6 +18,7 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{Pid, getpgid, getpgrp, getppid};
 
+use super::background::{self, Background, Change};
 use super::group_signals::{COPIED, GroupSignals};
 use super::launch::Launch;
 use super::message::{GuardianMessage, Report, await_close, is_ready, is_unheard, receive, send};
@@ -51,6 +52,8 @@ struct GuardianLoop<'a> {
     /// The command, prepared while dlock waits for the key.
     launch: Result<Launch, NulError>,
     command: Option<Pid>,
+    /// The work that the command has left behind, once it has exited and the run waits for that work.
+    background: Option<Background>,
     deadline: Option<BootInstant>,
     /// Shows the store that the holder of each lease is alive.
     signs_of_life: Vec<OwnedFd>,
@@ -87,6 +90,7 @@ pub(super) fn watch(
         phase: Phase::Idle,
         launch: Launch::new(program),
         command: None,
+        background: None,
         deadline: None,
         signs_of_life: Vec::new(),
         dlock_killed: false,
@@ -212,6 +216,8 @@ impl GuardianLoop<'_> {
         if self.phase != Phase::Running {
             return;
         }
+        // The reason for the stop decides the result, however the background work ends.
+        self.background = None;
         let mut all = process_tree::descendants(&[]);
         // The command is known even if `/proc` cannot be read.
         all.extend(self.command);
@@ -254,15 +260,16 @@ impl GuardianLoop<'_> {
     fn forward(&mut self, number: i32) {
         let Ok(signal) = Signal::try_from(number) else { return };
         let has_copy = self.signals.take_copy(signal);
-        let is_delivered = match self.command {
-            Some(command) if has_copy => getpgid(Some(command)).is_ok_and(|group| group == getpgrp()),
-            _ => has_copy || COPIED.contains(&signal) && self.signals.await_copy(signal),
-        };
-        if is_delivered {
+        if !has_copy && COPIED.contains(&signal) && self.signals.await_copy(signal) {
             return;
         }
-        let receivers =
-            self.command.map_or_else(|| process_tree::descendants(&[]), |command| BTreeSet::from([command]));
+        self.background.iter_mut().for_each(Background::adopt);
+        let mut receivers =
+            self.command.map_or_else(|| background::receivers(signal), |command| BTreeSet::from([command]));
+        receivers.retain(|pid| !has_copy || getpgid(Some(*pid)) != Ok(getpgrp()));
+        if receivers.is_empty() {
+            return;
+        }
         let send = || {
             for pid in &receivers {
                 let _ = sys::kill(*pid, number);
@@ -277,7 +284,10 @@ impl GuardianLoop<'_> {
             match sys::wait(None, flags) {
                 Ok(Some((pid, change))) => self.handle_change(pid, change)?,
                 Err(Errno::ECHILD) if self.phase != Phase::Idle => return Err(self.finish(ChildEvent::Gone)),
-                Ok(None) | Err(Errno::ECHILD) => return Ok(()),
+                Ok(None) | Err(Errno::ECHILD) => {
+                    self.background.iter_mut().for_each(Background::adopt);
+                    return Ok(());
+                }
                 Err(errno) => return self.fail("the guardian cannot wait for the command", errno),
             }
         }
@@ -285,29 +295,38 @@ impl GuardianLoop<'_> {
 
     fn handle_change(&mut self, pid: Pid, change: WaitStatus) -> Result<(), Done> {
         if Some(pid) != self.command {
+            match self.background.as_mut().and_then(|background| background.follow(pid, change)) {
+                Some(Change::Stopped) => self.signal_dlock(Signal::SIGSTOP),
+                Some(Change::Continued) => self.continue_dlock(),
+                Some(Change::Killed(number)) => self.send(&Report::BackgroundKilled(number)),
+                None => {}
+            }
             return Ok(());
         }
         match change {
             WaitStatus::Stopped(libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU) => self.signal_dlock(Signal::SIGSTOP),
             WaitStatus::Stopped(_) => {}
-            WaitStatus::Continued => {
-                self.signal_dlock(SIGCONT);
-                // dlock will forward this SIGCONT. Do not pass it on, because the command may have been stopped again
-                // by then.
-                self.signals.add(SIGCONT);
-            }
+            WaitStatus::Continued => self.continue_dlock(),
             WaitStatus::Ended(status) => {
                 self.command = None;
                 // After a normal exit, the remaining processes of the command may continue. Otherwise dlock decides how
                 // long they have to end.
-                let may_continue = matches!(status, Status::Exited(_)) && !self.policy.wait_for_background;
-                if self.phase == Phase::Running && may_continue {
-                    return Err(self.finish(ChildEvent::Ended(status)));
+                if self.phase == Phase::Running && matches!(status, Status::Exited(_)) {
+                    if !self.policy.wait_for_background {
+                        return Err(self.finish(ChildEvent::Ended(status)));
+                    }
+                    self.background = Some(Background::default());
                 }
                 self.report(ChildEvent::Ended(status));
             }
         }
         Ok(())
+    }
+
+    fn continue_dlock(&mut self) {
+        self.signal_dlock(SIGCONT);
+        // dlock will forward this SIGCONT. Do not pass it on, because the command may have been stopped again by then.
+        self.signals.add(SIGCONT);
     }
 
     /// Stops or continues dlock together with its command, so that the shell sees the correct state of its job.
@@ -392,9 +411,13 @@ impl GuardianLoop<'_> {
         Done
     }
 
-    /// Tells dlock of an event. If dlock is dead or frozen, it does not need the report.
     fn report(&mut self, event: ChildEvent) {
-        if let Err(error) = send(self.socket, &Report::Event(event), &[])
+        self.send(&Report::Event(event));
+    }
+
+    /// Sends a report to dlock. If dlock is dead or frozen, it does not need the report.
+    fn send(&mut self, report: &Report) {
+        if let Err(error) = send(self.socket, report, &[])
             && !is_unheard(&error)
         {
             // The result is `Done` only before the start of the command, where each report is the last one anyway.

@@ -40,6 +40,8 @@ pub(super) enum Report {
     Stopping(Fault),
     /// The guardian cannot guard the command, and does not start it.
     NotStarted(Fault),
+    /// The signal with this number has killed background work, which was not being stopped.
+    BackgroundKilled(i32),
 }
 
 /// The maximum length of a message in bytes. The environment changes are only a few keys and ids.

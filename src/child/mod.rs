@@ -2,6 +2,7 @@
 //!
 //! This module does not know about leases, only about deadlines.
 
+mod background;
 mod group_signals;
 mod guardian;
 mod launch;
@@ -13,7 +14,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use nix::fcntl::{OFlag, open};
@@ -67,6 +68,8 @@ pub struct Guardian {
     is_reaped: AtomicBool,
     /// Whether a system call has failed that dlock or the guardian needs to guard the command.
     has_failed: AtomicBool,
+    /// The number of a signal that has killed background work, or 0.
+    background_signal: AtomicI32,
 }
 
 /// The result of a run.
@@ -78,7 +81,7 @@ pub struct Outcome {
     pub verdict: Option<StopReason>,
     /// The `errno` of a command that could not be started.
     pub failed: Option<i32>,
-    /// Whether the guardian was killed, and the command with it.
+    /// Whether the guardian was killed, and with it the command or the background work that dlock waited for.
     pub orphaned: bool,
     /// Whether the command was started.
     pub started: bool,
@@ -93,6 +96,8 @@ enum News {
     Fault(Fault),
     /// The guardian does not start the command.
     NotStarted(Fault),
+    /// The signal with this number has killed background work.
+    BackgroundKilled(i32),
 }
 
 impl Guardian {
@@ -118,9 +123,18 @@ impl Guardian {
         let (own_socket, guardian_socket) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
         match sys::fork()? {
             ForkResult::Parent { child } => {
-                let (command_may_run, is_reaped, has_failed) = Default::default();
+                let (command_may_run, is_reaped, has_failed, background_signal) = Default::default();
                 let (socket, pid) = (own_socket, child);
-                Ok(Some(Self { socket, pid, previous_children, policy, command_may_run, is_reaped, has_failed }))
+                Ok(Some(Self {
+                    socket,
+                    pid,
+                    previous_children,
+                    policy,
+                    command_may_run,
+                    is_reaped,
+                    has_failed,
+                    background_signal,
+                }))
             }
             ForkResult::Child => {
                 drop(own_socket);
@@ -185,7 +199,10 @@ impl Guardian {
                 Action::KillOrphans => {
                     // A guardian that has a reason not to start the command ends by itself.
                     let has_refused = command.is_none() && state.stop_reason.is_some();
-                    orphaned = state.status.is_none() && !has_refused && !self.has_failed();
+                    orphaned = state.has_work_left() && !has_refused && !self.has_failed();
+                    if orphaned && self.policy.wait_for_background {
+                        self.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
+                    }
                     self.kill();
                     process_tree::kill_all(None, &self.previous_children, warn_of_protected, |pid, status| {
                         if Some(pid) == command {
@@ -211,6 +228,11 @@ impl Guardian {
         self.has_failed.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of a signal that has killed background work for which dlock waited.
+    pub(crate) fn background_signal(&self) -> Option<i32> {
+        Some(self.background_signal.load(Ordering::Relaxed)).filter(|number| *number != 0)
+    }
+
     /// Waits for an event, for a report of the guardian, or until the time `due`.
     fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>) -> News {
         // The failed call may be the one that would wake dlock.
@@ -234,6 +256,7 @@ impl Guardian {
             Ok(Some((Report::Event(event), _))) => News::Event(Event::Child(event)),
             Ok(Some((Report::Stopping(fault), _))) => News::Fault(fault),
             Ok(Some((Report::NotStarted(fault), _))) => News::NotStarted(fault),
+            Ok(Some((Report::BackgroundKilled(number), _))) => News::BackgroundKilled(number),
             Err(error) if !self.has_failed() => News::Fault(Fault::new("cannot read a message of the guardian", error)),
             // The guardian has ended. Or dlock cannot hear it, and takes over.
             Ok(None) | Err(_) => News::Event(Event::Child(ChildEvent::Orphaned)),
@@ -251,6 +274,10 @@ impl Guardian {
                 let mut actions = fail(format!("{fault}; the command was not started"));
                 actions.push(Action::Finish);
                 actions
+            }
+            News::BackgroundKilled(number) => {
+                self.background_signal.store(number, Ordering::Relaxed);
+                Vec::new()
             }
             News::Event(event) => state.next(now, event),
             News::Time => state.tick(now),

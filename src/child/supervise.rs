@@ -246,6 +246,11 @@ impl State {
         }
     }
 
+    /// Returns whether the command may still run, or background work for which the run waits.
+    pub(super) fn has_work_left(&self) -> bool {
+        self.status.is_none_or(|status| self.policy.wait_for_background && matches!(status, Status::Exited(_)))
+    }
+
     fn is_stopping(&self) -> bool {
         self.phase != Phase::Running
     }

@@ -36,7 +36,8 @@ const RUN: Page = Page {
         "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, \
          dlock stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. \
          If dlock itself is killed, these processes are killed before another holder gets KEY. Background processes \
-         that CMD leaves behind when it ends by itself keep running.",
+         that CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
+         treats them like CMD. After SIGTERM, SIGHUP, SIGINT or SIGQUIT a run is no success for --once-per.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
          max-run, signal (received before CMD was started), unreachable, refused or error. error is the error \

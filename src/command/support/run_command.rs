@@ -94,12 +94,18 @@ impl PreparedRun {
             acquire::release_all(leases, &|_| None, false);
             return Err(failure);
         }
-        let outcome = self.guardian.supervise(leases.deadlines().clone(), &mut self.events, |verdict| match verdict {
-            StopReason::Lost(_, why) if self.guardian.has_failed() => announce_fault(plan, why, report),
-            _ => announce(plan, &leases, verdict, report),
-        });
+        let mut outcome =
+            self.guardian.supervise(leases.deadlines().clone(), &mut self.events, |verdict| match verdict {
+                StopReason::Lost(_, why) if self.guardian.has_failed() => announce_fault(plan, why, report),
+                _ => announce(plan, &leases, verdict, report),
+            });
         let fault = self.guardian.has_failed().then_some(Code::Os);
         report.set_command_status(outcome.status);
+        // A run that waits for background work fails if that work is killed.
+        let work_signal = self.guardian.background_signal();
+        if let Some(number) = work_signal.filter(|_| outcome.orphaned || outcome.status == Some(Status::Exited(0))) {
+            outcome.status = Some(Status::Killed(number));
+        }
         // If the command never started, `--min-hold` does not apply.
         let is_stopped = self.signals.asks_for_end();
         let command_exit = outcome.started.then(|| command_exit(&outcome, fault, is_stopped));
@@ -179,7 +185,8 @@ fn conclude(plan: &RunPlan, outcome: &Outcome, lost: Option<&Key>, report: &mut 
         report.set_outcome(outcome, message);
     };
     if outcome.orphaned {
-        let message = format!("'{key}': the guardian was killed, and the command with it");
+        let killed = if plan.policy.wait_for_background { "all processes of the command" } else { "the command" };
+        let message = format!("'{key}': the guardian was killed, and {killed} with it");
         match outcome.verdict {
             None => fail(MessageCode::GuardianKilled, report::Outcome::Error, message),
             Some(_) => log_error!(GuardianKilled, "{message}"),
