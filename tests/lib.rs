@@ -57,6 +57,7 @@ mod rotation;
 mod run;
 mod screen;
 mod secrets;
+mod sequences;
 mod setup;
 mod signals;
 mod snapshots;

@@ -515,6 +515,13 @@ impl Running {
         panic!("the process ended without printing {line:?}: {stderr}");
     }
 
+    /// Waits for output or its end. Returns `false` after `timeout`.
+    pub(crate) fn has_output_within(&self, timeout: Duration) -> bool {
+        let mut asked = [PollFd::new(self.stdout.get_ref().as_fd(), PollFlags::POLLIN)];
+        let timeout = PollTimeout::try_from(timeout).expect("the timeout is short");
+        !self.stdout.buffer().is_empty() || poll(&mut asked, timeout).expect("stdout can be polled") > 0
+    }
+
     /// Returns the next line of output, or `None` at its end.
     #[track_caller]
     pub(crate) fn read_line(&mut self) -> Option<String> {

@@ -1,0 +1,216 @@
+//! The steps of a sequence, and how they are generated.
+//!
+//! Every step is valid in every state, so that shrinking can remove any of them. A step that refers to a run or a lease
+//! counts back from the newest one, and does nothing if there is none.
+
+use proptest::option::weighted as maybe;
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::support::Store;
+
+/// A key or a pattern, without the beginning that all names of a sequence share.
+pub(super) type Name = &'static str;
+
+/// The keys in byte order. They are few, so that steps meet.
+pub(super) const KEYS: [Name; 3] = ["x/a", "x/b", "y/a"];
+
+const PATTERNS: [Name; 3] = ["*", "x/*", "*/a"];
+
+/// The value of `--slots`.
+pub(super) const SLOTS: usize = 2;
+
+/// Ends the newest run with a success.
+pub(super) const END_NEWEST: Step = Step::End { run: 0, ending: Ending::Success };
+
+/// One action of a user.
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    /// Starts a run. Without an ending, it stays open during the next steps.
+    Run(Run, Option<Ending>),
+    End {
+        run: usize,
+        ending: Ending,
+    },
+    Acquire(Request),
+    Release {
+        lease: usize,
+    },
+    Unlock {
+        key: Name,
+        force: bool,
+    },
+    Pause(Name),
+    /// Pauses keys, and waits until the pause has ended by itself.
+    ShortPause(Name),
+    Resume(Name),
+    /// Makes a lock directory clean up as it does once a day.
+    CleanUp,
+    Status,
+    /// Compares the list of pauses, which `dlock status` only shows if no key is named.
+    ListPauses,
+}
+
+/// The options that `dlock run` and `dlock acquire` share.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Request {
+    pub(super) key: Name,
+    pub(super) mode: Mode,
+    pub(super) min_hold: bool,
+    pub(super) if_fence: Option<IfFence>,
+}
+
+/// The options of `dlock run`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Run {
+    pub(super) request: Request,
+    pub(super) also: Option<Name>,
+    pub(super) once_per: bool,
+    /// The command exits with 0 at once, and dlock waits for the work that it leaves behind.
+    pub(super) background: bool,
+    /// The run waits for busy keys, unless another run waits already.
+    pub(super) waits: bool,
+    /// The open run in which this one is nested.
+    pub(super) inside: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Mode {
+    #[default]
+    Exclusive,
+    Shared,
+    Slots,
+}
+
+/// The value of `--if-fence`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IfFence {
+    Current,
+    Wrong,
+}
+
+/// How the command of a run ends, or the work that it has left behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Success,
+    Failure,
+    Killed,
+    GuardianKilled,
+    /// dlock gets SIGTERM, and the command exits with 0.
+    AskedToStop,
+    /// dlock gets SIGUSR1, and the command exits with 0.
+    HarmlessSignal,
+}
+
+/// The steps that only some stores have.
+#[derive(Clone, Copy)]
+pub(super) struct Abilities {
+    shares_keys: bool,
+    cleans_up: bool,
+}
+
+impl Abilities {
+    pub(super) fn of(store: &Store) -> Self {
+        Self { shares_keys: !store.url().starts_with("redis+quorum:"), cleans_up: store.url().starts_with("file:") }
+    }
+}
+
+impl Run {
+    /// Returns the keys in the order in which dlock acquires them.
+    pub(super) fn keys(&self) -> Vec<Name> {
+        KEYS.into_iter().filter(|key| *key == self.request.key || Some(*key) == self.also).collect()
+    }
+}
+
+/// Returns the steps that show the state after a sequence. Only a run with `--once-per` shows a success.
+pub(super) fn final_checks() -> impl Iterator<Item = Step> {
+    let job = |key| Run { request: Request { key, ..Request::default() }, once_per: true, ..Run::default() };
+    [Step::Status, Step::ListPauses].into_iter().chain(KEYS.map(|key| Step::Run(job(key), Some(Ending::Success))))
+}
+
+/// Generates a sequence.
+pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
+    // Random steps seldom build these situations.
+    let nested = (run(abilities), run(abilities), maybe(0.7, end())).prop_map(|(outer, inner, end)| {
+        let request = Request { key: outer.request.key, ..inner.request };
+        let inner = valid(Run { request, inside: Some(0), once_per: false, ..inner });
+        [Step::Run(outer, None), Step::Run(inner, None)].into_iter().chain(end).collect()
+    });
+    let blocked = (run(abilities), select(&KEYS[1..]), maybe(0.5, name())).prop_map(|(waiter, key, pause)| {
+        let holder = Run { request: Request { key, ..Request::default() }, ..Run::default() };
+        let request = Request { if_fence: None, ..waiter.request };
+        let also = Some(if request.key == key { KEYS[0] } else { key });
+        let waiter = Run { request, also, waits: true, inside: None, ..waiter };
+        [Step::Run(holder, None), Step::Run(waiter, None)].into_iter().chain(pause.map(Step::Pause)).collect()
+    });
+    let resumed = (name(), name()).prop_map(|(paused, resumed)| vec![Step::Pause(paused), Step::Resume(resumed)]);
+    let single = step(abilities).prop_map(|step| vec![step]);
+    let group = prop_oneof![32 => single, 6 => nested, 1 => blocked, 3 => resumed];
+    proptest::collection::vec(group, 1..12).prop_map(|groups| groups.concat())
+}
+
+fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
+    prop_oneof![
+        6 => Just(Step::Status),
+        40 => (run(abilities), maybe(0.6, ending())).prop_map(|(run, ending)| Step::Run(run, ending)),
+        25 => end(),
+        20 => name().prop_map(Step::Pause),
+        20 => name().prop_map(Step::Resume),
+        8 => request(abilities).prop_map(Step::Acquire),
+        10 => (0..2usize).prop_map(|lease| Step::Release { lease }),
+        10 => (key(), chance(0.3)).prop_map(|(key, force)| Step::Unlock { key, force }),
+        1 => name().prop_map(Step::ShortPause),
+        10 => Just(if abilities.cleans_up { Step::CleanUp } else { Step::Status }),
+    ]
+}
+
+fn run(abilities: Abilities) -> impl Strategy<Value = Run> {
+    (request(abilities), maybe(0.2, key()), chance(0.3), chance(0.2), chance(0.1), maybe(0.25, 0..2usize)).prop_map(
+        |(request, also, once_per, background, waits, inside)| {
+            valid(Run { request, also, once_per, background, waits, inside })
+        },
+    )
+}
+
+/// Removes the options that do not go with the others.
+fn valid(run: Run) -> Run {
+    let has_fence = run.request.if_fence.is_some();
+    Run {
+        also: run.also.filter(|key| *key != run.request.key && !has_fence),
+        once_per: run.once_per && run.request.mode == Mode::Exclusive,
+        waits: run.waits && !has_fence && run.inside.is_none(),
+        ..run
+    }
+}
+
+fn request(abilities: Abilities) -> impl Strategy<Value = Request> {
+    let mode = prop_oneof![5 => Just(Mode::Exclusive), 1 => Just(Mode::Shared), 1 => Just(Mode::Slots)];
+    let if_fence = maybe(0.1, select(&[IfFence::Current, IfFence::Current, IfFence::Wrong][..]));
+    (key(), mode, chance(0.12), if_fence).prop_map(move |(key, mode, min_hold, if_fence)| Request {
+        key,
+        mode: if abilities.shares_keys { mode } else { Mode::Exclusive },
+        min_hold,
+        if_fence,
+    })
+}
+
+fn end() -> impl Strategy<Value = Step> {
+    (0..4usize, ending()).prop_map(|(run, ending)| Step::End { run, ending })
+}
+
+fn ending() -> impl Strategy<Value = Ending> {
+    use Ending::{AskedToStop, Failure, GuardianKilled, HarmlessSignal, Killed, Success};
+    select(&[Success, Success, Failure, Failure, Killed, GuardianKilled, AskedToStop, HarmlessSignal][..])
+}
+
+fn name() -> impl Strategy<Value = Name> {
+    prop_oneof![key(), select(&PATTERNS[..])]
+}
+
+fn key() -> impl Strategy<Value = Name> {
+    prop_oneof![3 => Just(KEYS[0]), 2 => Just(KEYS[1]), 1 => Just(KEYS[2])]
+}
+
+fn chance(probability: f64) -> impl Strategy<Value = bool> {
+    proptest::bool::weighted(probability)
+}
