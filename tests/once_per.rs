@@ -102,6 +102,14 @@ mod the_clocks_of_hosts_do_not_matter {
 }
 
 #[test]
+fn the_first_success_of_a_key_is_on_the_disk_with_the_name_of_its_file() {
+    let store = Store::new();
+    store.run(&["run", "other", "--", "true"]).is(0, "", "");
+    let Some(calls) = store.trace("fsync,fdatasync", &["run", "k", "--once-per", "1h", "--", "true"]) else { return };
+    assert!(calls.contains("/locks/k.lock>)") && calls.contains("/locks>)"), "{calls}");
+}
+
+#[test]
 fn a_time_that_dlock_cannot_remember_and_an_inner_run_are_refused() {
     let store = Store::new();
     store.run(&["run", "k", "--once-per", "31d", "--", "true"]).says(64, &["at most 30d"]);

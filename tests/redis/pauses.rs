@@ -19,10 +19,11 @@ fn try_key(store: &Store, key: &str) -> Option<i32> {
 #[test]
 fn a_pause_includes_a_key_that_the_index_has_lost() {
     on_both(|store| {
-        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+        assert_eq!(["k", "named"].map(|key| try_key(store, key)), [Some(0); 2]);
         store.server().ask(&["DEL", "dlock:index"]);
         store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
-        store.run(&["run", "-n", "k", "--", "true"]).says(75, &["is paused"]);
+        store.run(&["pause", "named", "--for", "1ms"]).is(0, "", "");
+        assert_eq!(["k", "named"].map(|key| try_key(store, key)), [Some(75); 2]);
     });
 }
 
@@ -49,6 +50,19 @@ fn resume_can_be_repeated_on_a_ring() {
 }
 
 #[test]
+fn a_node_of_a_ring_gets_the_pauses_again_after_a_restart() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("ring", &[0, 1, 2]));
+    store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+    nodes.0[0].kill();
+    nodes.0[0].start_again();
+    assert_eq!((0..24).find(|key| try_key(&store, &key.to_string()) != Some(75)), None);
+}
+
+#[test]
 fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     if !has(REDIS) {
         return;
@@ -58,15 +72,14 @@ fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     assert_eq!(["used", "out"].map(|key| try_key(&store, key)), [Some(0); 2]);
     store.run(&["pause", "u*", "o*", "--for", "1h"]).is(0, "", "");
     store.run(&["resume", "out"]).is(0, "", "");
-    // No client tries a paused key after the first restart of each pair.
-    for pair in [[0, 1], [2, 0]] {
-        for node in pair {
-            nodes.0[node].kill();
-            nodes.0[node].start_again();
-        }
-        assert_eq!(try_key(&store, "free"), Some(0));
-        assert_eq!(["used", "unused", "out"].map(|key| try_key(&store, key)), [Some(75), Some(75), Some(0)]);
+    // Only another job runs between the restarts.
+    for node in &mut nodes.0 {
+        node.kill();
+        node.start_again();
+        let has_pause = |key| node.record(key).keys().any(|field| field.starts_with("h:"));
+        wait_for("a run that corrects the node", || try_key(&store, "free") == Some(0) && has_pause("dlock:pauses"));
     }
+    assert_eq!(["used", "unused", "out"].map(|key| try_key(&store, key)), [Some(75), Some(75), Some(0)]);
 }
 
 #[test]

@@ -42,7 +42,7 @@ use super::{
 };
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
-use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::model::{Clock, Event, Key, LevelId, Record, Timestamp};
 
 /// How long to wait for another process to finish its change. Changes take microseconds, so a process that takes this
 /// long is stopped, or the machine is overloaded.
@@ -141,7 +141,11 @@ impl FileBackend {
         if record.must_last() || snapshot.record.must_last() {
             file.sync_data().map_err(|error| self.key_error("write", key, &error))?;
             // The process that created the file may have died before the file's name was on the disk.
-            if snapshot.generation == 0 || record.passed != snapshot.record.passed {
+            // It does not wait for that if it only acquires the key for a run.
+            let is_awaited = |success: &Event| success.ending.as_ref().is_some_and(|ending| ending.once_per);
+            let has_succeeded =
+                record.last_success().is_some_and(|new| is_awaited(new) && snapshot.record.last_success() != Some(new));
+            if snapshot.generation == 0 || record.passed != snapshot.record.passed || has_succeeded {
                 self.directory.sync().map_err(|error| self.key_error("write", key, &error))?;
             }
         }

@@ -844,9 +844,9 @@ if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
   if call('ZADD', index, last, key) == 1 then
     call('ZREMRANGEBYSCORE', index, '-inf', int(now - KEPT * 1000000))
     -- A pause finds its keys in the index, which may have lost this one before its record.
-    if answer[1] == 'granted' and fields.pauses_seen then
-      fields.pauses_seen, gone[#gone + 1] = nil, 'pauses_seen'
-      answer[5] = may_be_paused()
+    if fields.pauses_seen then
+      fields.pauses_seen, changed.pauses_seen, gone[#gone + 1] = nil, nil, 'pauses_seen'
+      if answer[1] == 'granted' then answer[5] = may_be_paused() end
     end
   end
   call('EXPIRE', index, KEPT)

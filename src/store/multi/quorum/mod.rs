@@ -63,6 +63,8 @@ struct State {
     waiting: HashMap<LevelId, wait::QueueWait>,
     /// The waits for other changes than an offer, kept between two calls of [`Store::await_change`].
     idle_waits: Vec<wait::QueueWait>,
+    /// Whether this process has read the list of pauses, and so has corrected the nodes that lacked one.
+    has_read_pauses: bool,
 }
 
 impl Quorum {
@@ -141,8 +143,12 @@ impl Quorum {
 
     /// Merges the records of a key, and corrects the nodes that have other pauses.
     fn merge(&self, key: &Key, records: Vec<(usize, Option<Record>)>) -> Option<Record> {
-        self.correct_pauses(key, &records);
-        merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect())
+        let has_added = self.correct_pauses(key, &records).has_added;
+        let merged = merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect())?;
+        if has_added && *key == Key::pauses() {
+            self.correct_all_keys(&merged);
+        }
+        Some(merged)
     }
 
     /// Returns the error for a missing majority.
@@ -289,6 +295,9 @@ impl Store for Quorum {
         let mut round = {
             let mut state = self.state();
             state.ended.insert(level);
+            // A node that has lost its data must go on asking for the list until a client has read it.
+            let ending =
+                ending.map(|exit| CommandExit { pauses_seen: exit.pauses_seen && state.has_read_pauses, ..exit });
             state.waiting.remove(&level);
             state.idle_waits.retain(|wait| !wait.is_for(key, &WaitFor::Hold(level)));
             self.ask_all(until, move |node, within| node.release(&asked, level, ending.clone(), within))
@@ -346,7 +355,9 @@ impl Store for Quorum {
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        Ok(self.inspect(&Key::pauses())?.inspect(|list| self.correct_exceptions(key, list)))
+        let list = self.inspect(&Key::pauses())?;
+        self.state().has_read_pauses = true;
+        Ok(list.inspect(|list| self.correct_exceptions(key, list)))
     }
 
     fn now(&self) -> Timestamp {

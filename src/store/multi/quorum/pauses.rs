@@ -10,7 +10,7 @@ use super::tally::majority;
 use super::{Quorum, SEND_TIMEOUT};
 use crate::clock::BootInstant;
 use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Pause, Record, Timestamp, matches};
-use crate::store::Store as _;
+use crate::store::{Scope, Store as _};
 
 /// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.
 const MIN_LEFT: Duration = Duration::from_secs(1);
@@ -47,14 +47,21 @@ fn last_news(record: &Record, lease: LeaseId) -> Option<Timestamp> {
     record.last_intervention(lease).map(|event| event.at).or(record.hold(lease).map(|pause| pause.granted_at))
 }
 
+/// What a client has corrected on some node.
+#[derive(Default)]
+pub(super) struct Corrections {
+    pub(super) has_added: bool,
+    pub(super) has_ended: bool,
+}
+
 impl Quorum {
-    /// Gives the pauses in force to the nodes that lack them, and ends all others. Returns whether it has ended one.
+    /// Gives the pauses in force to the nodes that lack them, and ends all others.
     ///
     /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
-    pub(super) fn correct_pauses(&self, key: &Key, seen: &[(usize, Option<Record>)]) -> bool {
+    pub(super) fn correct_pauses(&self, key: &Key, seen: &[(usize, Option<Record>)]) -> Corrections {
         let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
         let pauses = in_force(self.nodes.len(), &records);
-        let (mut rounds, mut has_ended) = (Vec::new(), false);
+        let (mut rounds, mut corrections) = (Vec::new(), Corrections::default());
         let until = BootInstant::now().after(SEND_TIMEOUT);
         for (index, record) in seen {
             let now = self.now();
@@ -72,18 +79,33 @@ impl Quorum {
             if missing.is_empty() && over.is_empty() {
                 continue;
             }
-            has_ended |= !over.is_empty();
             let (key, by) = (key.clone(), ended_by(&records, &over));
             rounds.push(Round::begin(&self.nodes, [*index], until, move |node, _| {
                 missing.iter().try_for_each(|pause| node.pause(&key, pause, None))?;
-                if over.is_empty() { Ok(()) } else { node.revoke(&key, &over, true, &by).map(drop) }
+                if !over.is_empty() {
+                    node.revoke(&key, &over, true, &by)?;
+                }
+                Ok(Corrections { has_added: !missing.is_empty(), has_ended: !over.is_empty() })
             }));
         }
         // The process may exit right after this.
-        for mut round in rounds {
-            round.next(until);
+        for made in rounds.iter_mut().filter_map(|round| round.next(until)?.1.ok()) {
+            corrections.has_added |= made.has_added;
+            corrections.has_ended |= made.has_ended;
         }
-        has_ended
+        corrections
+    }
+
+    /// Corrects all keys that the pauses of the `list` include, after a node has lacked one of them. Errors are ignored.
+    pub(super) fn correct_all_keys(&self, list: &Record) {
+        let mut keys = self.list(Scope::All).map(|listing| listing.keys).unwrap_or_default();
+        let patterns: Vec<&str> = list.pauses().filter_map(|pause| pause.pause.as_deref()).collect();
+        keys.retain(|key| *key != list.key && patterns.iter().any(|pattern| matches(pattern, key)));
+        for record in self.inspect_all(&keys).into_iter().flatten().flatten().flatten() {
+            if list.pauses().any(|pause| record.was_resumed(pause.lease)) {
+                self.correct_exceptions(&record.key, list);
+            }
+        }
     }
 
     /// Tells the nodes that have lost it which pauses of the `list` a key was taken out of. Errors are ignored.

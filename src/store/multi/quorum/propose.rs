@@ -114,8 +114,8 @@ impl Quorum {
                 && !tally.errors.is_empty()
                 && tally.agreed().next().is_some()
                 && !std::mem::replace(&mut has_corrected, true);
-            let has_ended_pause =
-                may_be_stale && self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records));
+            let has_ended_pause = may_be_stale
+                && self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records).has_ended);
             match decision {
                 _ if has_ended_pause && until.left() > GRACE => {
                     self.withdraw_votes(key, ask.level, &tally);

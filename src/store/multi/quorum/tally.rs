@@ -115,7 +115,7 @@ impl Tally {
         if let Some(grant) = counted.first().filter(|_| counted.len() >= enough) {
             let certain = self.agreed().filter(|(_, vote, _)| vote.tenure.is_beyond_doubt()).count();
             // A slow node may know of a lease that lives longer than any that the others know of.
-            let may_be_paused = counted.iter().any(|grant| grant.may_be_paused);
+            let may_be_paused = self.agreed().any(|(.., grant)| grant.may_be_paused);
             let grant = Grant { may_be_paused, ..*grant };
             return if all_in || certain >= enough { VoteDecision::Won(grant) } else { VoteDecision::Open };
         }

@@ -88,7 +88,21 @@ impl Ring {
     /// Installs the node list if all nodes are new, or have lost their data and belong to no other list.
     fn install_first(&self, within: Duration) -> Result<(), StoreError> {
         let connect = |name: &str| (self.connect)(name, within);
-        self.reconfiguration(Claim::First, &connect)?.install(&|| false).map(drop)
+        self.reconfiguration(Claim::First, &connect)?.install(&|| false)?;
+        self.spread_pauses();
+        Ok(())
+    }
+
+    /// Gives the list of pauses to the nodes that have none, because they are new or have lost their data.
+    ///
+    /// Errors are ignored: a lock must not depend on other nodes than its own.
+    fn spread_pauses(&self) {
+        let Ok(lists) = self.ask_all(|node| node.inspect(&Key::pauses())) else { return };
+        let listed = lists.iter().flatten().flatten().flat_map(Record::pauses);
+        let pauses: Vec<Pause> = listed.filter_map(|pause| pause.as_pause(self.now())).collect();
+        for (node, _) in self.nodes.iter().zip(&lists).filter(|(_, list)| matches!(list, Ok(None))) {
+            let _ = pauses.iter().try_for_each(|pause| node.pause(&Key::pauses(), pause, None));
+        }
     }
 
     /// Runs a request that may be the first one on a new ring. Installs the node list if it is missing.
@@ -300,7 +314,10 @@ impl Store for Ring {
     fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
         let connect = |name: &str| (self.connect)(name, self.timeout);
         Ok(match self.reconfiguration(Claim::Replace, &connect)?.install(keep_waiting)? {
-            ReconfigureOutcome::Done => SetupOutcome::Ready,
+            ReconfigureOutcome::Done => {
+                self.spread_pauses();
+                SetupOutcome::Ready
+            }
             ReconfigureOutcome::Held(keys) => SetupOutcome::Held(keys),
         })
     }
