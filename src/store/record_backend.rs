@@ -30,7 +30,7 @@ pub trait RecordBackend: Send + Sync {
     /// differs afterwards. It may call `change` several times, so `change` must not have side effects. `me` is the
     /// caller's own level. The backend shows that it is alive as [`Record::sign_of_life`] demands.
     ///
-    /// On a remote store this returns within `within`, or else within the timeout that was passed to [`open()`].
+    /// On a remote store this returns within `within`, or else within the timeout that was passed to [`open()`](super::open()).
     ///
     /// # Errors
     /// [`StoreError`]: it is unknown whether the record was changed.

@@ -172,11 +172,11 @@ impl Reference {
             self.leave(client);
             return self.expected.extend([Expected::Cancel(client), Expected::Exits(client, Exit::Code(128 + 15))]);
         }
-        // The exit code of background work does not count, and dlock has not killed it.
+        // The exit code of background work does not count, but its death by a signal does.
         let exit = match ending {
             Ending::GuardianKilled => Exit::Failure,
             Ending::Failure if !options.background => Exit::Code(3),
-            Ending::Killed if !options.background => Exit::Code(128 + 9),
+            Ending::Killed => Exit::Code(128 + 9),
             _ => Exit::Code(0),
         };
         let key = options.request.key;
