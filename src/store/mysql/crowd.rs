@@ -21,19 +21,38 @@ const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);
 const FEW_SESSIONS: u64 = 8;
 
 /// How many connections are in use.
-pub(super) struct Usage {
-    /// Whether half of them are in use, and many of these by dlock. A holder that gives up its connection may not get one
-    /// again, so it does not make room for other programs.
-    pub(super) has_many_holders: bool,
+struct Usage {
+    /// Whether half of them are in use.
+    is_half: bool,
     /// Whether half of them are in use, with many waiting clients among them, or three quarters.
-    pub(super) is_crowded: bool,
+    is_crowded: bool,
+    /// The sessions of this user, and those among them that wait for a lock of dlock.
+    mine: u64,
+    waiting: u64,
+    /// The most sessions that this user can have.
+    most: u64,
 }
 
 impl MysqlBackend {
+    /// Returns whether half of the connections are in use, and many of these by dlock.
+    ///
+    /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
+    pub(super) fn has_many_holders(&self, until: BootInstant) -> Result<bool, RequestError> {
+        let Usage { is_half, mine, waiting, most, .. } = self.current_usage(until)?;
+        let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
+        if !is_half || !are_many(mine) {
+            return Ok(false);
+        }
+        // Other programs may use the same login, and an idle session does not show whose it is. A holder has up to two.
+        let count = || self.execute(&[self.statements.count_holders(most)], until);
+        Ok(are_many(waiting * 2)
+            || are_many(count()?.first().and_then(|result| result.number(0)).unwrap_or_default() * 2))
+    }
+
     /// Returns how many connections are in use, as an idle connection or a new one finds out.
-    pub(super) fn current_usage(&self, until: BootInstant) -> Result<Usage, RequestError> {
+    fn current_usage(&self, until: BootInstant) -> Result<Usage, RequestError> {
         let look = |mut connection: Connection| {
-            let usage = usage(&mut connection, self.has_presence(), until)?;
+            let usage = usage(&mut connection, until)?;
             self.idle.keep(connection);
             Ok(usage)
         };
@@ -75,8 +94,8 @@ impl MysqlBackend {
     }
 
     /// Returns an error if too few connections are left for another waiter.
-    pub(super) fn check_room(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        if usage(connection, self.has_presence(), until)?.is_crowded {
+    pub(super) fn check_room(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        if usage(connection, until)?.is_crowded {
             return Err(RequestError::Server(ServerError::Crowded).unchanged());
         }
         Ok(())
@@ -86,7 +105,7 @@ impl MysqlBackend {
 /// Returns how many connections are in use.
 ///
 /// To select from `information_schema.PROCESSLIST` would make MariaDB write a temporary table to its disk each time.
-fn usage(connection: &mut Connection, has_presence: bool, until: BootInstant) -> Result<Usage, RequestError> {
+fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
     let results = connection.execute(
         &[
             "SHOW GLOBAL STATUS LIKE 'Threads_connected'".into(),
@@ -110,11 +129,6 @@ fn usage(connection: &mut Connection, has_presence: bool, until: BootInstant) ->
     // A user may have a limit of its own.
     let is_used = |share: u64, of: u64| all * of >= limit * share || user_limit > 0 && mine * of >= user_limit * share;
     let most = if user_limit > 0 { limit.min(user_limit) } else { limit };
-    // A holder has an idle session beside the one that waits. Sessions that only look from time to time cannot be told from
-    // those of other programs.
-    let of_dlock = if has_presence { mine.min(waiting * 2) } else { mine };
-    Ok(Usage {
-        has_many_holders: is_used(1, 2) && of_dlock * 4 >= most && of_dlock > FEW_SESSIONS.min(most / 2),
-        is_crowded: waiting * 4 >= most && is_used(1, 2) || is_used(3, 4),
-    })
+    let is_crowded = waiting * 4 >= most && is_used(1, 2) || is_used(3, 4);
+    Ok(Usage { is_half: is_used(1, 2), is_crowded, mine, waiting, most })
 }

@@ -204,6 +204,17 @@ impl Statements {
         format!("SELECT name, COUNT(*) FROM {} WHERE name < ' ' GROUP BY name", self.liveness)
     }
 
+    /// Counts the runs that hold a key now, in up to `limit` keys.
+    pub(super) fn count_holders(&self, limit: u64) -> String {
+        let first = |field: &str| format!("JSON_UNQUOTE(JSON_EXTRACT(record, '$.holders[0].{field}'))");
+        let is_live = format!("{} = 'true' AND {} + 0 > {CLOCK}", first("attended"), first("levels[0].until"));
+        format!(
+            "SELECT COALESCE(SUM(holders), 0) FROM (SELECT JSON_LENGTH(record, '$.holders') AS holders FROM {} \
+             WHERE IF(record NOT LIKE '%\"holders\":[]%' AND JSON_VALID(record), {is_live}, FALSE) LIMIT {limit}) AS held",
+            self.records
+        )
+    }
+
     /// Lists the keys that have a row, with the version of each.
     pub(super) fn list(&self) -> String {
         format!("SELECT name, version FROM {} ORDER BY name", self.records)

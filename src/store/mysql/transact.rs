@@ -125,7 +125,7 @@ impl MysqlBackend {
         let waits = |record: &Record| me.is_some_and(|me| matches!(record.standing(me), LevelState::Waiting(_)));
         let was_in_overflow = me.is_some_and(|me| self.overflow_entries.get(key, me).is_some());
         let joins = waits(&record) && !waits(&filled) && !was_in_overflow;
-        if joins && let Err(failure) = self.check_room(&mut connection, until) {
+        if joins && let Err(failure) = Self::check_room(&mut connection, until) {
             let (is_stale, failure) = (failure.is_stale(), give_up(connection, failure));
             // A process that was served may hold another key, and then needs its connection.
             if is_stale || !self.was_served.load(Ordering::Relaxed) {

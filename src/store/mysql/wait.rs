@@ -73,7 +73,7 @@ impl MysqlBackend {
         let limit = if is_holder { limit.min(HOLD_LIMIT) } else { limit };
         let deadline = || BootInstant::now().after(limit);
         if let (true, Some(until)) = (is_holder, until)
-            && self.current_usage(until)?.has_many_holders
+            && self.has_many_holders(until)?
         {
             // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
             self.idle.clear();
