@@ -191,7 +191,13 @@ impl<'a> Driver<'a> {
         match ending {
             Ending::Success => dlock.write_line("0"),
             Ending::Failure => dlock.write_line("3"),
-            Ending::Killed => kill_process(work.expect("it has started")),
+            Ending::Killed => {
+                // Background work that dies before the command has exited is one of the command's own helpers.
+                let (guardian, work) = (child_of(dlock.pid().as_raw()), work.expect("it has started"));
+                let is_adopted = || child_of(guardian) == work.as_raw() && state(guardian) == Some('S');
+                wait_for("the guardian to watch the work", is_adopted);
+                kill_process(work);
+            }
             Ending::GuardianKilled => kill_process(Pid::from_raw(child_of(dlock.pid().as_raw()))),
             Ending::AskedToStop => dlock.signal(Signal::SIGTERM),
             Ending::HarmlessSignal => dlock.signal(Signal::SIGUSR1),
