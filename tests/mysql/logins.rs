@@ -68,7 +68,7 @@ fn a_password_in_clear_text_goes_only_to_a_verified_server() {
     }
     let file = |option: &str, name: &str| format!("{option}={}", files.path(name).display());
     let tls = [file("ssl-cert", "server.pem"), file("ssl-key", "server.key")];
-    // PAM refuses each user for whom the machine has no password. It does so after it has got one.
+    // PAM refuses this user, but only after dlock has sent the password.
     let pam = ["plugin-load-add=auth_pam_v1", "pam-use-cleartext-plugin"];
     let store = Store::on_own_mysql(Server::start(&[&pam[..], &[&tls[0], &tls[1]]].concat()));
     store.mysql_sql("CREATE USER u IDENTIFIED VIA pam USING 'dlock-test'");
