@@ -39,6 +39,9 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "status" -d 'Show who ho
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "unlock" -d 'Stop the holder of a lock and free it'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep locks from being acquired, say during maintenance'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "overdue" -d 'List the jobs that have not succeeded for their schedule'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the success, schedule and history of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "fence" -d 'Print the last fencing token of a lock (0: never held)'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock for a script, and print the id of the lease'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Renew a lease of a script'
@@ -61,11 +64,14 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for 
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold the lock KEY as well, and start only with all locks; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let runs inside this one enter the same lock up to N levels deep [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Run the command only if no run has succeeded within DUR, on any host' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-run -d 'Stop the command after DUR, and exit with 124' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l on-lost -d 'If the lock is lost, stop the command or let it continue: stop, continue [default: stop]' -r -f -a "stop\t'Stop it'
 continue\t'Let it continue. dlock still exits with 76'"
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l report -d 'Write a JSON report of the run to FILE' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l schedule -d 'Succeed once for each time of CRON, on any host: \'0 3 * * *\', @daily' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Succeed once in each minute, hour, day, week, month or year, or within DUR' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zone of the schedule, such as Europe/Berlin [default: the local one]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -126,6 +132,37 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s w -l wait -d 'Wait for at most DUR [default: no limit]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l json -d 'Print JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -l yes -d 'Do not ask for confirmation'
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

@@ -5,8 +5,8 @@ use log::kv::{ToValue, Value};
 use crate::stable_ids::stable_ids;
 
 stable_ids! {
-    /// The code of a kind of message. man/monitoring.md explains them all.
-    #[expect(missing_docs, reason = "the names speak for themselves, and man/monitoring.md has a table of them")]
+    /// The code of a kind of message. man/messages.md explains them all.
+    #[expect(missing_docs, reason = "the names speak for themselves, and man/messages.md has a table of them")]
     MessageCode
     // Why dlock failed, one for each exit code.
     Usage "usage"
@@ -74,6 +74,9 @@ stable_ids! {
     ForeignEntry "foreign-entry"
     NotNotified "not-notified"
     NodeClosed "node-closed"
+    // Schedules.
+    OtherSchedule "other-schedule"
+    Forgotten "forgotten"
 }
 
 impl ToValue for MessageCode {

@@ -55,6 +55,7 @@ mod report;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod rotation;
 mod run;
+mod schedule;
 mod screen;
 mod secrets;
 mod sequences;
@@ -69,4 +70,5 @@ mod systemd;
 mod terminal;
 mod unlock;
 mod users;
+mod wait;
 mod waiting;

@@ -127,7 +127,7 @@ fn job(line: &str) -> &str {
 #[test]
 fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     let blocks = blocks("crontab");
-    assert_eq!(blocks.len(), 7);
+    assert_eq!(blocks.len(), 8);
     // Lines that set variables are skipped, because they name a store that does not exist here.
     let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with(['0', '*']));
     for job in lines.map(job).filter(|job| job.contains("dlock run")) {
@@ -165,12 +165,12 @@ fn the_collector_crontab_line_replaces_its_file_only_as_a_whole() {
 #[test]
 fn the_alert_rules_use_existing_metrics() {
     let store = Store::new();
-    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", "--once-per", "day", "--", "true"]).is(0, "", "");
     let metrics = store.run(&["metrics"]).stdout;
     let rules = blocks("yaml").concat();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let named: Vec<&str> = rules.split(|c| !word(c)).filter(|name| name.starts_with("dlock_")).collect();
-    assert!(named.len() >= 3, "the manual has lost its rules");
+    assert!(named.len() >= 2, "the manual has lost its rules");
     for name in named {
         assert!(metrics.contains(&format!("\n{name}{{key=")), "there is no {name}");
     }

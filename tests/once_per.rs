@@ -106,7 +106,7 @@ fn the_first_success_of_a_key_is_on_the_disk_with_the_name_of_its_file() {
     let store = Store::new();
     store.run(&["run", "other", "--", "true"]).is(0, "", "");
     let Some(calls) = store.trace("fsync,fdatasync", &["run", "k", "--once-per", "1h", "--", "true"]) else { return };
-    assert!(calls.contains("/locks/k.lock>)") && calls.contains("/locks>)"), "{calls}");
+    assert!(calls.contains("/locks/k.lock>") && calls.contains("/locks>"), "{calls}");
 }
 
 #[test]

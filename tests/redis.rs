@@ -21,6 +21,7 @@ mod refusals;
 mod restart;
 mod ring;
 mod ring_lists;
+mod schedules;
 mod sentinel;
 mod successes;
 

@@ -29,15 +29,6 @@ pub struct Run {
     /// Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]
     #[arg(short, long, value_name = "DUR", help_heading = "Command", allow_hyphen_values = true)]
     pub kill_after: Option<String>,
-    /// Run the command only if no run has succeeded within DUR, on any host
-    #[arg(
-        long,
-        value_name = "DUR",
-        help_heading = "Command",
-        allow_hyphen_values = true,
-        conflicts_with_all = ["shared", "slots"]
-    )]
-    pub once_per: Option<String>,
     /// Stop the command after DUR, and exit with 124
     #[arg(long, value_name = "DUR", help_heading = "Command", allow_hyphen_values = true)]
     pub max_run: Option<String>,
@@ -50,6 +41,25 @@ pub struct Run {
     /// Write a JSON report of the run to FILE
     #[arg(long, value_name = "FILE", help_heading = "Command")]
     pub report: Option<OsString>,
+
+    /// Succeed once for each time of CRON, on any host: '0 3 * * *', @daily
+    #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
+    pub schedule: Option<String>,
+    /// Succeed once in each minute, hour, day, week, month or year, or within DUR
+    #[arg(
+        long,
+        value_name = "DUR",
+        help_heading = "Once",
+        allow_hyphen_values = true,
+        conflicts_with_all = ["shared", "slots"]
+    )]
+    pub once_per: Option<String>,
+    /// The zone of the schedule, such as Europe/Berlin [default: the local one]
+    #[arg(long, value_name = "NAME", help_heading = "Once")]
+    pub time_zone: Option<String>,
+    /// Exit with N if the job has succeeded already [default: as -E]
+    #[arg(long, value_name = "N", help_heading = "Once", allow_negative_numbers = true)]
+    pub done_exit_code: Option<u8>,
 }
 
 /// The options of a request for a lock.
@@ -159,6 +169,40 @@ pub struct Resume {
     /// A note for history
     #[arg(long, value_name = "TEXT")]
     pub note: Option<String>,
+}
+
+/// `dlock overdue`.
+#[derive(Debug, Args)]
+pub struct Overdue {
+    /// The names of the jobs; '*' stands for any text [default: all]
+    #[arg(value_name = "PATTERN")]
+    pub keys: Vec<OsString>,
+    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub grace: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// `dlock wait`.
+#[derive(Debug, Args)]
+pub struct Wait {
+    /// The name of the lock
+    pub key: OsString,
+    /// Wait for at most DUR [default: no limit]
+    #[arg(short, long, value_name = "DUR", allow_hyphen_values = true)]
+    pub wait: Option<String>,
+}
+
+/// `dlock forget`.
+#[derive(Debug, Args)]
+pub struct Forget {
+    /// The name of the lock
+    pub key: OsString,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// `dlock fence`.

@@ -9,8 +9,8 @@ use clap::error::ErrorKind;
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
 pub use self::args::{
-    Acquire, AcquireArgs, Completions, Doctor, Fence, Guard, History, Keys, LeaseArgs, Man, Metrics, OnLost, Pause,
-    Renew, Resume, Run, Setup, Status, Unlock,
+    Acquire, AcquireArgs, Completions, Doctor, Fence, Forget, Guard, History, Keys, LeaseArgs, Man, Metrics, OnLost,
+    Overdue, Pause, Renew, Resume, Run, Setup, Status, Unlock, Wait,
 };
 use crate::exit::ExitError;
 
@@ -91,6 +91,12 @@ pub enum Subcommand {
     Pause(Pause),
     /// End a pause
     Resume(Resume),
+    /// Wait until a lock is free, without taking it
+    Wait(Wait),
+    /// List the jobs that have not succeeded for their schedule
+    Overdue(Overdue),
+    /// Remove the success, schedule and history of a free lock
+    Forget(Forget),
     /// Print the last fencing token of a lock (0: never held)
     Fence(Fence),
     /// Acquire a lock for a script, and print the id of the lease

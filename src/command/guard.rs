@@ -29,7 +29,7 @@ pub(super) fn guard(guard: cli::Guard, global: &cli::Global) -> Result<ExitStatu
         return Ok(report_stale(&plan, highest, &*store));
     }
     let mut report = RunReport::default();
-    let leases = match prepared.acquire(&plan.run, &plan.settings, &enclosing, &store, &mut report)? {
+    let leases = match prepared.acquire(&plan.run, None, &plan.settings, &enclosing, &store, &mut report)? {
         Ok(leases) => leases,
         Err(status) => return Ok(status),
     };
@@ -42,7 +42,7 @@ pub(super) fn guard(guard: cli::Guard, global: &cli::Global) -> Result<ExitStatu
                 &[(key, leases[key].id())],
                 plan.run.terms.info.process.as_deref(),
             ));
-            prepared.run(&plan.run, leases, env, &mut report)
+            prepared.run(&plan.run, None, leases, env, &mut report)
         }
         Ok(FenceCheck::Stale(highest)) => {
             acquire::release_all(leases, &|_| None, false);

@@ -74,19 +74,9 @@ pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<Exi
 
 /// Returns the row of a run that did not get the key.
 fn refusal_row(run: &RefusedRun) -> [String; 9] {
-    let by = run.by.as_ref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
-    let why = match &*run.reason {
-        "held" => format!("held by {by}"),
-        "cooling" => format!("still taken by --min-hold of {by}"),
-        "paused" => format!("paused by {by}"),
-        "waiters" => "others were waiting".into(),
-        "done" => format!("done by {by}"),
-        // A newer version of dlock knows this reason.
-        other => other.into(),
-    };
     let (program, note) = (run.info.program.clone(), run.info.note.clone());
     let (at, who) = (Some(messages::local_time(run.at)), Some(run.info.to_string()));
-    let cells = [at, None, Some(format!("refused: {why}")), who, None, program, note, None, None];
+    let cells = [at, None, Some(messages::refusal(run)), who, None, program, note, None, None];
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
 }
 

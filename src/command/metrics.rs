@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::overdue;
 use super::support::key_filter::KeyFilter;
 use crate::cli;
 use crate::config::Settings;
@@ -141,6 +142,28 @@ const FAMILIES: [Family; 14] = [
     },
 ];
 
+/// The metrics of the keys that have a schedule.
+const JOB_FAMILIES: [Family; 3] = [
+    Family {
+        name: "dlock_overdue",
+        kind: Kind::Gauge,
+        help: "1 if a scheduled time has passed by more than an hour without a success, otherwise 0.",
+        value: |record, now| record.schedule.as_ref().map(|_| number(record.is_overdue(now, overdue::GRACE).into())),
+    },
+    Family {
+        name: "dlock_scheduled_success_timestamp_seconds",
+        kind: Kind::Seconds,
+        help: "When a scheduled run last succeeded, in Unix time; missing before its first success.",
+        value: |record, now| record.valid_success(now).map(|(success, _)| timestamp(success.at)),
+    },
+    Family {
+        name: "dlock_next_scheduled_timestamp_seconds",
+        kind: Kind::Seconds,
+        help: "The oldest scheduled time without a success, in Unix time; in the past while the job is due.",
+        value: |record, now| record.due(now).map(timestamp),
+    },
+];
+
 /// Prints the metrics of all keys.
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
@@ -156,7 +179,8 @@ pub(super) fn metrics(metrics: &cli::Metrics, settings: &Settings) -> Result<Exi
 /// Returns the metrics in the `OpenMetrics` format.
 fn text(records: &[Record], now: Timestamp) -> String {
     let mut text = String::new();
-    for Family { name, kind, help, value } in &FAMILIES {
+    let has_jobs = records.iter().any(|record| record.schedule.is_some());
+    for Family { name, kind, help, value } in FAMILIES.iter().chain(JOB_FAMILIES.iter().filter(|_| has_jobs)) {
         let (kind_name, suffix) = match kind {
             Kind::Gauge | Kind::Seconds => ("gauge", ""),
             Kind::Counter => ("counter", "_total"),

@@ -5,10 +5,12 @@ mod check;
 mod complete_keys;
 mod doctor;
 mod fence;
+mod forget;
 mod generate;
 mod guard;
 mod history;
 mod metrics;
+mod overdue;
 mod pause;
 mod release;
 mod renew;
@@ -18,6 +20,7 @@ mod setup;
 mod status;
 mod support;
 mod unlock;
+mod wait;
 
 use std::ffi::OsString;
 use std::panic::{self, AssertUnwindSafe};
@@ -73,6 +76,9 @@ fn perform(cli: cli::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &Settings::read(&cli.global)?),
         Subcommand::Pause(pause) => pause::pause(pause, &Settings::read(&cli.global)?),
         Subcommand::Resume(resume) => resume::resume(resume, &Settings::read(&cli.global)?),
+        Subcommand::Wait(wait) => wait::wait(&wait, &Settings::read(&cli.global)?),
+        Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::read(&cli.global)?),
+        Subcommand::Forget(forget) => forget::forget(&forget, &Settings::read(&cli.global)?),
         Subcommand::Fence(fence) => fence::fence(&fence, &Settings::read(&cli.global)?),
         Subcommand::Acquire(acquire) => acquire::acquire(acquire, &Settings::read(&cli.global)?),
         Subcommand::Renew(renew) => renew::renew(&renew, &Settings::read(&cli.global)?),

@@ -1,8 +1,9 @@
 //! `dlock run`: holds one or several keys while a command runs.
 
+use super::support::acquire;
+use super::support::job::Job;
 use super::support::report::{self, RunReport};
 use super::support::run_command::PreparedRun;
-use super::support::{acquire, once_per};
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{EnclosingLeases, RunPlan, Settings};
@@ -18,28 +19,31 @@ pub(super) fn run(run: cli::Run, global: &cli::Global) -> Result<ExitStatus, Exi
 /// Acquires the keys, runs the command and releases the keys.
 fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> Result<ExitStatus, ExitError> {
     let settings = Settings::read(global)?;
-    let plan = RunPlan::read(run, &settings)?;
+    let mut job = Job::read(&run, &settings)?;
+    let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
+    let mut plan = RunPlan::read(run, &settings)?;
+    plan.terms.info.set_scheduled(job.as_ref().is_some_and(Job::is_scheduled));
     report.set_plan(&plan);
     let enclosing = EnclosingLeases::read()?;
     let mut prepared = PreparedRun::prepare(&plan)?;
     let store = super::open(&settings, OpenMode::Lock)?;
     report.set_store(store.identity());
-    if plan.once_per.is_some() && enclosing.lease(store.identity(), &plan.terms.key).is_some() {
-        let message =
-            format!("'--once-per' has no effect inside another run of '{}'; use it for the outer run", plan.terms.key);
-        return Err(ExitError::usage(message));
+    let key = &plan.terms.key;
+    if let Some(job) = &mut job {
+        if enclosing.lease(store.identity(), key).is_some() {
+            let message = format!("'{option}' has no effect inside another run of '{key}'; use it for the outer run");
+            return Err(ExitError::usage(message));
+        }
+        if let Some(status) = job.check_early(&plan.terms, &*store, report)? {
+            return Ok(status);
+        }
     }
-    // This only saves the wait for the key. If the store has a problem, the next step handles it.
-    if let Ok(Some(status)) = once_per::status_if_done(&plan, &*store, report) {
-        return Ok(status);
-    }
-    let leases = match prepared.acquire(&plan, &settings, &enclosing, &store, report)? {
+    let leases = match prepared.acquire(&plan, job.as_mut(), &settings, &enclosing, &store, report)? {
         Ok(leases) => leases,
         Err(status) => return Ok(status),
     };
-    let key = &plan.terms.key;
-    // Another run may have succeeded while this one waited. No other run can succeed now.
-    let done = super::retry(&settings, || once_per::status_if_done(&plan, &*store, report));
+    // Another run may have succeeded while this one waited, and a later scheduled time may have come.
+    let done = job.as_mut().map_or(Ok(None), |job| job.check(&plan.terms, &*store, report));
     if !matches!(done, Ok(None)) {
         acquire::release_all(leases, &|_| None, done.is_err());
         return Ok(done?.unwrap_or(ExitStatus::OK));
@@ -50,8 +54,11 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         ("DLOCK_LEASE".into(), Some(lease.id().secret().into())),
         ("DLOCK_FENCE".into(), Some(lease.fence().to_string().into())),
     ];
+    if let Some((_, time)) = job.as_ref().and_then(Job::occurrence) {
+        env.push(("DLOCK_SCHEDULED".into(), Some(time.into())));
+    }
     let held: Vec<_> = leases.iter().map(|lease| (lease.key(), lease.id())).collect();
     env.extend(enclosing.with(store.identity(), &held, plan.terms.info.process.as_deref()));
     env.extend(settings.handed_on.iter().map(|(name, value)| ((*name).into(), value.clone())));
-    prepared.run(&plan, leases, env, report)
+    prepared.run(&plan, job.as_ref(), leases, env, report)
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::support::follow::{Update, follow};
 use super::support::json::{SCHEMA, add, event_json, key_json, pause_json};
 use super::support::key_filter::KeyFilter;
-use super::support::messages;
+use super::support::{job_state, messages};
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};
@@ -60,7 +60,7 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
     } else if records.is_empty() && found.unreadable.is_empty() {
         messages::report_nothing(&format!("no key is held in {}", store.describe()));
     } else if !records.is_empty() {
-        super::print(&table(records, store.now()).render(Terminal::of(Stream::Stdout)))?;
+        super::print(&text(records, store.now(), Terminal::of(Stream::Stdout)))?;
     }
     let held = records.iter().flat_map(|record| &record.holders).any(|hold| hold.pause.is_none());
     // A newer dlock may hold these keys. Other unreadable records may be files of other programs.
@@ -187,7 +187,7 @@ impl WatchView {
             let keys = changed.iter().filter(|record| record.key != Key::pauses()).map(to_json).collect::<Vec<_>>();
             json_text(&self.identity, &keys, self.records.values(), false)
         } else if Terminal::of(Stream::Stdout).is_none() {
-            format!("{}\n", table(&self.visible_records(), clock.0).render(None))
+            format!("{}\n", text(&self.visible_records(), clock.0, None))
         } else {
             return Ok(true);
         };
@@ -207,7 +207,12 @@ impl WatchView {
         let Some((time, read_at)) = self.clock.filter(|_| !self.json) else { return };
         let Some(terminal) = Terminal::of(Stream::Stdout) else { return };
         let records = self.visible_records();
-        let mut lines = table(&records, time.after(BootInstant::now().since(read_at))).lines(Some(terminal));
+        let now = time.after(BootInstant::now().since(read_at));
+        let mut lines = table(&records, now).lines(Some(terminal));
+        if let Some(jobs) = job_state::table(&records, now) {
+            lines.push(Line::from(""));
+            lines.extend(jobs.lines(Some(terminal)));
+        }
         if records.is_empty() {
             lines = vec![Line::from(if self.has_unreadable { "no readable key is held" } else { "no key is held" })];
         }
@@ -229,6 +234,12 @@ fn json_text<'a>(store: &str, keys: &[Value], records: impl IntoIterator<Item = 
     }
     let text = if pretty { format!("{report:#}") } else { report.to_string() };
     format!("{}\n", output::escape_json(&text))
+}
+
+/// Returns the table of the keys, and below it that of their jobs with a schedule.
+fn text(records: &[Record], now: Timestamp, terminal: Option<Terminal>) -> String {
+    let jobs = job_state::table(records, now).map(|jobs| format!("\n{}", jobs.render(terminal)));
+    table(records, now).render(terminal) + &jobs.unwrap_or_default()
 }
 
 fn table(records: &[Record], now: Timestamp) -> Table {

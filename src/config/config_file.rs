@@ -26,7 +26,7 @@ pub(super) const VARIABLE: &str = "DLOCK_CONFIG";
 pub(super) const MACHINE: &str = "/etc/dlock.toml";
 
 /// The settings at the top level, and those of a named store.
-const SETTINGS: [&str; 7] = ["store", "ttl", "kill_after", "store_timeout", "stores", "accept", "pinned"];
+const SETTINGS: [&str; 8] = ["store", "ttl", "kill_after", "store_timeout", "stores", "accept", "pinned", "time_zone"];
 const STORE_SETTINGS: [&str; 2] = ["url", "url_file"];
 
 /// A parsed config file.
@@ -36,6 +36,7 @@ pub(super) struct File {
     pub(super) ttl: Option<Duration>,
     pub(super) kill_after: Option<Duration>,
     pub(super) store_timeout: Option<Duration>,
+    pub(super) time_zone: Option<String>,
     /// The default store: a URL or a name.
     pub(super) store: Option<Line<String>>,
     pub(super) stores: BTreeMap<String, Line<Address>>,
@@ -158,9 +159,10 @@ impl File {
 
     /// Returns whether the file contains no settings.
     pub(super) fn is_empty(&self) -> bool {
-        let Self { path: _, ttl, kill_after, store_timeout, store, stores, accept, pinned, child_path: _ } = self;
+        let Self { path: _, ttl, kill_after, store_timeout, time_zone, store, stores, accept, pinned, child_path: _ } =
+            self;
         [ttl, kill_after, store_timeout].iter().all(|duration| duration.is_none())
-            && (store.is_none() && stores.is_empty() && accept.is_empty() && pinned.is_none())
+            && (store.is_none() && stores.is_empty() && accept.is_empty() && pinned.is_none() && time_zone.is_none())
     }
 
     /// Returns the folder where relative paths in the file start.
@@ -230,6 +232,7 @@ impl Reader<'_> {
             ttl: None,
             kill_after: None,
             store_timeout: None,
+            time_zone: None,
             store: None,
             stores: BTreeMap::new(),
             accept: Vec::new(),
@@ -241,6 +244,7 @@ impl Reader<'_> {
                 "ttl" => file.ttl = Some(self.duration(key, value, run_options::parse_ttl)?),
                 "kill_after" => file.kill_after = Some(self.duration(key, value, duration::positive)?),
                 "store_timeout" => file.store_timeout = Some(self.duration(key, value, duration::positive)?),
+                "time_zone" => file.time_zone = Some(self.string(key, value)?),
                 "stores" => file.stores = self.stores(key, value)?,
                 "accept" => file.accept = self.accept(key, value)?,
                 "pinned" => file.pinned = Some(self.line(key, self.boolean(key, value)?)),

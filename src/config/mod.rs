@@ -2,11 +2,13 @@
 //!
 //! All errors in them are found here, before dlock opens a store or starts a command.
 
+mod calendar;
 mod config_file;
 mod directory;
 mod duration;
 mod enclosing;
 mod guard;
+mod once;
 mod origin;
 mod overlooked;
 mod pinned_store;
@@ -14,6 +16,7 @@ mod pipe;
 mod run_options;
 mod secret_file;
 mod store;
+mod time_zone;
 mod user_name;
 mod variables;
 
@@ -23,15 +26,18 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use self::calendar::Calendar;
 pub use self::config_file::nearest;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub use self::guard::GuardPlan;
+pub(crate) use self::once::Once;
 pub use self::origin::{Origin, Setting};
 pub use self::overlooked::overlooked;
 use self::pinned_store::Files;
 pub use self::run_options::{AcquireOptions, RunPlan, info, operator, pause_duration};
 pub use self::store::{STATE_HOME, home_directory};
+pub(crate) use self::time_zone::Zone;
 use crate::cli::{self, LogFormat};
 use crate::exit::{Code, ExitError};
 use crate::message_code::log_warn;
@@ -65,6 +71,8 @@ pub struct Settings {
     ttl: Option<Setting<Duration>>,
     /// The time between SIGTERM and SIGKILL in the config file.
     kill_after: Option<Setting<Duration>>,
+    /// The name of the time zone in the config file. Only a run with a schedule loads the zone.
+    pub(crate) time_zone: Option<Setting<String>>,
 }
 
 /// Returns how many messages to print.
@@ -128,6 +136,8 @@ impl Settings {
             file.accept.iter().map(|line| (line.value.clone(), file.location(line))).collect::<Vec<_>>()
         };
         let accept = file.as_ref().map(accept).unwrap_or_default();
+        let time_zone =
+            file.as_ref().and_then(|file| Some(Setting { value: file.time_zone.clone()?, from: file.origin() }));
         let config = file.map(|file| file.path);
         Ok(Self {
             store,
@@ -139,6 +149,7 @@ impl Settings {
             accept,
             ttl,
             kill_after,
+            time_zone,
         })
     }
 

@@ -10,7 +10,7 @@ use nix::unistd::{geteuid, gethostname};
 
 use super::duration::{parse_duration, positive};
 use super::user_name::user_name;
-use super::{Settings, flag, key};
+use super::{Settings, flag, key, once};
 use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::{self, OnLost};
 use crate::exit::{Code, ExitError};
@@ -135,6 +135,7 @@ impl RunPlan {
     pub fn read(run: cli::Run, settings: &Settings) -> Result<Self, ExitError> {
         let key = key(&run.key)?;
         let also = other_keys(&key, &run.also)?;
+        let once_per = once::period(&run)?;
         let mut command = run.command.into_iter();
         let name = command.next().filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| ExitError::usage("the command has no name"))?;
@@ -148,7 +149,7 @@ impl RunPlan {
             terms,
             also,
             program,
-            once_per: flag("--once-per", run.once_per.as_deref(), parse_period)?.map(|period| period.value),
+            once_per,
             max_reentry: run.max_reentry.unwrap_or(16),
             policy: Policy {
                 stop_when_lost: run.on_lost.unwrap_or_default() == OnLost::Stop,
@@ -173,7 +174,7 @@ fn other_keys(first: &Key, also: &[OsString]) -> Result<Vec<Key>, ExitError> {
 }
 
 /// Parses the time of `--once-per`.
-fn parse_period(name: &str, text: &str) -> Result<Duration, String> {
+pub(super) fn parse_period(name: &str, text: &str) -> Result<Duration, String> {
     let period = positive(name, text)?;
     if period > MAX_PERIOD {
         Err(format!("{name} must be at most 30d, because stores forget free keys after that time"))

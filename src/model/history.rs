@@ -33,7 +33,20 @@ pub struct CommandExit {
     pub unknown: Unknown,
 }
 
+/// The name of the field that marks a command which could not be started. Older versions keep it as unknown.
+const NOT_STARTED: &str = "not_started";
+
 impl CommandExit {
+    /// Returns the exit of a command that could not be started, with the exit code of dlock.
+    pub(crate) fn not_started(code: i32) -> Self {
+        Self { exit: Some(code), unknown: Unknown::from_iter([(NOT_STARTED.into(), true.into())]), ..Self::default() }
+    }
+
+    /// Returns whether the command was started.
+    pub(crate) fn has_started(&self) -> bool {
+        !self.unknown.contains_key(NOT_STARTED)
+    }
+
     /// Returns whether the command has done its work.
     #[must_use]
     pub fn is_success(&self) -> bool {

@@ -277,7 +277,8 @@ impl Record {
         if !holder.levels.is_empty() {
             return Released::Left;
         }
-        let cooling = event.ending.is_some() && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
+        let has_run = event.ending.as_ref().is_some_and(CommandExit::has_started);
+        let cooling = has_run && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
         if keep_event || cooling {
             self.push_event(event);
         }

@@ -4,6 +4,7 @@
 //! same rules. The tests compare stores that implement the rules themselves, such as Redis, with this module.
 
 mod event_log;
+mod forget;
 mod history;
 mod id;
 mod key;
@@ -16,10 +17,12 @@ mod pause;
 mod record;
 mod refusal;
 mod request;
+mod schedule;
 mod success;
 mod timestamp;
 
 pub use self::event_log::EventLog;
+pub use self::forget::Forgotten;
 pub use self::history::{CommandExit, Event, EventKind};
 #[cfg(feature = "mysql")]
 pub(crate) use self::id::hex;
@@ -40,6 +43,8 @@ pub use self::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     Unlocked, WaitMode,
 };
+pub use self::schedule::Schedule;
+pub(crate) use self::schedule::{Attempt, MAX_AHEAD, Occurrence};
 pub use self::timestamp::Timestamp;
 
 // The names that earlier versions had.

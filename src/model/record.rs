@@ -18,7 +18,7 @@ use super::event_log::EventLog;
 use super::history::{CommandExit, Event, EventKind};
 use super::owner::OwnerInfo;
 use super::refusal::RefusedRun;
-use super::{Fence, Key, Lazy, LeaseId, LevelId, LevelState, Mode, Timestamp};
+use super::{Fence, Forgotten, Key, Lazy, LeaseId, LevelId, LevelState, Mode, Schedule, Timestamp};
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
 pub const LAYOUT: u32 = 1;
@@ -60,6 +60,18 @@ pub struct Record {
     /// When a command that was not the key's job last succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secondary_success: Option<Timestamp>,
+    /// The schedule of the key's job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) schedule: Option<Box<Schedule>>,
+    /// The release of the last scheduled run that succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scheduled_success: Option<Box<Event>>,
+    /// The end of the last scheduled run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attempt: Option<Box<Event>>,
+    /// When a user last removed the past of the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) forgotten: Option<Forgotten>,
     /// The last [`MAX_INTERVENTIONS`] unlocks and pauses, oldest first. Runs push them out of `events`, but not from here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub interventions: Vec<Event>,
@@ -210,6 +222,10 @@ impl Record {
             counters: Counters::default(),
             success: None,
             secondary_success: None,
+            schedule: None,
+            scheduled_success: None,
+            attempt: None,
+            forgotten: None,
             interventions: Vec::new(),
             refused: Vec::new(),
             pauses_seen: false,
@@ -365,7 +381,10 @@ impl Record {
     pub fn must_last(&self) -> bool {
         let is_over = self.holders.iter().all(|holder| holder.ending.is_some());
         let is_awaited = |success: &Event| is_over && success.ending.as_ref().is_some_and(|ending| ending.once_per);
-        self.is_timed() || !self.passed.is_none() || self.success.as_ref().is_some_and(is_awaited)
+        self.is_timed()
+            || !self.passed.is_none()
+            || self.schedule.is_some()
+            || self.success.as_ref().is_some_and(is_awaited)
     }
 
     /// Returns all events that are known, oldest first.
@@ -386,7 +405,15 @@ impl Record {
         self.interventions.drain(..self.interventions.len().saturating_sub(MAX_INTERVENTIONS));
     }
 
+    /// Raises the last ticket for a change that leaves the fence as it is. Both together tell which copy of a record is newer.
+    pub(super) fn count_change(&mut self) {
+        self.last_ticket += 1;
+    }
+
     pub(super) fn push_event(&mut self, event: Event) {
+        if event.ends_attempt() {
+            self.attempt = Some(Box::new(event.clone()));
+        }
         self.events.push(event, MAX_EVENTS);
     }
 }

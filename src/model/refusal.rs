@@ -14,7 +14,7 @@ const MAX_HOSTS: usize = 8;
 pub struct RefusedRun {
     /// When it was refused.
     pub at: Timestamp,
-    /// Why: `held`, `cooling`, `paused`, `waiters` or `done`.
+    /// Why: `held`, `cooling`, `paused`, `waiters`, `done` or `clock`.
     pub reason: String,
     /// The process and the user that asked for the key.
     pub info: OwnerInfo,
@@ -50,9 +50,9 @@ impl RefusedRun {
 impl Record {
     /// Notes that a run did not get the key. It replaces the last one of the same host.
     ///
-    /// Does nothing if the key was never held.
+    /// Does nothing if the key was never held, and has no schedule.
     pub fn note_refusal(&mut self, clock: &dyn Clock, run: &RefusedRun) {
-        if self.fence.is_none() && self.holders.is_empty() {
+        if self.fence.is_none() && self.holders.is_empty() && self.schedule.is_none() {
             return;
         }
         let (at, count, grants) = (clock.now(), self.refusals() + 1, self.counters.grants);

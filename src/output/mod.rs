@@ -71,8 +71,8 @@ impl log::Log for StderrLogger {
 
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) && record.level() <= Level::Info {
-            let code = record.key_values().get(Key::from_str("code")).and_then(|code| code.to_borrowed_str());
-            print_line(record.level(), code.unwrap_or_default(), &record.args().to_string());
+            let field = |name| record.key_values().get(Key::from_str(name)).and_then(|value| value.to_borrowed_str());
+            print_line(record.level(), field("code").unwrap_or_default(), field("reason"), &record.args().to_string());
         }
     }
 
@@ -119,12 +119,13 @@ pub fn write(text: &str) -> io::Result<()> {
 
 /// Prints a message on stderr, even with `-q`.
 pub fn print_message(level: Level, code: MessageCode, message: &str) {
-    print_line(level, code.text(), message);
+    print_line(level, code.text(), None, message);
 }
 
-fn print_line(level: Level, code: &str, message: &str) {
+fn print_line(level: Level, code: &str, reason: Option<&str>, message: &str) {
     let message = &redact(message);
-    let line = if is_json() { json_line(level, code, message) } else { format!("dlock: {}\n", escape(message)) };
+    let line =
+        if is_json() { json_line(level, code, reason, message) } else { format!("dlock: {}\n", escape(message)) };
     live::print_line(&line);
 }
 
@@ -132,13 +133,16 @@ fn is_json() -> bool {
     JSON.load(Ordering::Relaxed)
 }
 
-fn json_line(level: Level, code: &str, message: &str) -> String {
+fn json_line(level: Level, code: &str, reason: Option<&str>, message: &str) -> String {
     // RFC 3339 has no years after 9999.
     let latest = Duration::from_secs(253_402_300_799);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().min(latest);
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + now).to_string();
     let level = level.as_str().to_lowercase();
-    let object = json!({ "schema": SCHEMA, "time": time, "level": level, "code": code, "message": message });
+    let mut object = json!({ "schema": SCHEMA, "time": time, "level": level, "code": code, "message": message });
+    if let Some(reason) = reason {
+        object["reason"] = reason.into();
+    }
     escape_json(&object.to_string()) + "\n"
 }
 

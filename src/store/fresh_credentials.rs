@@ -13,8 +13,8 @@ use super::{
 };
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
-    Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
+    Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -124,6 +124,14 @@ impl Store for RefreshingStore {
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
         self.request_within(within, |store, within| store.note_refusal(key, run, within))
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        self.request(|store| store.set_schedule(key, schedule))
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        self.request(|store| store.forget(key, state))
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -77,8 +77,8 @@ pub use redis::{Address, RedisStore, ServerList};
 #[doc(hidden)]
 pub use self::type_aliases::*;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record,
+    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 
 /// A store of leases.
@@ -141,6 +141,24 @@ pub trait Store: Send + Sync {
     /// # Errors
     /// [`StoreError`]: it is unknown whether that was noted.
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError>;
+
+    /// Stores the schedule of a key's job; see [`Record::set_schedule`].
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether it was stored.
+    #[expect(unused_variables, reason = "a store of another crate may not know schedules")]
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
+    }
+
+    /// Removes the past of a free key; see [`Record::forget`]. Returns `false` if the key is held.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether the past was removed.
+    #[expect(unused_variables, reason = "a store of another crate may not know this")]
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot forget keys", self.describe())))
+    }
 
     /// Returns the record of a key as an operation would find it now.
     ///

@@ -8,8 +8,8 @@ use super::{
     StoreUrl, WaitFor,
 };
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Timestamp, Unlocked, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause,
+    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
 };
 
 /// A store that applies the lock rules in the transactions of a backend.
@@ -120,6 +120,14 @@ impl<R: RecordBackend> Store for RecordStore<R> {
                 record.note_refusal(clock, run);
             }
         })
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        self.0.transact(key, None, None, |record, _| record.set_schedule(schedule))
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        self.0.transact(key, None, None, |record, clock| record.forget(clock, state))
     }
 
     fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Fence, Key, LeaseId, MAX_EVENTS, OwnerInfo, Pause, Record, Timestamp,
-    WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, Ending, Fence, Forgotten, Key, LeaseId, MAX_EVENTS, OwnerInfo, Pause, Record,
+    Timestamp, WAITER_TTL, WaitMode,
 };
 use dlock::store::{RecordBackend, Store};
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::TestRunner;
+use proptest::test_runner::{TestCaseResult, TestRunner};
+use serde_json::json;
 
 use super::world::{Operation, Transition, operator};
 use super::{RequestParams, Simulation, Step, step};
@@ -29,6 +30,11 @@ enum SharedStep {
     Pause(usize, Duration, Option<Index>),
     /// A user ends a pause.
     Resume(usize),
+    /// A run stores one of two schedules.
+    Schedule(u64),
+    /// A scheduled run requests the key, and ends with one of [`endings`] if it gets it. Without one, it stays.
+    ScheduledRun(Option<Index>),
+    Forget,
 }
 
 /// Changes a step so that its leases and waiters end by time, as a server requires.
@@ -57,6 +63,9 @@ fn shared_step() -> impl Strategy<Value = SharedStep> {
         1 => back.prop_map(SharedStep::ClockBack),
         2 => pause.prop_map(|(number, left, instead_of)| SharedStep::Pause(number, left, instead_of)),
         1 => (0..2usize).prop_map(SharedStep::Resume),
+        1 => (0..2u64).prop_map(SharedStep::Schedule),
+        3 => proptest::option::weighted(0.8, any::<Index>()).prop_map(SharedStep::ScheduledRun),
+        1 => Just(SharedStep::Forget),
     ]
 }
 
@@ -74,6 +83,47 @@ fn pause(number: usize, left: Duration) -> Pause {
     let AcquireRequest { lease, info, .. } = one_of_the_past(1_000 + number);
     let since = Timestamp::from_micros(1_600_000_000_000_000 + number as u64);
     Pause { lease, since, pattern: "k*".into(), left, info }
+}
+
+fn from_json<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
+    serde_json::from_value(value).expect("it has the stored format")
+}
+
+/// Returns the ways in which a scheduled run can end.
+fn endings() -> [Option<Ending>; 4] {
+    let scheduled = json!({ "time": 1_700_000_000_000_001_u64, "next": 1_700_000_060_000_001_u64 });
+    let ending = |exit| from_json(json!({ "exit": exit, "once_per": true, "scheduled": scheduled }));
+    [None, ending(0), ending(3), from_json(json!({ "exit": 127, "not_started": true, "scheduled": scheduled }))]
+}
+
+/// Executes a step of a job with a schedule on the model and on the store. `number` is unique in the sequence.
+fn execute_for_job(simulation: &mut Simulation, store: &dyn Store, step: &SharedStep, number: usize) -> TestCaseResult {
+    let (record, now) = (&mut simulation.record, simulation.world.now);
+    let key = record.key.clone();
+    match step {
+        SharedStep::Schedule(due) => {
+            let fields =
+                json!({ "expression": "*/5 é", "zone": "", "utc_offset": -60, "due": due, "at": now, "host": "" });
+            let schedule = from_json(fields);
+            record.set_schedule(&schedule);
+            store.set_schedule(&key, &schedule).expect("it answers");
+        }
+        SharedStep::ScheduledRun(ending) => {
+            let mut request = AcquireRequest { min_hold: Duration::from_secs(1), ..one_of_the_past(2_000 + number) };
+            request.info.unknown.insert("scheduled".into(), true.into());
+            let answer = store.acquire(&key, &request, WITHIN).expect("it answers");
+            prop_assert_eq!(without_doubt(record.acquire(&now, &request)), without_doubt(answer));
+            if let Some(ending) = ending.map(|index| index.get(&endings()).clone()) {
+                let answer = store.release(&key, request.level, ending.clone(), WITHIN).expect("it answers");
+                prop_assert_eq!(record.release(&now, request.level, ending), answer);
+            }
+        }
+        _ => {
+            let state = Forgotten { fence: record.fence, at: now };
+            prop_assert_eq!(record.forget(&now, state), store.forget(&key, state).expect("it answers"));
+        }
+    }
+    Ok(())
 }
 
 /// Removes whether the key may be paused. A server may know more about that than the record.
@@ -143,6 +193,11 @@ pub(crate) fn agree(store: &dyn Store, set_clock: &dyn Fn(Timestamp), clear: &dy
                     let lease = pause(*number, Duration::ZERO).lease;
                     let model = simulation.record.unlock(&simulation.world, &[lease], true, &operator());
                     prop_assert_eq!(model, store.revoke(&key, &[lease], true, &operator()).expect("it answers"));
+                    continue;
+                }
+                SharedStep::Schedule(_) | SharedStep::ScheduledRun(_) | SharedStep::Forget => {
+                    set_clock(simulation.world.now);
+                    execute_for_job(&mut simulation, store, step, index)?;
                     continue;
                 }
                 SharedStep::ClockBack(span) => {

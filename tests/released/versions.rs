@@ -20,6 +20,7 @@ on_all_stores![
     each_version_can_renew_check_and_release_a_lease_of_the_other,
     each_version_respects_the_minimum_hold_time_of_the_other,
     each_version_respects_and_keeps_a_success_of_the_other,
+    the_released_version_keeps_a_schedule_and_its_success,
     each_version_respects_a_pause_of_the_other_and_can_end_it,
     each_version_shows_the_refusals_and_unlock_notes_of_the_other,
     a_holder_of_the_released_version_survives_all_commands_of_the_new_one,
@@ -204,6 +205,25 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
             once(version).says(75, &["has succeeded "]);
         }
     });
+}
+
+fn the_released_version_keeps_a_schedule_and_its_success(store: &Store) {
+    let Some(released) = released() else { return };
+    let old = |args: &[&str]| finish(&mut store.dlock_of(released, args));
+    let job = || store.run(&["run", "-q", "k", &crate::schedule::yearly(), "--", "true"]);
+    job().is(0, "", "");
+    let schedule = store.status("k")["schedule"].clone();
+    old(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
+    for _ in 0..17 {
+        old(&["run", "k", "--", "true"]).is(0, "", "");
+    }
+    old(&["pause", "k", "--for", "1h"]).is(0, "", "");
+    old(&["resume", "k"]).is(0, "", "");
+    assert!(schedule["last_success"].is_object() && store.status("k")["schedule"] == schedule, "{schedule}");
+    job().is(75, "", "");
+    store.run(&["forget", "k", "--yes"]).is(0, "", "");
+    old(&["run", "k", "--once-per", "1h", "--", "true"]).is(0, "", "");
+    job().is(0, "", "");
 }
 
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::reference::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Request, Run, SLOTS, Step};
+use super::steps::{Ending, IfFence, KEYS, Mode, Once, Request, Run, SLOTS, Step};
 use crate::support::{Done, Running, Store, child_of, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
@@ -77,6 +77,10 @@ impl<'a> Driver<'a> {
     fn check(&mut self, step: &Step, expected: &Expected) -> Result<(), String> {
         match (expected, step) {
             (Expected::Exit(code), _) => return has_code(&self.subcommand(step), *code),
+            (Expected::Forgets, _) => {
+                let done = self.subcommand(step);
+                return has_code(&done, done.stderr.contains("has no success").into());
+            }
             (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => self.launch(client, run, parent, waits),
             (&Expected::Acquire { client, code }, Step::Acquire(request)) => {
                 let done = self.call(&format!("acquire -n --ttl 5m {}", self.options(request)));
@@ -111,6 +115,9 @@ impl<'a> Driver<'a> {
             Step::Pause(name) => format!("pause {} --for {LONG}", self.name(name)),
             Step::ShortPause(name) => format!("pause {} --for 500ms", self.name(name)),
             Step::Resume(name) => format!("resume {}", self.name(name)),
+            Step::Forget(key) => format!("forget {} --yes", self.name(key)),
+            Step::Wait(key) => format!("wait {} -w 0", self.name(key)),
+            Step::Overdue(name) => format!("overdue {}", self.name(name)),
             Step::CleanUp => {
                 // Some files are only rewritten on the first day, and are cut or deleted on the second.
                 let first = self.clean_up();
@@ -140,7 +147,11 @@ impl<'a> Driver<'a> {
             Some(format!("run {}", self.options(&run.request))),
             (!waits).then(|| "-n".into()),
             run.also.map(|key| format!("--also {}", self.name(key))),
-            run.once_per.then(|| format!("--once-per {LONG}")),
+            run.once.map(|once| match once {
+                Once::Per => format!("--once-per {LONG}"),
+                // Blanks separate the words of the line, and tabs the fields of the schedule.
+                Once::Schedule => crate::schedule::yearly().replace(' ', "\t"),
+            }),
             run.background.then(|| "--wait-for-background".into()),
         ];
         let line = words.into_iter().flatten().collect::<Vec<_>>().join(" ");

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::steps::{Ending, IfFence, KEYS, Mode, Name, Request, Run, SLOTS, Step};
+use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step};
 
 /// The number of a run, or of a script that has called `dlock acquire`.
 pub(super) type Client = usize;
@@ -14,6 +14,8 @@ pub(super) type Client = usize;
 pub(super) enum Expected {
     /// The driver calls the subcommand of the step, which exits with this code.
     Exit(i32),
+    /// The driver calls `dlock forget` for a free key, which may or may not have a past.
+    Forgets,
     /// The driver starts the run of the step.
     Launch { client: Client, parent: Option<Client>, waits: bool },
     /// The driver calls `dlock acquire`.
@@ -43,7 +45,7 @@ pub(super) enum Expected {
 pub(super) enum Exit {
     /// An exit code, or 128 and the number of a signal.
     Code(i32),
-    /// `--once-per` has left the command out.
+    /// `--once-per` or `--schedule` has left the command out.
     LeftOut,
     /// Any code but 0.
     Failure,
@@ -91,7 +93,9 @@ pub(super) struct Reference {
     scripts: Vec<Client>,
     /// The pattern of each pause, with the keys that it still includes.
     pauses: BTreeMap<Name, BTreeSet<Name>>,
-    succeeded: BTreeSet<Name>,
+    /// The options for which each key has succeeded.
+    succeeded: BTreeSet<(Name, Once)>,
+    scheduled: BTreeSet<Name>,
     expected: Vec<Expected>,
 }
 
@@ -124,6 +128,20 @@ impl Reference {
                 self.expected.extend([Expected::Exit(0), Expected::ComesToList(patterns), Expected::Reaches(view)]);
             }
             Step::Resume(name) => self.resume(name),
+            Step::Forget(key) if self.on(key).next().is_some() => self.expected.push(Expected::Exit(BUSY)),
+            Step::Forget(key) => {
+                self.succeeded.retain(|(other, _)| *other != key);
+                self.scheduled.remove(key);
+                self.expected.push(Expected::Forgets);
+            }
+            Step::Wait(key) => {
+                let is_free = self.admits(key, Request::default(), &[]);
+                self.expected.push(Expected::Exit(if is_free { 0 } else { BUSY }));
+            }
+            Step::Overdue(pattern) => {
+                let is_late = |key: &Name| matches(pattern, key) && !self.succeeded.contains(&(key, Once::Schedule));
+                self.expected.push(Expected::Exit(self.scheduled.iter().any(is_late).into()));
+            }
             Step::CleanUp => self.expected.push(Expected::Exit(0)),
             Step::Status => self.expected.push(Expected::Shows(self.view())),
             Step::ListPauses => self.expected.push(Expected::Lists(self.patterns())),
@@ -142,7 +160,7 @@ impl Reference {
         self.expected.push(Expected::Launch { client, parent: ancestors.last().copied(), waits });
         let run = OpenRun { client, options, ancestors, awaits: None };
         let blocked = options.keys().into_iter().find(|key| !self.admits(key, options.request, &run.ancestors));
-        if options.once_per && self.enclosing(options.request.key, &run.ancestors).is_some() {
+        if options.once.is_some() && self.enclosing(options.request.key, &run.ancestors).is_some() {
             self.expected.push(Expected::Exits(client, Exit::Code(64)));
         } else if self.is_done(options) {
             self.expected.push(Expected::Exits(client, Exit::LeftOut));
@@ -182,7 +200,7 @@ impl Reference {
         let key = options.request.key;
         let is_job = self.on(key).any(|lease| lease.outermost == client && lease.mode == Mode::Exclusive);
         if is_job && exit == Exit::Code(0) && ending != Ending::AskedToStop {
-            self.succeeded.insert(key);
+            self.succeeded.extend([Once::Per].into_iter().chain(options.once).map(|once| (key, once)));
         }
         self.leave(client);
         self.expected.extend([Expected::End(client, ending), Expected::Exits(client, exit)]);
@@ -291,8 +309,10 @@ impl Reference {
         self.leases.iter().position(|lease| lease.key == key && ancestors.iter().any(|run| lease.levels.contains(run)))
     }
 
-    fn is_done(&self, run: Run) -> bool {
-        run.once_per && self.succeeded.contains(run.request.key)
+    /// Returns whether a run is left out. The check stores its schedule.
+    fn is_done(&mut self, run: Run) -> bool {
+        self.scheduled.extend((run.once == Some(Once::Schedule)).then_some(run.request.key));
+        run.once.is_some_and(|once| self.succeeded.contains(&(run.request.key, once)))
     }
 
     fn waiter(&self) -> Option<usize> {

@@ -44,6 +44,10 @@ pub(super) enum Step {
     /// Pauses keys, and waits until the pause has ended by itself.
     ShortPause(Name),
     Resume(Name),
+    Forget(Name),
+    /// Calls `dlock wait` without time to wait.
+    Wait(Name),
+    Overdue(Name),
     /// Makes a lock directory clean up as it does once a day.
     CleanUp,
     Status,
@@ -65,7 +69,7 @@ pub(super) struct Request {
 pub(super) struct Run {
     pub(super) request: Request,
     pub(super) also: Option<Name>,
-    pub(super) once_per: bool,
+    pub(super) once: Option<Once>,
     /// The command exits with 0 at once, and dlock waits for the work that it leaves behind.
     pub(super) background: bool,
     /// The run waits for busy keys, unless another run waits already.
@@ -80,6 +84,13 @@ pub(super) enum Mode {
     Exclusive,
     Shared,
     Slots,
+}
+
+/// The option by which a run is left out after a success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Once {
+    Per,
+    Schedule,
 }
 
 /// The value of `--if-fence`.
@@ -122,10 +133,14 @@ impl Run {
     }
 }
 
-/// Returns the steps that show the state after a sequence. Only a run with `--once-per` shows a success.
+/// Returns the steps that show the state after a sequence. Only a run that may be left out shows a success.
 pub(super) fn final_checks() -> impl Iterator<Item = Step> {
-    let job = |key| Run { request: Request { key, ..Request::default() }, once_per: true, ..Run::default() };
-    [Step::Status, Step::ListPauses].into_iter().chain(KEYS.map(|key| Step::Run(job(key), Some(Ending::Success))))
+    let job = |once, key| {
+        let run = Run { request: Request { key, ..Request::default() }, once: Some(once), ..Run::default() };
+        Step::Run(run, Some(Ending::Success))
+    };
+    let jobs = [Once::Per, Once::Schedule].into_iter().flat_map(move |once| KEYS.map(|key| job(once, key)));
+    [Step::Status, Step::ListPauses, Step::Overdue("*")].into_iter().chain(jobs)
 }
 
 /// Generates a sequence.
@@ -133,7 +148,7 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
     // Random steps seldom build these situations.
     let nested = (run(abilities), run(abilities), maybe(0.7, end())).prop_map(|(outer, inner, end)| {
         let request = Request { key: outer.request.key, ..inner.request };
-        let inner = valid(Run { request, inside: Some(0), once_per: false, ..inner });
+        let inner = valid(Run { request, inside: Some(0), once: None, ..inner });
         [Step::Run(outer, None), Step::Run(inner, None)].into_iter().chain(end).collect()
     });
     let blocked = (run(abilities), select(&KEYS[1..]), maybe(0.5, name())).prop_map(|(waiter, key, pause)| {
@@ -159,15 +174,19 @@ fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
         8 => request(abilities).prop_map(Step::Acquire),
         10 => (0..2usize).prop_map(|lease| Step::Release { lease }),
         10 => (key(), chance(0.3)).prop_map(|(key, force)| Step::Unlock { key, force }),
+        8 => key().prop_map(Step::Forget),
+        3 => key().prop_map(Step::Wait),
+        3 => name().prop_map(Step::Overdue),
         1 => name().prop_map(Step::ShortPause),
         10 => Just(if abilities.cleans_up { Step::CleanUp } else { Step::Status }),
     ]
 }
 
 fn run(abilities: Abilities) -> impl Strategy<Value = Run> {
-    (request(abilities), maybe(0.2, key()), chance(0.3), chance(0.2), chance(0.1), maybe(0.25, 0..2usize)).prop_map(
-        |(request, also, once_per, background, waits, inside)| {
-            valid(Run { request, also, once_per, background, waits, inside })
+    let once = maybe(0.45, select(&[Once::Per, Once::Schedule][..]));
+    (request(abilities), maybe(0.2, key()), once, chance(0.2), chance(0.1), maybe(0.25, 0..2usize)).prop_map(
+        |(request, also, once, background, waits, inside)| {
+            valid(Run { request, also, once, background, waits, inside })
         },
     )
 }
@@ -177,7 +196,7 @@ fn valid(run: Run) -> Run {
     let has_fence = run.request.if_fence.is_some();
     Run {
         also: run.also.filter(|key| *key != run.request.key && !has_fence),
-        once_per: run.once_per && run.request.mode == Mode::Exclusive,
+        once: run.once.filter(|_| run.request.mode == Mode::Exclusive),
         waits: run.waits && !has_fence && run.inside.is_none(),
         ..run
     }

@@ -32,7 +32,7 @@ const MAX_KEYS: usize = 500;
 /// Returns which keys make sense for a subcommand.
 fn scope(verb: &str) -> Scope {
     match verb {
-        "unlock" => Scope::Live,
+        "unlock" | "wait" => Scope::Live,
         _ => Scope::All,
     }
 }

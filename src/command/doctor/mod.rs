@@ -13,7 +13,7 @@ use super::support::json::SCHEMA;
 use super::support::messages;
 use crate::cli;
 use crate::clock::BootInstant;
-use crate::config::{Origin, Setting, Settings};
+use crate::config::{Origin, Setting, Settings, Zone};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::Timestamp;
 use crate::output::{self, Stream, Terminal};
@@ -65,6 +65,7 @@ struct Report {
 pub(super) fn doctor(doctor: &cli::Doctor, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let ttl = settings.ttl(None)?;
     let kill_after = settings.kill_after(None, &ttl)?;
+    settings.time_zone.as_ref().map(|name| Zone::load(Some(name))).transpose()?;
     let mut report = Report {
         store: settings.store.value.identity(),
         settings: settings_with_origin(settings, &ttl, &kill_after),
@@ -129,7 +130,8 @@ fn settings_with_origin(
         span("ttl", ttl),
         span("kill_after", kill_after),
     ];
-    config.into_iter().chain(others).collect()
+    let zone = settings.time_zone.as_ref().map(|zone| new("time_zone", zone.value.clone(), &zone.from));
+    config.into_iter().chain(others).chain(zone).collect()
 }
 
 impl Report {

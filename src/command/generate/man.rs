@@ -37,11 +37,15 @@ const RUN: Page = Page {
          dlock stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. \
          If dlock itself is killed, these processes are killed before another holder gets KEY. Background processes \
          that CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
-         treats them like CMD. After SIGTERM, SIGHUP, SIGINT or SIGQUIT a run is no success for --once-per.",
+         treats them like CMD. After SIGTERM, SIGHUP, SIGINT or SIGQUIT a run is no success for --schedule and --once-per.",
+        "With --schedule, a run is for the latest scheduled time that is not after now, and is left out if a run for \
+         that time has succeeded. CRON has the five fields of crontab(5). CMD finds the time in DLOCK_SCHEDULED. \
+         --once-per with a word, such as day, schedules the start of each period. --once-per DUR counts from the end of \
+         the last success of any run.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
-         max-run, signal (received before CMD was started), unreachable, refused or error. error is the error \
-         message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
+         max-run, signal (received before CMD was started), unreachable, refused or error. reason tells \
+         why a run was busy: done, timeout or paused. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
          are null. If dlock is killed, the old FILE stays.",
     ],
     exit: &TABLE,
@@ -49,6 +53,10 @@ const RUN: Page = Page {
         (
             "In a crontab: skip this run if the last one is still running",
             "0 3 * * * dlock run -n -E 0 -q report -- /usr/local/bin/report",
+        ),
+        (
+            "In the crontabs of many hosts: succeed once for each night, and try again after a failure",
+            "*/10 * * * * dlock run -n -q -E 0 --schedule '0 3 * * *' nightly -- nightly-report",
         ),
         (
             "Wait for at most five minutes, and stop a deploy after an hour",
@@ -108,6 +116,39 @@ const RESUME: Page = Page {
     ],
     exit: &[("0", "the pauses have ended"), ("1", "one of the names was not paused")],
     examples: &[("The maintenance is over", "dlock resume 'nightly/*'")],
+};
+
+const WAIT: Page = Page {
+    about: &[
+        "Waits until KEY has no holder, no pause and no waiter. It takes nothing and leaves no trace, so another run may \
+         acquire KEY right afterwards.",
+    ],
+    exit: &[("0", "the lock is free"), ("75", "it is still taken after --wait, or held by the enclosing dlock run")],
+    examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
+};
+
+const OVERDUE: Page = Page {
+    about: &[
+        "Lists the jobs of dlock run --schedule whose oldest scheduled time without a success has passed by more than \
+         the grace, by the clock of the store. It shows the last attempt of each job and its result. Without --json it \
+         prints nothing if no job is overdue.",
+    ],
+    exit: &[("0", "no job is overdue"), ("1", "at least one job is overdue")],
+    examples: &[("In a crontab: get a mail about jobs that did not run", "0 8 * * * dlock overdue --grace 2h")],
+};
+
+const FORGET: Page = Page {
+    about: &[
+        "Removes the last success, the schedule and the history of KEY, so that its job runs again or is no longer \
+         overdue. The fencing token, the counters, pauses and what dlock guard remembers stay. It asks for confirmation \
+         unless --yes is given.",
+    ],
+    exit: &[
+        ("0", "the past of the lock is removed"),
+        ("1", "the store has nothing to remove"),
+        ("75", "the lock is held, or the question was answered with no"),
+    ],
+    examples: &[("Let the next attempt repeat the last night", "dlock forget nightly --yes")],
 };
 
 const FENCE: Page = Page {
@@ -298,12 +339,15 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 15] = [
+pub(super) const VERBS: [(&str, Page); 18] = [
     ("run", RUN),
     ("status", STATUS),
     ("unlock", UNLOCK),
     ("pause", PAUSE),
     ("resume", RESUME),
+    ("wait", WAIT),
+    ("overdue", OVERDUE),
+    ("forget", FORGET),
     ("fence", FENCE),
     ("acquire", ACQUIRE),
     ("renew", RENEW),
@@ -348,7 +392,7 @@ pub(super) const STORES: [(&str, &str); 11] = [
     ("etcd://HOST,HOST,HOST", "an etcd cluster. etcds:// uses TLS"),
 ];
 
-pub(super) const ENVIRONMENT: [(&str, &str); 11] = [
+pub(super) const ENVIRONMENT: [(&str, &str); 12] = [
     ("DLOCK_STORE", "the store: its URL, or its name in the config file. --store overrides it"),
     ("DLOCK_STORE_FILE", "a file with the URL of the store, which keeps passwords out of argument lists"),
     ("DLOCK_CONFIG", "the config file. --config overrides it"),
@@ -357,6 +401,7 @@ pub(super) const ENVIRONMENT: [(&str, &str); 11] = [
         "DLOCK_KEY, DLOCK_LEASE, DLOCK_FENCE",
         "set for the command: the name of the lock, the id of its lease and its fencing token",
     ),
+    ("DLOCK_SCHEDULED", "set for the command of a run with a schedule: the time that the run is for, in RFC 3339"),
     (
         "DLOCK_HELD, DLOCK_HELD_BY",
         "set for the command: the locks that all enclosing runs hold, and their processes, so that it can enter them again",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::report::Reason;
 use super::{enclosing_run, messages};
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -91,7 +92,7 @@ pub(in crate::command) fn report_busy(
     note_refusal(options, store, reason, by);
     let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
     let message = format!("{taken}{}{end}", messages::place(settings, store));
-    log_warn!(Busy, "{message}");
+    Reason::of(holders).log(MessageCode::Busy, &message);
     (ExitStatus::Code(options.conflict), message)
 }
 

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::report::{self, RunReport};
+use super::job::Job;
+use super::report::{self, Reason, RunReport};
 use super::{acquire, enclosing_run};
 use crate::clock::BootInstant;
 use crate::command::retry;
@@ -15,7 +16,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Acquired, LeaseSet, REQUEST_TIMEOUT, Timeouts};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{AcquireRequest, AcquireResult, Key, Refusal};
+use crate::model::{AcquireRequest, AcquireResult, Holder, Key, Refusal};
 use crate::store::Store;
 
 /// The keys to acquire, and from where.
@@ -30,7 +31,9 @@ pub(super) struct Acquisition<'a> {
 enum Attempt {
     /// The leases were granted.
     Granted,
-    /// dlock gave up, and exits with this status.
+    /// The time is over, and the key of these options is still taken.
+    Busy { terms: Box<AcquireOptions>, holders: Vec<Holder>, waiting: usize },
+    /// dlock gave up for another reason, and exits with this status.
     GaveUp(ExitStatus),
     /// This key was lost before the others were granted.
     Lost(Key),
@@ -44,6 +47,7 @@ impl Acquisition<'_> {
     /// If a key is lost or paused while dlock waits for another one, it releases all keys and starts again.
     pub(super) fn acquire_all(
         &self,
+        job: Option<&mut Job>,
         events: &mut EventLoop,
         report: &mut RunReport,
     ) -> Result<Result<LeaseSet, ExitStatus>, ExitError> {
@@ -63,6 +67,11 @@ impl Acquisition<'_> {
                     log_info!(Waiting, "a key was paused while waiting for another one; acquiring all keys again");
                     acquire::release_each(&mut leases, &|_| None, false);
                 }
+                Ok(Attempt::Busy { terms, holders, waiting }) => {
+                    let status = self.give_up(job, &terms, &holders, waiting, report);
+                    acquire::release_all(leases, &|_| None, status.is_err());
+                    return status.map(Err);
+                }
                 Ok(Attempt::GaveUp(status)) => {
                     acquire::release_all(leases, &|_| None, false);
                     return Ok(Err(status));
@@ -73,6 +82,27 @@ impl Acquisition<'_> {
                 }
             }
         }
+    }
+
+    /// Reports that a key is still taken, or that the job does not need it any more. Returns the exit status.
+    fn give_up(
+        &self,
+        job: Option<&mut Job>,
+        terms: &AcquireOptions,
+        holders: &[Holder],
+        waiting: usize,
+        report: &mut RunReport,
+    ) -> Result<ExitStatus, ExitError> {
+        let store = &**self.store;
+        if let Some(job) = job
+            && let Some(status) = job.check_when_busy(&self.plan.terms, store, report)?
+        {
+            return Ok(status);
+        }
+        let (status, message) = acquire::report_busy(terms, self.settings, store, holders, waiting);
+        report.set_holders(holders, store.now());
+        report.set_left_out(Reason::of(holders), message);
+        Ok(status)
     }
 
     /// Acquires one key after the other, and keeps the leases that it has.
@@ -145,7 +175,10 @@ impl Acquisition<'_> {
         let (plan, store) = (self.plan, &**self.store);
         let is_last = plan.keys().last() == Some(&key);
         let min_hold = if is_last { plan.terms.min_hold } else { Duration::ZERO };
-        let terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
+        let mut terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
+        if *key != plan.terms.key {
+            terms.info.set_scheduled(false);
+        }
         let request =
             AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };
         let request =
@@ -165,12 +198,7 @@ impl Acquisition<'_> {
             }
             (_, Some(lost)) => Attempt::Lost(lost.clone()),
             (Acquired::Busy(..), None) if leases.is_paused() => Attempt::Paused,
-            (Acquired::Busy(holders, waiting), None) => {
-                let (status, message) = acquire::report_busy(&terms, self.settings, store, &holders, waiting);
-                report.set_holders(&holders, store.now());
-                report.set_outcome(report::Outcome::Busy, message);
-                Attempt::GaveUp(status)
-            }
+            (Acquired::Busy(holders, waiting), None) => Attempt::Busy { terms: Box::new(terms), holders, waiting },
             (Acquired::Refused(refusal), None) => {
                 let (status, message) = acquire::report_refusal(&terms, refusal);
                 let lost = refusal == Refusal::Lost;

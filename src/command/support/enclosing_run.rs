@@ -37,6 +37,11 @@ fn holding_run(holders: &[Holder]) -> Option<EnclosingRun> {
     holders.iter().filter(|holder| holder.pause.is_none()).map(run_of).collect::<Option<Vec<_>>>()?.pop()
 }
 
+/// Returns whether one of the holders is an enclosing run that ends only after this process.
+pub(in crate::command) fn outlasts_this_process(holders: &[Holder]) -> bool {
+    holders.chunks(1).filter_map(holding_run).any(|run| !run.may_end_first())
+}
+
 /// Returns how to get a key that only an enclosing run holds, as the end of a message.
 pub(super) fn way_out(holders: &[Holder]) -> Option<&'static str> {
     holding_run(holders).filter(|run| !run.may_end_first()).map(|_| {

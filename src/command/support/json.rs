@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use super::job_state;
 use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Timestamp, Waiter};
 
 /// The version of the JSON format. Names in it never change.
@@ -12,13 +13,17 @@ pub(in crate::command) const SCHEMA: u32 = 1;
 pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
     let holders: Vec<Value> = record.holders.iter().map(|hold| hold_json(hold, now)).collect();
     let queue: Vec<Value> = record.queue.iter().map(|waiter| waiter_json(waiter, now)).collect();
-    json!({
+    let mut object = json!({
         "key": record.key.as_str(),
         "held": record.holders.iter().any(|hold| hold.pause.is_none()),
         "fence": record.fence.0,
         "holders": holders,
         "queue": queue,
-    })
+    });
+    if let Some(schedule) = job_state::json(record, now) {
+        object["schedule"] = schedule;
+    }
+    object
 }
 
 pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {

@@ -13,6 +13,8 @@ pub(in crate::command) enum KeyFilter {
     Named(Vec<Key>),
     /// The key that this process waits for. The end of a long queue may be missing.
     Awaited(Key),
+    /// The keys that match one of these patterns, held or not.
+    Matching(Vec<String>),
     /// All keys with this prefix that are held or waited for. `free` adds free keys.
     Every { prefix: String, free: bool },
 }
@@ -50,8 +52,9 @@ impl KeyFilter {
         match self {
             Self::Named(keys) => self.read_keys(store, keys),
             Self::Awaited(key) => self.read_keys(store, std::slice::from_ref(key)),
-            Self::Every { free, .. } => {
-                let mut listing = store.list(if *free { Scope::All } else { Scope::Live })?;
+            Self::Matching(_) | Self::Every { .. } => {
+                let is_live = matches!(self, Self::Every { free: false, .. });
+                let mut listing = store.list(if is_live { Scope::Live } else { Scope::All })?;
                 listing.keys.retain(|key| self.includes(key));
                 let mut found = self.read_keys(store, &listing.keys)?;
                 found.records.retain(|record| self.shows(record));
@@ -66,7 +69,7 @@ impl KeyFilter {
         let mut found = ReadResult::default();
         let inspected = match self {
             Self::Awaited(_) => keys.iter().map(|key| store.inspect_head(key)).collect(),
-            Self::Named(_) | Self::Every { .. } => store.inspect_all(keys)?,
+            Self::Named(_) | Self::Matching(_) | Self::Every { .. } => store.inspect_all(keys)?,
         };
         for (key, inspected) in keys.iter().zip(inspected) {
             match (self, inspected) {
@@ -77,7 +80,7 @@ impl KeyFilter {
                 }
                 (_, Err(error)) if error.is_temporary() => found.unseen = Some(error),
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
-                (Self::Every { .. }, Err(error)) => {
+                (Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn!(UnreadableRecord, "{error}");
                     found.unreadable.insert(key.clone(), error.trouble);
                 }
@@ -94,7 +97,7 @@ impl KeyFilter {
     /// Adds the pauses of keys that the user has named, and that no run has used yet. They are only in the list.
     fn add_pauses(&self, store: &dyn Store, records: &mut [Record]) -> Result<(), StoreError> {
         let mut new: Vec<&mut Record> = records.iter_mut().filter(|record| record.may_miss_pauses()).collect();
-        if new.is_empty() || matches!(self, Self::Every { .. }) {
+        if new.is_empty() || matches!(self, Self::Matching(_) | Self::Every { .. }) {
             return Ok(());
         }
         let list = store.inspect(&Key::pauses())?;
@@ -113,6 +116,7 @@ impl KeyFilter {
         match self {
             Self::Named(keys) => keys.contains(key),
             Self::Awaited(awaited) => awaited == key,
+            Self::Matching(patterns) => patterns.iter().any(|pattern| matches(pattern, key)),
             Self::Every { prefix, .. } => key.as_str().starts_with(prefix) || *key == Key::pauses(),
         }
     }
@@ -121,7 +125,7 @@ impl KeyFilter {
     fn may_select(&self, pattern: &str) -> bool {
         let start = pattern.split('*').next().unwrap_or_default();
         match self {
-            Self::Named(_) | Self::Awaited(_) => true,
+            Self::Named(_) | Self::Awaited(_) | Self::Matching(_) => true,
             Self::Every { prefix, .. } => {
                 start.starts_with(prefix) || prefix.starts_with(start) && pattern.contains('*')
             }
@@ -133,7 +137,7 @@ impl KeyFilter {
     /// The list of pauses is shown instead of the keys that are only paused.
     pub(in crate::command) fn shows(&self, record: &Record) -> bool {
         match self {
-            Self::Named(_) | Self::Awaited(_) => true,
+            Self::Named(_) | Self::Awaited(_) | Self::Matching(_) => true,
             Self::Every { .. } if record.key == Key::pauses() => !record.holders.is_empty(),
             Self::Every { free, .. } => {
                 *free || record.holders.iter().any(|holder| holder.pause.is_none()) || !record.queue.is_empty()
@@ -146,7 +150,7 @@ impl KeyFilter {
         match self {
             Self::Named(keys) => keys.first().filter(|_| keys.len() == 1),
             Self::Awaited(key) => Some(key),
-            Self::Every { .. } => None,
+            Self::Matching(_) | Self::Every { .. } => None,
         }
     }
 }

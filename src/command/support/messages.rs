@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::json::system_time;
 use crate::config::{Origin, Settings};
-use crate::message_code::MessageCode;
-use crate::model::{Holder, Key, OwnerInfo, Timestamp};
+use crate::message_code::{MessageCode, log_error};
+use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
 use crate::sys;
@@ -130,6 +130,34 @@ fn others(holders: &[Holder]) -> String {
         0 | 1 => String::new(),
         2 => " and one other".into(),
         more => format!(" and {} others", more - 1),
+    }
+}
+
+/// Returns why a run did not get the key, say `refused: held by web3 pid 4121 (alice)`.
+pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
+    let by = run.by.as_ref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
+    let why = match &*run.reason {
+        "held" => format!("held by {by}"),
+        "cooling" => format!("still taken by --min-hold of {by}"),
+        "paused" => format!("paused by {by}"),
+        "waiters" => "others were waiting".into(),
+        "done" => format!("done by {by}"),
+        "clock" => "its clock is ahead".into(),
+        // A newer version of dlock knows this reason.
+        other => other.into(),
+    };
+    format!("refused: {why}")
+}
+
+/// Reports a success that does not count, because its scheduled time is far ahead of the store's time `now`.
+pub(in crate::command) fn report_ignored_success(record: &Record, now: Timestamp) {
+    if let Some((success, done)) = record.scheduled_success().filter(|_| record.valid_success(now).is_none()) {
+        let (key, [time, now]) = (&record.key, [done.time, now].map(local_time));
+        log_error!(
+            ClockOff,
+            "ignoring the success of '{key}' for {time}, because the clock of the store shows {now}; check the clock of {}",
+            success.info.host
+        );
     }
 }
 

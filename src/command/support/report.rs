@@ -16,13 +16,13 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::json::{SCHEMA, add, hold_json, info, millis, rfc3339};
+use super::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::clock::BootInstant;
 use crate::config::{self, RunPlan};
 use crate::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::message_code::log_error;
+use crate::message_code::{MessageCode, log_error};
 use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, Timestamp};
 use crate::output;
 use crate::sys;
@@ -53,6 +53,37 @@ pub(in crate::command) enum Outcome {
     Error,
 }
 
+/// Why a run with the outcome [`Outcome::Busy`] was left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) enum Reason {
+    /// The job has succeeded already.
+    Done,
+    /// The key was still taken when the time of `-n` or `-w` was over.
+    Timeout,
+    /// The key was still paused at that time.
+    Paused,
+}
+
+impl Reason {
+    /// Returns why a run does not get a key with these holders.
+    pub(in crate::command) fn of(holders: &[Holder]) -> Self {
+        if holders.iter().any(|holder| holder.pause.is_some()) { Self::Paused } else { Self::Timeout }
+    }
+
+    /// Prints a warning, which has this reason in the JSON log.
+    pub(in crate::command) fn log(self, code: MessageCode, message: &str) {
+        log::warn!(code = code, reason = self.name(); "{message}");
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Timeout => "timeout",
+            Self::Paused => "paused",
+        }
+    }
+}
+
 /// The data for the report, collected while the run proceeds.
 #[derive(Default)]
 pub(in crate::command) struct RunReport {
@@ -64,6 +95,8 @@ pub(in crate::command) struct RunReport {
     also: Vec<(Key, Option<(LeaseId, Fence)>)>,
     command: Option<Status>,
     end: Option<(Outcome, Option<String>)>,
+    reason: Option<Reason>,
+    scheduled: Option<Timestamp>,
     holders: Option<Vec<Value>>,
 }
 
@@ -133,6 +166,17 @@ impl RunReport {
         self.end = Some((outcome, message.into()));
     }
 
+    /// Records that the command was left out, and the message that the user saw.
+    pub(in crate::command) fn set_left_out(&mut self, reason: Reason, message: String) {
+        self.set_outcome(Outcome::Busy, message);
+        self.reason = Some(reason);
+    }
+
+    /// Records the scheduled time that the run is for.
+    pub(in crate::command) fn set_scheduled(&mut self, time: Option<Timestamp>) {
+        self.scheduled = time;
+    }
+
     /// Returns the report after the run.
     fn into_json(self, result: &Result<ExitStatus, ExitError>) -> Value {
         let (outcome, error) = match (result, self.end) {
@@ -163,6 +207,12 @@ impl RunReport {
             "command_signal": command_signal,
             "holders": self.holders,
         });
+        if let Some(reason) = self.reason {
+            report["reason"] = reason.name().into();
+        }
+        if let Some(scheduled) = self.scheduled {
+            report["scheduled"] = time(scheduled).into();
+        }
         if !self.also.is_empty() {
             add(&mut report, &json!({ "also": self.also.iter().map(also_json).collect::<Vec<_>>() }));
         }

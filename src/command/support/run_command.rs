@@ -7,6 +7,7 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
 use super::acquire_all::Acquisition;
+use super::job::Job;
 use super::report::{self, RunReport};
 use super::{acquire, messages};
 use crate::child::{Environment, Guardian, Outcome, Policy, StopReason};
@@ -55,19 +56,21 @@ impl PreparedRun {
     pub(in crate::command) fn acquire(
         &mut self,
         plan: &RunPlan,
+        job: Option<&mut Job>,
         settings: &Settings,
         enclosing: &EnclosingLeases,
         store: &Arc<dyn Store>,
         report: &mut RunReport,
     ) -> Result<Result<LeaseSet, ExitStatus>, ExitError> {
         acquire::check_mode(&plan.terms, &**store)?;
-        Acquisition { plan, settings, enclosing, store }.acquire_all(&mut self.events, report)
+        Acquisition { plan, settings, enclosing, store }.acquire_all(job, &mut self.events, report)
     }
 
     /// Runs the command with the changes `env` to its environment, then releases the keys.
     pub(in crate::command) fn run(
         &mut self,
         plan: &RunPlan,
+        job: Option<&Job>,
         mut leases: LeaseSet,
         env: Environment,
         report: &mut RunReport,
@@ -106,14 +109,20 @@ impl PreparedRun {
         if let Some(number) = work_signal.filter(|_| outcome.orphaned || outcome.status == Some(Status::Exited(0))) {
             outcome.status = Some(Status::Killed(number));
         }
-        // If the command never started, `--min-hold` does not apply.
-        let is_stopped = self.signals.asks_for_end();
-        let command_exit = outcome.started.then(|| command_exit(&outcome, fault, is_stopped));
+        let command_exit = if outcome.started {
+            Some(command_exit(&outcome, fault, self.signals.asks_for_end()))
+        } else {
+            let code = outcome.failed.map(|errno| start_error(plan, Errno::from_raw(errno)).0);
+            code.map(|code| model::CommandExit::not_started(code.number().into()))
+        };
         let ending = |key: &Key| {
             // A success of the command only counts for the key that names it.
             let also = *key != plan.terms.key;
-            let once_per = plan.once_per.is_some() && !also;
-            command_exit.clone().map(|exit| model::CommandExit { also, once_per, ..exit })
+            let mut exit = model::CommandExit { also, ..command_exit.clone()? };
+            if let Some(job) = job.filter(|_| !also) {
+                job.mark(&mut exit);
+            }
+            Some(exit)
         };
         let lost = acquire::release_all(leases, &ending, outcome.verdict.is_some());
         Ok(fault.map_or_else(|| conclude(plan, &outcome, lost.as_ref(), report), ExitStatus::from))

@@ -26,15 +26,17 @@ pub(super) fn without_events(record: &Record) -> Record {
     stored
 }
 
-/// Returns the operations that store the events of a change, if there are any. `written` is the revision of the record
-/// that the change replaces.
+/// Returns the operations that store the events of a change, which replaces `snapshot` by `record`.
 ///
 /// Each grant is an event, so entries that are more than [`MAX_EVENTS`] grants old can go.
-pub(super) fn store_events(prefix: &str, written: i64, record: &Record) -> Vec<Value> {
+pub(super) fn store_events(prefix: &str, snapshot: &Snapshot, record: &Record) -> Vec<Value> {
+    if record.forgotten != snapshot.current.forgotten {
+        return vec![api::delete_all(prefix, &range_end(prefix))];
+    }
     if record.events.is_empty() {
         return Vec::new();
     }
-    let grants = record.counters.grants;
+    let (grants, written) = (record.counters.grants, snapshot.written);
     let events = serde_json::to_vec(&record.events).unwrap_or_default();
     let name = format!("{prefix}{grants:020}.{written:020}");
     let oldest = format!("{prefix}{:020}", grants.saturating_sub(MAX_EVENTS as u64));

@@ -213,7 +213,7 @@ impl RecordWriter<'_> {
         let address = &self.backend.address;
         let (name, prefix) = (address.record_name(self.key), address.key_prefix(self.key));
         let mut success = vec![api::put(&name, &events::without_events(record).encode(), None)];
-        success.extend(events::store_events(&address.events_prefix(self.key), snapshot.written, record));
+        success.extend(events::store_events(&address.events_prefix(self.key), snapshot, record));
         let (mut new_key, mut until) = (None, None);
         let mut grants = Vec::new();
         if let Some((me, own_level)) = own_level {

@@ -15,7 +15,7 @@ use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::StoreError;
 
-/// How long the file of a free key is kept. A job that runs once a year keeps its history.
+/// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.
 const KEPT: Duration = Duration::from_secs(400 * 86_400);
 
 /// How long a key must be free before its file is made small. Its record is on the disk by then.
@@ -104,7 +104,7 @@ impl FileBackend {
             // The next day continues with this page, which is in the first slot then.
             let generation = (page.generation + 1).next_multiple_of(2);
             format::write(file, &Page { generation, record: record.encode(), ..page }).map_err(error)
-        } else if wall_clock() - used_at > micros(kept) {
+        } else if wall_clock() - used_at > micros(kept) && record.schedule.is_none() {
             self.directory.delete(&self.directory.file_name(key)).map_err(error)
         } else if metadata.len() > format::SLOT_SIZE && self.directory.free_space() > MIN_FREE {
             format::cut(file, &page).map_err(error)

@@ -138,14 +138,16 @@ impl FileBackend {
             }
             self.key_error("write", key, &error)
         })?;
-        if record.must_last() || snapshot.record.must_last() {
+        if record.must_last() || snapshot.record.must_last() || record.forgotten != snapshot.record.forgotten {
             file.sync_data().map_err(|error| self.key_error("write", key, &error))?;
             // The process that created the file may have died before the file's name was on the disk.
             // It does not wait for that if it only acquires the key for a run.
             let is_awaited = |success: &Event| success.ending.as_ref().is_some_and(|ending| ending.once_per);
             let has_succeeded =
                 record.last_success().is_some_and(|new| is_awaited(new) && snapshot.record.last_success() != Some(new));
-            if snapshot.generation == 0 || record.passed != snapshot.record.passed || has_succeeded {
+            let is_first_schedule = record.schedule.is_some() && snapshot.record.schedule.is_none();
+            if snapshot.generation == 0 || record.passed != snapshot.record.passed || has_succeeded || is_first_schedule
+            {
                 self.directory.sync().map_err(|error| self.key_error("write", key, &error))?;
             }
         }

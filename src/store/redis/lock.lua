@@ -11,7 +11,7 @@
 --   events   a list, newest first
 --   wake     the prefix of the lists that wake waiters and holders
 --   index    all keys, sorted by the end of their last lease
---   in_use   the keys that are held or waited for, sorted the same way
+--   in_use   the keys that are held or waited for, sorted the same way; after them, the keys that have a schedule
 --   node     only in a quorum: what this server knows about itself as a voter (a hash)
 --   ring     only in a ring: what this server knows about the ring's node list (a hash, see membership.lua)
 --
@@ -31,7 +31,7 @@
 --
 -- A full server with a volatile-* policy evicts keys that have a TTL. So the record and the queue have no TTL while the
 -- key is held or waited for. The record gets one when the key becomes free. If all holders and waiters died, the next
--- caller that is granted any key sets the TTL: see retire().
+-- caller that is granted any key sets the TTL: see retire(). A key with a schedule has no TTL until it is forgotten.
 
 local op, stamp = ARGV[1]:match('^(%l+) ?(%x*)$')
 local ring = stamp ~= '' and table.remove(KEYS)
@@ -73,14 +73,14 @@ if not now then
   now = time[1] * 1000000 + time[2]
 end
 
--- A node of a ring grants and pauses keys only for callers that have the node list for which it is open. Callers with
+-- A node of a ring grants keys, and changes free ones, only for callers that have the node list for which it is open. Callers with
 -- another list may still change any lease that this node has. For a lease that it does not have, it answers with its own
 -- list, because the lease may be on another node. A node that knows no list has no leases.
 local elsewhere
 if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
-    local grants = op == 'acquire' or op == 'pause'
+    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'forget'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -208,8 +208,14 @@ local function event(kind, hold, micros, ending, by, at, secondary)
     secondary = secondary or nil})
 end
 
+-- Keeps the end of a scheduled run apart from the events, as in src/model/schedule.rs.
+local function note_attempt(hold, text)
+  if hold.info:find('"scheduled":', 1, true) then changed.attempt = text end
+end
+
 local function note(kind, hold, since, by, at)
   noted[#noted + 1] = event(kind, hold, (at or now) - tonumber(since), nil, by, at)
+  if kind == 'expired' or kind == 'evicted' then note_attempt(hold, noted[#noted]) end
 end
 
 -- Keeps an unlock or a pause apart from the events, which later runs push out.
@@ -520,6 +526,7 @@ local function note_ending(hold, id, own)
   local text = event('released', hold, now - tonumber(hold.granted_at), ending, nil, nil, secondary)
   if is_outermost and is_job and is_success(own) then
     changed.success = text
+    if cjson.decode(own).scheduled then changed.scheduled_success = text end
   elseif secondary and #hold.levels == 0 then
     changed.secondary_success = now
   end
@@ -547,8 +554,10 @@ local function release(id, own)
   local text, ending = note_ending(hold, id, own)
   if #hold.levels > 0 then return {'left'} end
   noted[#noted + 1] = text
-  -- Without an exit status no command ran, so there is no reason to keep the key taken for the minimum hold time.
-  if ending and is_before(hold.hold_until) and not hold.revoked then return {'cooling'} end
+  if ending then note_attempt(hold, text) end
+  -- If no command ran, there is no reason to keep the key taken for the minimum hold time.
+  local is_cooling = is_before(hold.hold_until) and not hold.revoked
+  if is_cooling and ending and not cjson.decode(ending).not_started then return {'cooling'} end
   finish(at)
   return {'freed'}
 end
@@ -567,7 +576,7 @@ local function withdraw(lease)
   call('DEL', events)
   if #kept > 0 then
     call('RPUSH', events, unpack(kept))
-    call('EXPIRE', events, KEPT)
+    if not fields.schedule then call('EXPIRE', events, KEPT) end
   end
   noted[#noted] = nil
   counts.grants = (counts.grants or tonumber(fields.grants or 1)) - 1
@@ -630,6 +639,26 @@ local function pause(ask)
   changed['h:' .. hold.lease] = hold
   changed.pauses_seen = '1'
   return {'paused'}
+end
+
+-- Removes the past of a free key, as in src/model/forget.rs.
+local function forget(state)
+  for _, hold in ipairs(holds) do
+    if not hold.pause then return {'held'} end
+  end
+  local of_pauses = {}
+  for _, text in ipairs(cjson.decode(fields.interventions or '[]')) do
+    local kind = cjson.decode(text).kind
+    if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
+  end
+  for field in ('success secondary_success schedule scheduled_success attempt refused interventions'):gmatch('%S+') do
+    fields[field], changed[field], gone[#gone + 1] = nil, nil, field
+  end
+  if #of_pauses > 0 then changed.interventions = cjson.encode(of_pauses) end
+  call('DEL', events)
+  noted, changed.forgotten = {}, state
+  next_ticket()
+  return {'forgotten'}
 end
 
 -- Updates what a voter of a quorum knows about itself. Returns nothing if it must not vote for this list.
@@ -743,6 +772,24 @@ local function write_changes(stays)
   if not stays then call('EXPIRE', record, KEPT) end
 end
 
+-- The channel of observers.
+local changes = wake and wake:sub(1, -#'wake:' - 1) .. 'changes'
+
+-- Stores a schedule, and removes the TTL that the key had before or got from an older version of dlock.
+local function set_schedule(text)
+  if fields.schedule ~= text then changed.schedule, changed.last_ticket = text, next_ticket() end
+  call('ZADD', in_use, '+inf', key)
+  local is_volatile = not redis.REDIS_VERSION_NUM or may_expire(events)
+  local texts = is_volatile and may_make() and call('LRANGE', events, 0, -1) or {}
+  if #texts > 0 then
+    call('DEL', events)
+    call('RPUSH', events, unpack(texts))
+  end
+  write_changes(true)
+  if changed.schedule then redis.pcall('PUBLISH', changes, key) end
+  return {'scheduled'}
+end
+
 -- A server that is out of memory lets a script continue if its first write needed no memory. So existing leases can
 -- still be renewed and released.
 if op ~= 'acquire' and #raw > 0 then volatile = may_expire(record) end
@@ -754,6 +801,8 @@ if not queue then
   write_changes(true)
   return answer
 end
+
+if op == 'schedule' then return set_schedule(ARGV[4]) end
 
 local answer, caller, tenure
 if op == 'acquire' then
@@ -778,6 +827,7 @@ else
   end
   if op == 'withdraw' then answer = withdraw(ARGV[4]) end
   if op == 'pause' then answer = pause(cjson.decode(ARGV[4])) end
+  if op == 'forget' then answer = forget(ARGV[4]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end
 end
 
@@ -836,7 +886,7 @@ if last_ticket ~= tonumber(fields.last_ticket or 0) then changed.last_ticket = i
 for what, value in pairs(counts) do changed[what] = int(value) end
 
 -- A voter keeps the fence of a free key, too. Proposed fences come from the clocks of callers, which differ.
-local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil
+local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or fields.schedule ~= nil
 local last = int(last_end())
 
 -- Update the indexes before the record. If the server refuses one of these commands, no lease is left behind.
@@ -852,19 +902,19 @@ if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
   call('EXPIRE', index, KEPT)
 end
 if volatile or #gone > 0 or next(changed) then
-  if stays then call('ZADD', in_use, last, key) else call('ZREM', in_use, key) end
+  if stays then call('ZADD', in_use, fields.schedule and '+inf' or last, key) else call('ZREM', in_use, key) end
 end
 if answer[1] == 'granted' then retire() end
 if #noted > 0 then
   call('LPUSH', events, unpack(noted, math.max(1, #noted - MAX_EVENTS + 1)))
   call('LTRIM', events, 0, MAX_EVENTS - 1)
-  call('EXPIRE', events, KEPT)
+  if not fields.schedule then call('EXPIRE', events, KEPT) end
 end
 write_changes(stays)
 if elsewhere and (answer[1] == 'not yours' or answer[1] == 'unlocked' and answer[2] + answer[3] == 0) then
   return elsewhere
 end
 -- Notifies observers. An error is ignored: a user that may not publish still holds the key.
-redis.pcall('PUBLISH', wake:sub(1, -#'wake:' - 1) .. 'changes', key)
+redis.pcall('PUBLISH', changes, key)
 if tenure then return {'vote', answer, unpack(tenure)} end
 return answer

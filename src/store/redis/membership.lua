@@ -3,7 +3,7 @@
 -- What a ring node knows about its node list, and the steps that move it to another list. The server runs each step at
 -- once. src/store/multi/ring/reconfigure.rs describes the order of the steps and the reasons for it.
 --
--- KEYS   the node's hash; for 'adopt' also the record and the events of a key, and the index
+-- KEYS   the node's hash; for 'adopt' also the record and the events of a key, and both indexes
 -- ARGV   the step, the name of the caller, and the arguments of the step
 --
 -- Fields of the hash:
@@ -88,14 +88,27 @@ end
 if not known['for'] then return told('taken') end
 
 if step == 'adopt' then
-  local record, events, index = KEYS[2], KEYS[3], KEYS[4]
+  local record, events, index, in_use = unpack(KEYS, 2)
   local key, fence, last = ARGV[3], tonumber(ARGV[4]), 5 + tonumber(ARGV[5])
+  local own, moved = {}, {}
+  local found = call('HGETALL', record)
+  for at = 1, #found, 2 do own[found[at]] = found[at + 1] end
+  for at = 6, last, 2 do moved[ARGV[at]] = ARGV[at + 1] end
   -- The node may have an old record of the key from an earlier list, or a newer one.
-  if tonumber(call('HGET', record, 'fence') or 0) < fence then
+  local own_fence = tonumber(own.fence or 0)
+  if own_fence < fence or own_fence == fence and tonumber(own.last_ticket or 0) < tonumber(moved.last_ticket or 0) then
+    call('DEL', record, events)
     call('HSET', record, unpack(ARGV, 6, last))
-    call('DEL', events)
+    for field, value in pairs(own) do
+      -- The key was paused while it was on this node.
+      if field:sub(1, 2) == 'h:' then call('HSET', record, field, value) end
+    end
     if #ARGV > last then call('RPUSH', events, unpack(ARGV, last + 1)) end
-    for _, part in ipairs({record, events}) do call('EXPIRE', part, KEPT) end
+    if moved.schedule then
+      call('ZADD', in_use, '+inf', key)
+    else
+      for _, part in ipairs({record, events}) do call('EXPIRE', part, KEPT) end
+    end
     call('ZADD', index, int(now), key)
     call('EXPIRE', index, KEPT)
   end

@@ -15,8 +15,11 @@ use crate::store::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepRe
 /// The script with the steps that change a ring's node list.
 const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 
+/// How long a free key is kept, as in the scripts.
+const KEPT: Duration = Duration::from_secs(30 * 86_400);
+
 /// The fields of a record that exist while the key is free.
-const KEPT_FIELDS: [&str; 11] = [
+const KEPT_FIELDS: [&str; 15] = [
     "fence",
     "layout",
     "last_ticket",
@@ -25,6 +28,10 @@ const KEPT_FIELDS: [&str; 11] = [
     "evictions",
     "success",
     "secondary_success",
+    "schedule",
+    "scheduled_success",
+    "attempt",
+    "forgotten",
     "refused",
     "interventions",
     "pauses_seen",
@@ -98,7 +105,9 @@ impl RedisStore {
                 let message = format!("a newer dlock wrote the record of '{key}' (layout {layout}); upgrade this one");
                 return Err(RequestError::Invalid(message));
             }
-            let Some(fence) = number("fence").map(Fence) else { continue };
+            // A key with a schedule may never have been held.
+            let has_schedule = fields.iter().step_by(2).any(|name| name == "schedule");
+            let Some(fence) = number("fence").or(has_schedule.then_some(0)).map(Fence) else { continue };
             histories.push(KeyHistory { key: key.clone(), fence, fields: kept.flatten().cloned().collect(), events });
         }
         Ok(histories)
@@ -122,8 +131,8 @@ impl RedisStore {
     fn adopt_histories(&self, by: &str, histories: &[KeyHistory]) -> Result<Outcome, RequestError> {
         let adopt = |history: &KeyHistory| {
             let KeyHistory { key, fence, fields, events } = history;
-            let names =
-                [self.ring_name(), self.part_name(key, "record"), self.part_name(key, "events"), self.index_name(0)];
+            let [record, event_list] = ["record", "events"].map(|part| self.part_name(key, part));
+            let names = [self.ring_name(), record, event_list, self.index_name(0), self.in_use_name(0)];
             let mut command = cmd("EVAL");
             command.arg(MEMBERSHIP_SCRIPT).arg(names.len()).arg(&names[..]).arg("adopt").arg(by);
             command.arg(key.as_str()).arg(fence.0).arg(fields.len()).arg(fields).arg(events);
@@ -133,6 +142,14 @@ impl RedisStore {
         let outcomes = replies.into_iter().map(|reply| step_reply(reply).map(|reply| reply.outcome));
         let outcomes: Vec<Outcome> = outcomes.collect::<Result<_, _>>()?;
         Ok(outcomes.into_iter().find(|outcome| *outcome != Outcome::Done).unwrap_or(Outcome::Done))
+    }
+
+    fn let_expire(&self, keys: &[Key]) -> Result<(), RequestError> {
+        let commands = |key: &Key| {
+            let expire = |part| cmd("EXPIRE").arg(self.part_name(key, part)).arg(KEPT.as_secs()).take();
+            [expire("record"), expire("events"), cmd("ZREM").arg(self.in_use_name(0)).arg(key.as_str()).take()]
+        };
+        self.ask_all(&keys.iter().flat_map(commands).collect::<Vec<_>>()).map(drop)
     }
 
     fn command(&self, step: Step) -> Cmd {
@@ -176,6 +193,10 @@ impl Node for RedisStore {
 
     fn past(&self, keys: &[Key]) -> Result<Vec<KeyHistory>, StoreError> {
         self.read_histories(keys).map_err(|failure| self.store_error(failure))
+    }
+
+    fn retire(&self, keys: &[Key]) -> Result<(), StoreError> {
+        self.let_expire(keys).map_err(|failure| self.store_error(failure))
     }
 
     fn adopt(&self, by: &str, histories: &[KeyHistory]) -> Result<Outcome, StoreError> {

@@ -49,8 +49,8 @@ use wait::QueuePosition;
 use super::{Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, lock};
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
-    Renewed, Timestamp, Unlocked, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
+    Released, Renewed, Schedule, Timestamp, Unlocked, WaitMode,
 };
 
 /// The characters of a key that are percent-encoded in names.
@@ -391,6 +391,18 @@ impl Store for RedisStore {
         let by = run.by.as_ref().map_or_else(String::new, |by| json!(by).to_string());
         let reply = self.run_script(key, "refuse", &[&run.reason, &run.info.host, &info, &by], within);
         reply.map(drop).map_err(|failure| self.store_error(failure))
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        let reply = self.run_script(key, "schedule", &[&json!(schedule).to_string()], self.timeout);
+        reply.map(drop).map_err(|failure| self.store_error(failure))
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        let reply = self.run_script(key, "forget", &[&json!(state).to_string()], self.timeout);
+        reply
+            .and_then(|reply| reply.read(|reply| Ok(reply.status()? == "forgotten")))
+            .map_err(|failure| self.store_error(failure))
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

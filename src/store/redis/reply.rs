@@ -197,13 +197,15 @@ impl Reply {
         let events: Vec<Json> =
             events.into_iter().map(|event| parse_object(event).map(Json::Object)).collect::<Result<_, _>>()?;
         let count = |name| fields.get(name).map_or(Ok(0_u64), |text| text.parse().map_err(|_| invalid_record()));
-        let success = fields.get("success").map(|event| parse_object(event)).transpose()?;
         let refused = fields.get("refused").map_or(Ok(json!([])), |runs| parse_value(runs))?;
         let interventions: Vec<String> = fields
             .get("interventions")
             .map_or(Ok(Vec::new()), |list| serde_json::from_str(list))
             .map_err(|_| invalid_record())?;
         let interventions: Vec<_> = interventions.iter().map(|event| parse_object(event)).collect::<Result<_, _>>()?;
+        let event = |name| fields.get(name).map(|event| parse_object(event)).transpose();
+        let as_sent =
+            |name| fields.get(name).map(|text| serde_json::from_str::<Json>(text).map_err(|_| invalid_record()));
         let record = json!({
             "layout": count("layout")?,
             "key": key,
@@ -212,7 +214,11 @@ impl Reply {
             "holders": holders,
             "queue": queue,
             "events": events,
-            "success": success,
+            "success": event("success")?,
+            "schedule": as_sent("schedule").transpose()?,
+            "scheduled_success": event("scheduled_success")?,
+            "attempt": event("attempt")?,
+            "forgotten": as_sent("forgotten").transpose()?,
             "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,
             "refused": refused,
             "interventions": interventions,

@@ -13,6 +13,11 @@ use crate::model::{Event, EventKind, Holder, LevelId, MAX_EVENTS, Record, Timest
 pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     let silent = nodes - seen.len();
     let mut records: Vec<Record> = seen.into_iter().flatten().collect();
+    if let Some(forgotten) = records.iter().filter_map(|record| record.forgotten).max() {
+        for record in &mut records {
+            record.catch_up_with(forgotten);
+        }
+    }
     // All fields that are not merged come from the record with the highest fence.
     records.sort_by_key(|record| std::cmp::Reverse(record.fence));
     let mut merged = records.first()?.clone();
@@ -24,6 +29,16 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     merged.events = events(&records, may_be_majority).into();
     merged.keep_success(success(&records));
     merged.secondary_success = records.iter().filter_map(|record| record.secondary_success).max();
+    let last_end = |event: &&Event| event.fence;
+    merged.scheduled_success = records
+        .iter()
+        .filter_map(|record| record.scheduled_success.as_deref())
+        .max_by_key(last_end)
+        .cloned()
+        .map(Box::new);
+    merged.attempt =
+        records.iter().filter_map(|record| record.attempt.as_deref()).max_by_key(last_end).cloned().map(Box::new);
+    merged.schedule = records.iter().filter_map(|record| record.schedule.clone()).max_by_key(|schedule| schedule.at);
     // Each node has noted most of them, and one of them the latest.
     let last = |events: &Vec<Event>| events.last().map(|event| event.at);
     merged.interventions =

@@ -26,8 +26,8 @@ use super::doctor;
 use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Refusal, RefusedRun,
-    Released, Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Refusal,
+    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl,
@@ -348,6 +348,17 @@ impl Store for Quorum {
         }
         let (key, run) = (key.clone(), run.clone());
         self.gather(within, move |node, within| node.note_refusal(&key, &run, within)).map(drop)
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        let (key, schedule) = (key.clone(), schedule.clone());
+        self.gather(self.timeout, move |node, _| node.set_schedule(&key, &schedule)).map(drop)
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        let key = key.clone();
+        let answers = self.gather(self.timeout, move |node, _| node.forget(&key, state))?;
+        Ok(answers.iter().filter(|(_, is_forgotten)| *is_forgotten).count() >= self.majority())
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

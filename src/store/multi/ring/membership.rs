@@ -103,6 +103,15 @@ pub trait Node: Store {
     /// # Errors
     /// [`StoreError`]: it is unknown which histories were stored.
     fn adopt(&self, by: &str, past: &[KeyHistory]) -> Result<Outcome, StoreError>;
+
+    /// Lets the records of keys expire that other nodes have adopted. A record with a schedule would stay for ever.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown which records expire.
+    #[expect(unused_variables, reason = "a node of another crate may not know schedules")]
+    fn retire(&self, keys: &[Key]) -> Result<(), StoreError> {
+        Ok(())
+    }
 }
 
 impl NodeList {

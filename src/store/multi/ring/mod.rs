@@ -24,8 +24,8 @@ use super::fan_out::fan_out;
 use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
-    Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
+    Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
@@ -248,6 +248,14 @@ impl Store for Ring {
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
         self.node_of(key).note_refusal(key, run, within)
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        self.change(self.node_of(key), self.timeout, |node, _| node.set_schedule(key, schedule))
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        self.node_of(key).forget(key, state)
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -210,6 +210,7 @@ impl<'a> Reconfiguration<'a> {
     /// and the key would look as if it had never been held.
     fn copy_histories(&self) -> Result<(), StoreError> {
         let assignment = KeyAssignment::of(self.list);
+        let mut moved = Vec::new();
         for (name, before) in &self.closed {
             if before.lists().iter().all(|list| list == self.list) {
                 continue;
@@ -229,9 +230,10 @@ impl<'a> Reconfiguration<'a> {
                         return Err(busy_error(&**node));
                     }
                 }
+                moved.push((node, batch.to_vec()));
             }
         }
-        Ok(())
+        moved.iter().try_for_each(|(node, keys)| node.retire(keys))
     }
 
     fn open_all(&self) -> Result<(), StoreError> {

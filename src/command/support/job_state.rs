@@ -1,0 +1,98 @@
+//! Describes jobs with a schedule, for `dlock status` and `dlock overdue`.
+
+use serde_json::{Value, json};
+
+use super::json::{add, info, time};
+use super::messages;
+use crate::model::{Attempt, CommandExit, EventKind, OwnerInfo, Record, Timestamp};
+use crate::output::{Column, Table};
+
+/// The columns of the table of `dlock status`, which has a row for each job.
+const COLUMNS: [Column; 5] = [
+    Column::elastic("JOB"),
+    Column::fixed("LAST SUCCESS"),
+    Column::fixed("NEXT"),
+    Column::elastic("SCHEDULE"),
+    Column::elastic("ZONE"),
+];
+
+/// The last attempt of a job.
+pub(in crate::command) struct LastAttempt<'a> {
+    /// When the run got the key, or was refused.
+    pub(in crate::command) at: Timestamp,
+    pub(in crate::command) info: &'a OwnerInfo,
+    /// How the run ended, as a word for programs.
+    result: &'a str,
+    /// The same for people.
+    pub(in crate::command) words: String,
+    ending: Option<&'a CommandExit>,
+}
+
+impl<'a> LastAttempt<'a> {
+    /// Returns the last attempt, or `None` if no run has got the key or was refused.
+    pub(in crate::command) fn of(record: &'a Record) -> Option<Self> {
+        let new = |at, info, result, words: String| Self { at, info, result, words, ending: None };
+        Some(match record.last_attempt()? {
+            Attempt::Running(holder) => new(holder.granted_at, &holder.info, "running", "still running".into()),
+            Attempt::Refused(run) => new(run.at, &run.info, "refused", messages::refusal(run)),
+            Attempt::Ended(end) => {
+                let began = Timestamp::from_micros(end.at.micros().saturating_sub(end.micros));
+                let (result, words) = match (&end.kind, &end.ending) {
+                    (EventKind::Expired, _) => ("expired", "expired: its dlock died or lost the store".into()),
+                    (EventKind::Released, Some(ending)) if ending.is_success() => ("succeeded", "exit 0".into()),
+                    (EventKind::Released, Some(ending)) => ("failed", failure(ending)),
+                    _ => ("unlocked", "unlocked".into()),
+                };
+                Self { ending: end.ending.as_ref(), ..new(began, &end.info, result, words) }
+            }
+        })
+    }
+
+    fn json(&self) -> Value {
+        let (exit, signal) = self.ending.map(|ending| (ending.exit, ending.signal)).unwrap_or_default();
+        let mut object = json!({ "at": time(self.at), "result": self.result, "exit": exit, "signal": signal });
+        add(&mut object, &info(self.info));
+        object
+    }
+}
+
+/// Returns how a command has failed.
+fn failure(ending: &CommandExit) -> String {
+    match (ending.exit, ending.signal) {
+        (Some(0), _) => "stopped by a signal".into(),
+        (Some(code), _) => format!("exit {code}"),
+        (None, Some(number)) => format!("signal {number}"),
+        (None, None) => "killed".into(),
+    }
+}
+
+/// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
+pub(in crate::command) fn json(record: &Record, now: Timestamp) -> Option<Value> {
+    let schedule = record.schedule.as_ref()?;
+    let success = record.valid_success(now).map(|(success, done)| {
+        let mut object = json!({ "scheduled": time(done.time), "at": time(success.at) });
+        add(&mut object, &info(&success.info));
+        object
+    });
+    Some(json!({
+        "expression": schedule.expression,
+        "time_zone": schedule.zone,
+        "next": record.due(now).map(time),
+        "last_success": success,
+        "last_attempt": LastAttempt::of(record).map(|attempt| attempt.json()),
+    }))
+}
+
+/// Returns the table of the keys that have a schedule, or `None` if there is no such key.
+pub(in crate::command) fn table(records: &[Record], now: Timestamp) -> Option<Table> {
+    let mut table = None;
+    for record in records {
+        let Some(schedule) = &record.schedule else { continue };
+        let success = record.valid_success(now).map(|(success, _)| success.at);
+        let [success, next] =
+            [success, record.due(now)].map(|time| time.map_or_else(|| "-".into(), messages::local_time));
+        let row = [record.key.to_string(), success, next, schedule.expression.clone(), schedule.zone.clone()];
+        table.get_or_insert_with(|| Table::new(&COLUMNS)).push(row);
+    }
+    table
+}

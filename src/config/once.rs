@@ -1,0 +1,68 @@
+//! Turns `--once-per`, `--schedule` and their companions into the rule by which a run is left out.
+
+use std::time::Duration;
+
+use super::calendar::{Calendar, Expression, PERIODS};
+use super::config_file::nearest;
+use super::run_options::parse_period;
+use super::time_zone::Zone;
+use super::{Origin, Setting, Settings};
+use crate::cli;
+use crate::exit::ExitError;
+
+/// How often a job has to succeed.
+#[derive(Debug)]
+pub(crate) enum Once {
+    /// Once within this time after the end of its last success.
+    Within(Duration),
+    /// Once for each time of a schedule.
+    Scheduled(Box<Calendar>),
+}
+
+impl Once {
+    /// Parses the options of a run. Returns `None` if the run is never left out.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
+    pub(crate) fn read(run: &cli::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
+        let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
+            if run.time_zone.is_some() {
+                return Err(ExitError::usage(
+                    "'--time-zone' needs '--schedule', or '--once-per' with a word such as 'day'",
+                ));
+            }
+            if run.done_exit_code.is_some() && run.once_per.is_none() {
+                return Err(ExitError::usage("'--done-exit-code' needs '--schedule' or '--once-per'"));
+            }
+            return Ok(period(run)?.map(Self::Within));
+        };
+        let expression = Expression::parse(text).map_err(ExitError::usage)?;
+        let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
+        let zone = Zone::load(flag.as_ref().or(settings.time_zone.as_ref()))?;
+        Ok(Some(Self::Scheduled(Box::new(Calendar::new(expression, zone)))))
+    }
+}
+
+/// Returns the schedule that a word of `--once-per` stands for.
+fn expression_of(word: &str) -> Option<&'static str> {
+    PERIODS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word)).map(|(_, expression)| *expression)
+}
+
+/// Parses the value of `--once-per` if it is a duration.
+pub(super) fn period(run: &cli::Run) -> Result<Option<Duration>, ExitError> {
+    let Some(text) = run.once_per.as_deref().filter(|text| expression_of(text).is_none()) else { return Ok(None) };
+    if text.starts_with(['@', '*']) || text.contains(" *") {
+        return Err(ExitError::usage(format!("'{text}' is a schedule; write: --schedule '{text}'")));
+    }
+    if !text.is_empty() && text.chars().all(char::is_alphabetic) {
+        let stem = text.strip_suffix("ly").unwrap_or(text);
+        let word = nearest(stem, PERIODS.iter().map(|(name, _)| *name));
+        let hint = word.map_or_else(
+            || "use minute, hour, day, week, month, year, or a duration such as '20h'".into(),
+            |word| format!("did you mean '{word}'?"),
+        );
+        return Err(ExitError::usage(format!("invalid period '{text}' for --once-per; {hint}")));
+    }
+    let advice = |error: String| if error.contains("at most") { format!("{error}; use '--schedule'") } else { error };
+    parse_period("--once-per", text).map(Some).map_err(|error| ExitError::usage(advice(error)))
+}

@@ -1,0 +1,70 @@
+//! Finds the time zone of a schedule. A zone that cannot be loaded is an error, and never replaced by UTC.
+
+use std::env;
+
+use jiff::tz::{self, TimeZone};
+
+use super::config_file::nearest;
+use super::{Origin, Setting, config};
+use crate::exit::ExitError;
+
+/// What to do on a machine without zone files.
+const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
+
+/// A time zone with the name that users see.
+#[derive(Clone, Debug)]
+pub(crate) struct Zone {
+    pub(crate) name: String,
+    pub(super) rules: TimeZone,
+}
+
+impl Zone {
+    /// Loads the zone that a flag or the config file names, or else the zone of this machine.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
+    pub(crate) fn load(named: Option<&Setting<String>>) -> Result<Self, ExitError> {
+        let Some(Setting { value: name, from }) = named else { return Self::local() };
+        if let Some(zone) = Self::named(name) {
+            return Ok(zone);
+        }
+        if tz::db().is_definitively_empty() {
+            return Err(config(format!(
+                "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
+            )));
+        }
+        let known: Vec<String> = tz::db().available().map(|known| known.to_string()).collect();
+        let is_city = |known: &&str| known.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(name));
+        let all = || known.iter().map(String::as_str);
+        let hint = all().find(is_city).or_else(|| nearest(name, all())).map_or_else(
+            || "use a name such as 'Europe/Berlin' or 'UTC'".into(),
+            |known| format!("did you mean '{known}'?"),
+        );
+        let message = format!("unknown time zone '{name}' ({from}); {hint}");
+        Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
+    }
+
+    /// Returns the zone with this name, or `None` if this machine does not have it.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        // UTC needs no file.
+        let is_utc = ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name));
+        let rules =
+            if is_utc { TimeZone::UTC } else { TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())? };
+        Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
+    }
+
+    /// Returns the zone in `TZ`, or else that of `/etc/localtime`.
+    fn local() -> Result<Self, ExitError> {
+        let variable = env::var_os("TZ").map(|value| value.to_string_lossy().into_owned());
+        if let Some(zone) = variable.as_deref().and_then(Self::named) {
+            return Ok(zone);
+        }
+        let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
+            let source = variable.map_or_else(|| "'/etc/localtime'".into(), |value| format!("TZ='{value}'"));
+            let remedy = if tz::db().is_definitively_empty() { INSTALL } else { "name a zone with '--time-zone'" };
+            return Err(config(format!("cannot load the local time zone from {source}; {remedy}")));
+        };
+        let name = rules.iana_name().map(str::to_owned).or(variable).unwrap_or_else(|| "local time".into());
+        Ok(Self { name, rules })
+    }
+}

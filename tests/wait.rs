@@ -1,0 +1,51 @@
+//! `dlock wait`.
+
+use nix::sys::signal::Signal;
+
+use crate::support::{DLOCK, Running, Store, on_all_stores, on_stores_and_quorum};
+
+on_all_stores![it_returns_when_the_holder_ends_and_leaves_no_trace];
+
+on_stores_and_quorum![it_returns_when_a_holder_dies_or_a_pause_ends];
+
+/// Starts a `dlock wait` for the key 'k', and returns once it has found the key taken.
+fn waiting(store: &Store) -> Running {
+    let mut waiter = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec '{DLOCK}' wait -v k 2>&1")]));
+    assert!(waiter.read_line().is_some_and(|line| line.contains("; waiting")));
+    waiter
+}
+
+fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
+    store.run(&["wait", "k"]).is(0, "", "");
+    assert!(store.is_untouched());
+    let holder = store.hold("k");
+    let history = store.run(&["history", "k", "--json"]).stdout;
+    let mut waiter = waiting(store);
+    store.run(&["wait", "k", "-w", "0"]).says(75, &["'k' is held by"]);
+    store.run(&["wait", "k", "-w", "0.3"]).says(75, &["gave up after 300ms"]);
+    assert!(!waiter.has_ended());
+    assert_eq!(store.status("k")["queue"], serde_json::json!([]));
+    store.run(&["history", "k", "--json"]).is(0, &history, "");
+    holder.finish().is(0, "", "");
+    waiter.finish().is(0, "", "");
+}
+
+fn it_returns_when_a_holder_dies_or_a_pause_ends(store: &Store) {
+    // No run has used the key, so only the list of pauses knows this one.
+    store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+    let waiter = waiting(store);
+    store.run(&["resume", "*"]).is(0, "", "");
+    waiter.finish().is(0, "", "");
+    let holder = store.holding("k", &["--ttl", "3s"], "echo ready; cat");
+    let waiter = waiting(store);
+    holder.signal(Signal::SIGKILL);
+    waiter.finish().is(0, "", "");
+}
+
+#[test]
+fn it_does_not_wait_for_the_run_that_waits_for_it() {
+    let store = Store::new();
+    // A shell that runs the tests in the background ignores SIGINT, and dlock would take this for a background job.
+    let run = ["run", "k", "--wait-for-background", "--", DLOCK, "wait", "k"];
+    store.run(&run).says(75, &["held by the enclosing dlock run"]);
+}
