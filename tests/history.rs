@@ -73,7 +73,7 @@ fn history_lists_each_hold_with_its_end_oldest_first(store: &Store) {
     let script = "trap 'exit 0' TERM; sleep 60 & wait";
     store.run(&["run", "--max-run", "0.2", "k", "--", "sh", "-c", script]).says(124, &["the command ran for"]);
     let rows = rows(store, "k");
-    assert_eq!(endings(store, "k"), ["exit 3", "signal 9", "exit 0", "released", "released", "exit 124"]);
+    assert_eq!(endings(store, "k"), ["exit 3", "signal 9", "exit 0", "exit 127", "released", "exit 124"]);
     assert!(rows[0][3].contains(&format!("pid {dlock} (")), "{rows:#?}");
     assert_eq!((&*rows[0][5], &*rows[0][6]), ("sh", "the note"));
     assert_eq!((&*rows[2][5], &*rows[2][6]), ("true", "-"));
@@ -208,7 +208,7 @@ fn every_json_output_has_a_schema() {
     let names: BTreeSet<String> = names.collect();
     assert_eq!(
         names,
-        ["acquire.json", "doctor.json", "history.json", "log.json", "report.json", "status.json"]
+        ["acquire.json", "doctor.json", "history.json", "log.json", "overdue.json", "report.json", "status.json"]
             .map(String::from)
             .into()
     );

@@ -280,7 +280,7 @@ fn the_documented_redis_acl_rules_are_the_tested_ones() {
 /// Checks that the table below a heading of a page explains exactly these ids.
 #[track_caller]
 fn assert_explained(name: &str, heading: &str, known: &[&str]) {
-    let text = page(name);
+    let text = format!("\n{}", page(name));
     let (_, table) = text.split_once(&format!("\n{heading}\n")).expect("the page has the heading");
     let table = table.split_once("\n#").map_or(table, |(table, _)| table);
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once("` | "));
@@ -296,7 +296,7 @@ fn all_findings_and_message_codes_are_explained() {
     let findings: Vec<&str> = FindingId::ALL.iter().map(|id| id.text()).collect();
     assert_explained("doctor", "## Ids of findings", &findings);
     let codes: Vec<&str> = MessageCode::ALL.iter().map(|code| code.text()).collect();
-    assert_explained("monitoring", "## Codes of messages", &codes);
+    assert_explained("messages", "# Codes of messages", &codes);
 }
 
 /// A new symbol may need a newer glibc than that of the servers on which users copy the binary.

@@ -117,7 +117,7 @@ fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store
     let run = |shift| finish(clock.shift(&mut store.dlock(&["run", "k", "--once-per", "minute", "--", "true"]), shift));
     run(3 * 86_400).says(78, &["the clock of this host shows 20", ", and that of the store 20"]);
     let alarm = store.run(&["overdue", "--grace", "0"]);
-    assert!(alarm.stdout.contains("refused: its clock is ahead"), "{alarm:#?}");
+    assert!(alarm.stdout.contains("refused: its clock is wrong"), "{alarm:#?}");
     run(-3600).says(0, &["'k' may run at the wrong time: the clock of this host shows"]);
     run(5).is(0, "", "");
 }
@@ -214,6 +214,7 @@ fn a_bad_schedule_gets_one_line_that_names_the_field() {
         (&["--schedule", "0 3 * foo *"], "invalid month 'foo'"),
         (&["--schedule", "0 3 * * 8"], "invalid weekday '8'"),
         (&["--schedule", "*/0 * * * *"], "invalid minute '*/0'"),
+        (&["--schedule", "*/90 * * * *"], "use a step of at most 60"),
         (&["--schedule", "0 3 * *"], "needs five fields, not 4"),
         (&["--schedule", "0 0 3 * * *"], "needs five fields, not 6"),
         (&["--schedule", ""], "needs five fields, not 0"),

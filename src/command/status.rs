@@ -53,6 +53,9 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
     let store = super::open(settings, OpenMode::Look)?;
     let found = super::retry(settings, || filter.read(&*store))?;
     let records = &found.records;
+    for record in records {
+        messages::report_ignored_success(record, store.now());
+    }
     if status.json {
         let is_key = |record: &&Record| record.key != Key::pauses();
         let keys: Vec<Value> = records.iter().filter(is_key).map(|record| key_json(record, store.now())).collect();

@@ -25,13 +25,20 @@ pub(super) const PERIODS: [(&str, &str); 6] = [
     ("year", "0 0 1 1 *"),
 ];
 
-/// The fields of an expression, each with its values.
-const FIELDS: [(&str, &str); 5] = [
-    ("minute", "0-59"),
-    ("hour", "0-23"),
-    ("day of the month", "1-31"),
-    ("month", "1-12 or JAN-DEC"),
-    ("weekday", "0-7 or SUN-SAT"),
+/// A field of an expression.
+struct Field {
+    name: &'static str,
+    values: &'static str,
+    /// The longest step that means something.
+    max_step: u32,
+}
+
+const FIELDS: [Field; 5] = [
+    Field { name: "minute", values: "0-59", max_step: 60 },
+    Field { name: "hour", values: "0-23", max_step: 24 },
+    Field { name: "day of the month", values: "1-31", max_step: 31 },
+    Field { name: "month", values: "1-12 or JAN-DEC", max_step: 12 },
+    Field { name: "weekday", values: "0-7 or SUN-SAT", max_step: 7 },
 ];
 
 /// The longest expression in bytes. Lists of all values of all fields are shorter.
@@ -55,6 +62,14 @@ impl Expression {
         }
         let fields: Vec<&str> = text.split_whitespace().collect();
         let text = fields.join(" ");
+        for (Field { name, max_step, .. }, field) in FIELDS.iter().zip(&fields) {
+            let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+            if steps.any(|step| step > *max_step) {
+                return Err(format!(
+                    "invalid {name} '{field}' in the schedule '{text}'; use a step of at most {max_step}"
+                ));
+            }
+        }
         let is_open = |index: usize| fields.get(index).is_some_and(|field| field.starts_with('*'));
         // For cron, a day field that begins with '*' is not given, even if it has a step.
         let cron = parser(is_open(2) || is_open(4)).parse(&text).map_err(|_| syntax_error(&text, &fields))?;
@@ -99,7 +114,7 @@ fn syntax_error(text: &str, fields: &[&str]) -> String {
     };
     match (0..FIELDS.len()).find(|index| fields.len() == FIELDS.len() && is_invalid(index)) {
         Some(index) => {
-            let ((name, values), field) = (FIELDS[index], fields[index]);
+            let (Field { name, values, .. }, field) = (&FIELDS[index], fields[index]);
             format!(
                 "invalid {name} '{field}' in the schedule '{text}'; use '*' or {values}, with lists, rising ranges \
                  and steps"
@@ -204,7 +219,7 @@ impl Calendar {
             hours.all(|hour| rules.to_offset(hour) == other.rules.to_offset(hour))
         };
         let is_same_zone = self.utc_offset(stored.at) == stored.utc_offset
-            && (stored.zone == self.zone.name || Zone::named(&stored.zone).is_none_or(has_same_offsets));
+            && (stored.zone == self.zone.name || Zone::of_other_host(&stored.zone).is_none_or(has_same_offsets));
         let start = rules.to_datetime(since).date();
         is_same_zone && Expression::parse(&stored.expression).is_ok_and(|other| self.expression.equals(&other, start))
     }
@@ -309,7 +324,13 @@ mod tests {
             let Ok(expression) = Expression::parse(&text) else { return Err(TestCaseError::reject(text)) };
             let zone = Zone::named(name).expect("tzdata is installed");
             let since: Instant = "2010-01-01T00:00Z".parse().expect("a time");
-            let changes = zone.rules.following(since).take(change + 1).last();
+            // Some zone files have a change without an effect in 2038, at an odd second.
+            let changes = zone
+                .rules
+                .following(since)
+                .take(change + 1)
+                .filter(|change| change.timestamp().as_second() % 60 == 0)
+                .last();
             let start = changes.map_or(since, |change| change.timestamp()) - SignedDuration::from_hours(48);
             let expected = search(&fields, &zone, start, 4 * 1440);
             let calendar = Calendar::new(expression, zone);

@@ -53,6 +53,11 @@ impl Zone {
         Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
     }
 
+    /// Returns the zone that another host has stored under this name, if this machine can tell. It may be a rule from `TZ`.
+    pub(super) fn of_other_host(name: &str) -> Option<Self> {
+        Self::named(name).or_else(|| Some(Self { name: name.into(), rules: TimeZone::posix(name).ok()? }))
+    }
+
     /// Returns the zone in `TZ`, or else that of `/etc/localtime`.
     fn local() -> Result<Self, ExitError> {
         let variable = env::var_os("TZ").map(|value| value.to_string_lossy().into_owned());

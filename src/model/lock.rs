@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::history::{CommandExit, EventKind};
 use super::owner::OwnerInfo;
-use super::record::{Holder, Level, Record, Ticket, Waiter};
+use super::participants::{Holder, Level, Waiter};
+use super::record::{Record, Ticket};
 use super::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     Unlocked, WaitMode,

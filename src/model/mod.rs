@@ -13,6 +13,7 @@ mod lock;
 mod long_queue;
 mod mode;
 mod owner;
+mod participants;
 mod pause;
 mod record;
 mod refusal;
@@ -34,10 +35,9 @@ pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::{QUEUE_END, count_waiters, cut_position};
 pub use self::mode::Mode;
 pub use self::owner::OwnerInfo;
+pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
-pub use self::record::{
-    Counters, Holder, LAYOUT, Level, MAX_EVENTS, MAX_INTERVENTIONS, Record, RecordError, Ticket, Waiter,
-};
+pub use self::record::{Counters, LAYOUT, MAX_EVENTS, MAX_INTERVENTIONS, Record, RecordError, Ticket};
 pub use self::refusal::RefusedRun;
 pub use self::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,

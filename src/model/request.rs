@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::owner::OwnerInfo;
-use super::record::{Holder, Ticket};
+use super::participants::Holder;
+use super::record::Ticket;
 use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
 
 /// The clock of a store, and what the store knows about the liveness of holders and waiters.

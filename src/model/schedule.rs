@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::history::{CommandExit, Event, EventKind};
-use super::record::{Holder, Record, Unknown};
+use super::participants::Holder;
+use super::record::{Record, Unknown};
 use super::{OwnerInfo, RefusedRun, Timestamp};
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.

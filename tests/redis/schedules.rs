@@ -52,6 +52,9 @@ fn a_node_of_a_quorum_that_missed_a_forget_does_not_bring_the_past_back() {
     nodes.0[0].ask(&["ACL", "SETUSER", "default", "+@all"]);
     nodes.0[1].ask(&["ACL", "SETUSER", "default", "-evalsha", "-eval"]);
     assert_eq!(overdue(&store), 0);
+    wait_for("the node to catch up", || {
+        overdue(&store) == 0 && nodes.0[0].try_ask(&["HEXISTS", "dlock:{retired}:record", "schedule"]).ok() == Some(0)
+    });
     store.run(&["history", "done"]).is(0, "", "");
     job(&store, "done", "false").is(1, "", "");
     wait_for("the new schedule", || overdue(&store) == 1);
@@ -68,11 +71,14 @@ fn schedules_move_with_their_keys_in_a_ring() {
     for key in &keys {
         job(&one, key, "false").is(1, "", "");
     }
-    two.run(&["setup", "-q"]).is(0, "", "");
-    assert_eq!(overdue(&two), keys.len());
+    for ring in [&two, &one, &two] {
+        ring.run(&["setup", "-q"]).is(0, "", "");
+        assert_eq!(overdue(ring), keys.len());
+        for key in &keys {
+            assert_eq!(nodes.0.iter().filter(|node| expire(node, key) == [false; 2]).count(), 1, "{key}");
+        }
+    }
     for key in &keys {
-        let lasting = nodes.0.iter().filter(|node| expire(node, key) == [false; 2]).count();
-        assert_eq!(lasting, 1, "{key}");
         two.run(&["forget", key, "--yes"]).is(0, "", "");
     }
     one.run(&["setup", "-q"]).is(0, "", "");

@@ -47,8 +47,12 @@ fn a_job_is_overdue_with_its_last_attempt_until_it_succeeds(store: &Store) {
     running.signal(Signal::SIGKILL);
     wait_for("the end of the lease", || overdue(store, &["c"]) == json!([["c", "expired", null]]));
     store.run(&["overdue", "--grace", "366d"]).is(0, "", "");
+    run_job(store, "d", "--min-hold 1h", "exit 4").is(4, "", "");
+    store.run(&["unlock", "d", "--yes"]).is(0, "", "");
+    run_job(store, "e", "-n -q --also b/paused", "true").is(75, "", "");
+    assert_eq!(overdue(store, &["d", "e"]), json!([["d", "failed", 4], ["e", "refused", null]]));
     store.run(&["resume", "b/*"]).is(0, "", "");
-    for key in ["a/failed", "a/missing", "b/paused", "c"] {
+    for key in ["a/failed", "a/missing", "b/paused", "c", "d", "e"] {
         run_job(store, key, "", "true").is(0, "", "");
     }
     store.run(&["overdue"]).is(0, "", "");

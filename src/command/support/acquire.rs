@@ -97,7 +97,7 @@ pub(in crate::command) fn report_busy(
 }
 
 /// Returns why a run did not get the key, and who was in the way.
-fn refusal_reason(holders: &[Holder]) -> (&'static str, Option<&OwnerInfo>) {
+pub(super) fn refusal_reason(holders: &[Holder]) -> (&'static str, Option<&OwnerInfo>) {
     let pause = holders.iter().find(|holder| holder.pause.is_some());
     let reason = match pause.or(holders.first()) {
         Some(holder) if holder.pause.is_some() => "paused",

@@ -100,6 +100,11 @@ impl Acquisition<'_> {
             return Ok(status);
         }
         let (status, message) = acquire::report_busy(terms, self.settings, store, holders, waiting);
+        if terms.key != self.plan.terms.key && self.plan.terms.info.is_scheduled() {
+            // The alarm looks for the last attempt at the key of the job.
+            let (reason, by) = acquire::refusal_reason(holders);
+            acquire::note_refusal(&self.plan.terms, store, reason, by);
+        }
         report.set_holders(holders, store.now());
         report.set_left_out(Reason::of(holders), message);
         Ok(status)

@@ -142,7 +142,7 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         "paused" => format!("paused by {by}"),
         "waiters" => "others were waiting".into(),
         "done" => format!("done by {by}"),
-        "clock" => "its clock is ahead".into(),
+        "clock" => "its clock is wrong".into(),
         // A newer version of dlock knows this reason.
         other => other.into(),
     };

@@ -210,7 +210,9 @@ end
 
 -- Keeps the end of a scheduled run apart from the events, as in src/model/schedule.rs.
 local function note_attempt(hold, text)
-  if hold.info:find('"scheduled":', 1, true) then changed.attempt = text end
+  if not hold.info:find('"scheduled":', 1, true) then return end
+  local last = changed.attempt or fields.attempt
+  if not last or cjson.decode(last).fence ~= hold.fence then changed.attempt = text end
 end
 
 local function note(kind, hold, since, by, at)

@@ -94,9 +94,9 @@ if step == 'adopt' then
   local found = call('HGETALL', record)
   for at = 1, #found, 2 do own[found[at]] = found[at + 1] end
   for at = 6, last, 2 do moved[ARGV[at]] = ARGV[at + 1] end
-  -- The node may have an old record of the key from an earlier list, or a newer one.
+  -- The node may have an old record of the key from an earlier list, or a newer one. An equal one has got a TTL.
   local own_fence = tonumber(own.fence or 0)
-  if own_fence < fence or own_fence == fence and tonumber(own.last_ticket or 0) < tonumber(moved.last_ticket or 0) then
+  if own_fence < fence or own_fence == fence and tonumber(own.last_ticket or 0) <= tonumber(moved.last_ticket or 0) then
     call('DEL', record, events)
     call('HSET', record, unpack(ARGV, 6, last))
     for field, value in pairs(own) do

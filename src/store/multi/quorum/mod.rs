@@ -5,6 +5,7 @@
 //! rising fences, like an acceptor of Paxos (L. Lamport, 1998) to rising ballots. Two majorities have a node in
 //! common, so later leases have higher fences, even if nodes lose some of them.
 
+mod forget;
 mod merge;
 mod node;
 mod pauses;
@@ -143,6 +144,7 @@ impl Quorum {
 
     /// Merges the records of a key, and corrects the nodes that have other pauses.
     fn merge(&self, key: &Key, records: Vec<(usize, Option<Record>)>) -> Option<Record> {
+        self.repeat_forget(key, &records);
         let has_added = self.correct_pauses(key, &records).has_added;
         let merged = merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect())?;
         if has_added && *key == Key::pauses() {
@@ -356,9 +358,7 @@ impl Store for Quorum {
     }
 
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        let key = key.clone();
-        let answers = self.gather(self.timeout, move |node, _| node.forget(&key, state))?;
-        Ok(answers.iter().filter(|(_, is_forgotten)| *is_forgotten).count() >= self.majority())
+        self.forget_on_all(key, state)
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

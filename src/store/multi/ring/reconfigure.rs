@@ -85,12 +85,15 @@ impl<'a> Reconfiguration<'a> {
             return Ok(ReconfigureOutcome::Done);
         }
         let held = self.close_all().and_then(|()| self.wait_until_movable(keep_waiting));
-        let prepared =
-            held.and_then(|held| if held.is_empty() { self.copy_histories().map(|()| held) } else { Ok(held) });
-        match prepared {
+        let moved = held.and_then(|held| if held.is_empty() { self.copy_histories().map(Ok) } else { Ok(Err(held)) });
+        match moved {
             // The installation cannot be undone from here on.
-            Ok(held) if held.is_empty() => self.open_all().map(|()| ReconfigureOutcome::Done),
-            Ok(held) => {
+            Ok(Ok(moved)) => {
+                self.open_all()?;
+                moved.iter().try_for_each(|(name, keys)| self.nodes[*name].retire(keys))?;
+                Ok(ReconfigureOutcome::Done)
+            }
+            Ok(Err(held)) => {
                 self.undo();
                 Ok(ReconfigureOutcome::Held(held))
             }
@@ -204,11 +207,12 @@ impl<'a> Reconfiguration<'a> {
         }
     }
 
-    /// Copies the history of keys to the nodes that the new list assigns them to.
+    /// Copies the history of keys to the nodes that the new list assigns them to. Returns these keys, in batches
+    /// with the name of their old node.
     ///
     /// Without it, the next fence of a moved key could be lower than its last one if the clocks of the nodes differ,
     /// and the key would look as if it had never been held.
-    fn copy_histories(&self) -> Result<(), StoreError> {
+    fn copy_histories(&self) -> Result<Vec<(&String, Vec<Key>)>, StoreError> {
         let assignment = KeyAssignment::of(self.list);
         let mut moved = Vec::new();
         for (name, before) in &self.closed {
@@ -230,10 +234,10 @@ impl<'a> Reconfiguration<'a> {
                         return Err(busy_error(&**node));
                     }
                 }
-                moved.push((node, batch.to_vec()));
+                moved.push((name, batch.to_vec()));
             }
         }
-        moved.iter().try_for_each(|(node, keys)| node.retire(keys))
+        Ok(moved)
     }
 
     fn open_all(&self) -> Result<(), StoreError> {

@@ -1,0 +1,133 @@
+//! The holders and the waiters in a record. The rules for the format in [`super::record`] apply to them, too.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::history::{CommandExit, Event, EventKind};
+use super::owner::OwnerInfo;
+use super::record::{Ticket, Unknown};
+use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
+
+/// A lease that holds a key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Holder {
+    /// The lease id.
+    pub lease: LeaseId,
+    /// How the key is held.
+    pub mode: Mode,
+    /// The levels of re-entry that have not ended.
+    pub levels: Vec<Level>,
+    /// The fencing token of the lease.
+    pub fence: Fence,
+    /// When the key was granted.
+    pub granted_at: Timestamp,
+    /// When the holder requested the key.
+    pub asked_at: Timestamp,
+    /// The end of the minimum hold time. The key stays taken until then, even if the holder releases it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_until: Option<Timestamp>,
+    /// Whether a `dlock run` watches this lease and can be told to stop its command.
+    pub attended: bool,
+    /// Whether the holder was asked to release the lease.
+    pub revoked: bool,
+    /// The process and the user that hold the lease.
+    pub info: OwnerInfo,
+    /// The pattern of the keys that are paused, if this is no lease but a pause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<String>,
+    /// How the outermost run has ended, while nested ones go on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ending: Option<CommandExit>,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// One level of re-entry into a lease.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Level {
+    /// The id of the level.
+    pub id: LevelId,
+    /// Its ticket.
+    pub ticket: Ticket,
+    /// When the level expires unless it is renewed. `None` if the store itself sees whether the holder is alive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// A process that waits for a key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Waiter {
+    /// The id of the requested lease and of its first level.
+    pub lease: LeaseId,
+    /// The requested mode.
+    pub mode: Mode,
+    /// Its ticket.
+    pub ticket: Ticket,
+    /// When the waiter requested the key.
+    pub asked_at: Timestamp,
+    /// When the waiter expires unless it sends another liveness signal. `None` if the store itself sees whether it is
+    /// alive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+    /// Since when the waiter could have taken the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_at: Option<Timestamp>,
+    /// The process and the user that wait.
+    pub info: Lazy<OwnerInfo>,
+    /// Whether an offer of the key may contain the record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_offer: bool,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+impl Level {
+    pub(super) fn new(id: LevelId, ticket: Ticket, until: Option<Timestamp>) -> Self {
+        Self { id, ticket, until, unknown: Unknown::new() }
+    }
+}
+
+impl Holder {
+    /// Returns whether the holder has released the key, which stays taken until [`Holder::hold_until`].
+    #[must_use]
+    pub fn is_cooling(&self) -> bool {
+        self.levels.is_empty()
+    }
+
+    /// Returns when the lease ends unless it is renewed.
+    ///
+    /// Returns `None` if the store itself sees whether the holder of one of its levels is alive.
+    #[must_use]
+    pub fn ends_at(&self) -> Option<Timestamp> {
+        let last =
+            self.levels.iter().map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
+        // The minimum hold time does not apply to a revoked lease: the next waiter gets the key at once.
+        last.map(|last| last.max(self.hold_until.filter(|_| !self.revoked))).unwrap_or_default()
+    }
+
+    pub(super) fn event(
+        &self,
+        kind: EventKind,
+        at: Timestamp,
+        duration: Duration,
+        ending: Option<CommandExit>,
+    ) -> Event {
+        Event {
+            at,
+            kind,
+            lease: self.lease.short(),
+            fence: self.fence,
+            // The process matters only as long as it holds the key.
+            info: OwnerInfo { process: None, ..self.info.clone() },
+            micros: u64::try_from(duration.as_micros()).unwrap_or(u64::MAX),
+            ending,
+            by: None,
+            withdrawn: false,
+            secondary: false,
+            unknown: Unknown::new(),
+        }
+    }
+}
