@@ -6,7 +6,9 @@
 //!
 //! | module | what it does | what it may import |
 //! |---|---|---|
-//! | [`clock`], `damaged_input`, [`event`], [`event_loop`], [`joint_deadline`], [`message_code`], [`process`], [`secret`], [`signal`], `stable_ids`, [`stdio`], [`sys`], `timer`, `url_scheme`, [`user_file`] | foundations: time since boot, damaged input for tests, events and the loop that waits for them, the deadline of several leases, codes of messages, processes, signals, standard streams, all `unsafe` code but the entry point, timers, the schemes of stores, files that users name | foundations |
+//! | `os/`: [`clock`], [`process`], [`signal`], [`stdio`], [`sys`], [`user_file`] | foundations: the operating system, with all `unsafe` code but the entry point | foundations |
+//! | `events/`: [`event`], [`event_loop`], [`joint_deadline`] | foundations: events, the loop that waits for them, and the deadline of several leases | foundations |
+//! | `codes/`: [`message_code`]; [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
 //! | [`store`] | stores leases: in files, Redis, SQL databases, NATS and etcd | `model`, foundations |
 //! | [`holder`] | acquires, renews and releases a lease | `store`, `model`, foundations |
@@ -16,6 +18,11 @@
 //! | [`cli`] | defines and parses the arguments | `exit` |
 //! | [`config`] | resolves arguments, variables and config files into settings | all but `command` |
 //! | [`command`] | implements the subcommands, one file for each | all |
+
+#![cfg_attr(
+    not(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),
+    allow(dead_code, unused_imports, reason = "a build with fewer stores needs only a part of what they share")
+)]
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("dlock needs Linux: open file description locks, subreapers and BOOTTIME timers");
@@ -27,26 +34,23 @@ extern crate harness;
 
 pub mod child;
 pub mod cli;
-pub mod clock;
+mod codes;
 pub mod command;
 pub mod config;
 #[cfg(test)]
 mod damaged_input;
-pub mod event;
-pub mod event_loop;
+mod events;
 pub mod exit;
 pub mod holder;
-pub mod joint_deadline;
-pub mod message_code;
 pub mod model;
+mod os;
 pub mod output;
-pub mod process;
 pub mod secret;
-pub mod signal;
-mod stable_ids;
-pub mod stdio;
 pub mod store;
-pub mod sys;
-mod timer;
 mod url_scheme;
-pub mod user_file;
+
+pub use self::codes::message_code;
+use self::codes::stable_ids;
+pub use self::events::{event, event_loop, joint_deadline};
+use self::os::timer;
+pub use self::os::{clock, process, signal, stdio, sys, user_file};

@@ -5,13 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules that every other module except `model` may import.
-const FOUNDATIONS: [&str; 15] = [
+const FOUNDATIONS: [&str; 18] = [
     "clock",
+    "codes",
     "damaged_input",
     "event",
     "event_loop",
+    "events",
     "joint_deadline",
     "message_code",
+    "os",
     "process",
     "secret",
     "signal",
@@ -37,31 +40,43 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 24] = [
+const FOLDERS: [&str; 36] = [
     "child",
     "cli",
+    "codes",
     "command",
     "command/complete_keys",
     "command/doctor",
     "command/generate",
-    "command/support",
+    "command/lease",
+    "command/view",
     "config",
+    "events",
     "holder",
     "link",
     "model",
+    "os",
     "output",
     "store",
+    "store/api",
+    "store/engine",
     "store/etcd",
+    "store/etcd/wire",
     "store/file",
     "store/multi",
     "store/multi/quorum",
     "store/multi/ring",
     "store/mysql",
+    "store/mysql/wire",
     "store/nats",
+    "store/nats/wire",
     "store/net",
     "store/postgres",
+    "store/postgres/wire",
     "store/redis",
     "store/redis/doctor",
+    "store/registry",
+    "store/sql",
 ];
 
 /// The types of each backend, which no other backend may use.
@@ -160,7 +175,7 @@ fn every_message_has_a_code() {
         for level in ["error", "warn", "info", "log"] {
             for arguments in text.split(&format!("log::{level}!(")).skip(1) {
                 let has_code = arguments.split(';').next().is_some_and(|first| first.contains("code = "));
-                assert!(has_code, "{path}: 'log::{level}!' without a code; see src/message_code.rs");
+                assert!(has_code, "{path}: 'log::{level}!' without a code; see src/codes/message_code.rs");
             }
         }
     }

@@ -36,7 +36,7 @@ mod mysql;
 #[cfg(feature = "nats")]
 mod nats;
 mod once_per;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod outage;
 mod output;
 mod overhead;
@@ -52,7 +52,7 @@ mod reentry;
 mod refusals;
 mod released;
 mod report;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod rotation;
 mod run;
 mod schedule;

@@ -1,6 +1,6 @@
 //! The rules of locking, checked on the model with random operations under virtual time.
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 pub(crate) mod differential;
 mod examples;
 mod rules;

@@ -82,7 +82,7 @@ fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     });
 }
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 fn the_clocks_of_hosts_do_not_matter(store: &Store) {
     use crate::support::finish;
     let clock = crate::support::wall_clock::WallClock::new(store);

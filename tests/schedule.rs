@@ -111,7 +111,7 @@ fn another_schedule_or_zone_is_reported_once(store: &Store) {
     run(&["--schedule", "0 3 1 1 *", "--time-zone", "Europe/London"]).says(0, &["in Europe/London here"]);
 }
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store: &Store) {
     let clock = WallClock::new(store);
     let run = |shift| finish(clock.shift(&mut store.dlock(&["run", "k", "--once-per", "minute", "--", "true"]), shift));

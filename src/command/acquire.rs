@@ -9,8 +9,8 @@ use std::time::SystemTime;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::support::json::{SCHEMA, rfc3339};
-use super::support::{acquire, enclosing_run};
+use super::lease::{acquire, enclosing_run};
+use super::view::json::{SCHEMA, rfc3339};
 use crate::cli;
 use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};

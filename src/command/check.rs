@@ -1,6 +1,6 @@
 //! `dlock check`: prints for how long a lease is still valid.
 
-use super::support::script_lease;
+use super::lease::script_lease;
 use crate::cli;
 use crate::clock::{BootInstant, Deadline};
 use crate::config::{self, Settings};

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use super::support::messages;
+use super::view::messages;
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use super::support::acquire;
-use super::support::report::RunReport;
-use super::support::run_command::PreparedRun;
+use super::lease::acquire;
+use super::lease::report::RunReport;
+use super::lease::run_command::PreparedRun;
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{EnclosingLeases, GuardPlan};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::support::json::{SCHEMA, add, event_json, refusal_json};
-use super::support::messages;
+use super::view::json::{SCHEMA, add, event_json, refusal_json};
+use super::view::messages;
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::overdue;
-use super::support::key_filter::KeyFilter;
+use super::view::key_filter::KeyFilter;
 use crate::cli;
 use crate::config::Settings;
 use crate::exit::{ExitError, ExitStatus};

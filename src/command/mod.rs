@@ -9,6 +9,7 @@ mod forget;
 mod generate;
 mod guard;
 mod history;
+mod lease;
 mod metrics;
 mod overdue;
 mod pause;
@@ -18,8 +19,8 @@ mod resume;
 mod run;
 mod setup;
 mod status;
-mod support;
 mod unlock;
+mod view;
 mod wait;
 
 use std::ffi::OsString;

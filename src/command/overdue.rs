@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::support::job_state::{self, LastAttempt};
-use super::support::json::{SCHEMA, millis};
-use super::support::key_filter::KeyFilter;
-use super::support::{messages, paused_keys};
+use super::view::job_state::{self, LastAttempt};
+use super::view::json::{SCHEMA, millis};
+use super::view::key_filter::KeyFilter;
+use super::view::{messages, paused_keys};
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::support::paused_keys::{change_all, patterns, select};
-use super::support::{key_filter::KeyFilter, messages};
+use super::view::paused_keys::{change_all, patterns, select};
+use super::view::{key_filter::KeyFilter, messages};
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};

@@ -1,6 +1,6 @@
 //! `dlock release`: releases a lease of `dlock acquire`.
 
-use super::support::script_lease;
+use super::lease::script_lease;
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};

@@ -1,6 +1,6 @@
 //! `dlock renew`: extends a lease of `dlock acquire`.
 
-use super::support::{acquire, script_lease};
+use super::lease::{acquire, script_lease};
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};

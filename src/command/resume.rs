@@ -3,8 +3,8 @@
 //! The list of pauses comes first, then the keys. So a client that pauses a new key meanwhile finds that the pause is over.
 //! The keys are searched even if the list no longer has the pause, so that the command can be repeated after an error.
 
-use super::support::messages;
-use super::support::paused_keys::{all, change_all, patterns, select};
+use super::view::messages;
+use super::view::paused_keys::{all, change_all, patterns, select};
 use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};

@@ -1,9 +1,9 @@
 //! `dlock run`: holds one or several keys while a command runs.
 
-use super::support::acquire;
-use super::support::job::Job;
-use super::support::report::{self, RunReport};
-use super::support::run_command::PreparedRun;
+use super::lease::acquire;
+use super::lease::job::Job;
+use super::lease::report::{self, RunReport};
+use super::lease::run_command::PreparedRun;
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{EnclosingLeases, RunPlan, Settings};

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use nix::sys::signal::Signal;
 
-use super::support::messages;
+use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};

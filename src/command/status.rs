@@ -10,10 +10,10 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::support::follow::{Update, follow};
-use super::support::json::{SCHEMA, add, event_json, key_json, pause_json};
-use super::support::key_filter::KeyFilter;
-use super::support::{job_state, messages};
+use super::view::follow::{Update, follow};
+use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
+use super::view::key_filter::KeyFilter;
+use super::view::{job_state, messages};
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use log::LevelFilter;
 
-use super::support::messages;
+use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};

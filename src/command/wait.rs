@@ -3,10 +3,11 @@
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use super::support::follow::{Update, follow};
-use super::support::key_filter::KeyFilter;
-use super::support::report::Reason;
-use super::support::{enclosing_run, messages};
+use super::lease::enclosing_run;
+use super::lease::report::Reason;
+use super::view::follow::{Update, follow};
+use super::view::key_filter::KeyFilter;
+use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};

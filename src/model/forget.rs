@@ -48,7 +48,6 @@ impl Record {
     }
 
     /// Removes what [`Record::forget`] has removed on other nodes of a quorum.
-    #[cfg(feature = "redis")]
     pub(crate) fn catch_up_with(&mut self, forgotten: Forgotten) {
         if self.forgotten == Some(forgotten) {
             return;

@@ -211,7 +211,6 @@ impl Record {
     }
 
     /// Adds a waiter that has queued elsewhere to the end of the queue.
-    #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
     pub(crate) fn append_waiter(&mut self, waiter: Waiter) {
         let ticket = self.next_ticket();
         self.queue.push(Waiter { ticket, ..waiter });

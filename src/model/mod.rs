@@ -25,7 +25,6 @@ mod timestamp;
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
 pub use self::history::{CommandExit, Event, EventKind};
-#[cfg(feature = "mysql")]
 pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
 pub use self::key::{Key, KeyError};

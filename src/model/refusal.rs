@@ -68,7 +68,6 @@ impl Record {
     }
 
     /// Takes over the refused runs of the record that knows the latest one.
-    #[cfg(feature = "redis")]
     pub(crate) fn keep_latest_refusals(&mut self, records: &[Self]) {
         let latest = records.iter().map(|record| &record.refused).max_by_key(|runs| runs.last().map(|run| run.at));
         self.refused = latest.cloned().unwrap_or_default();

@@ -16,7 +16,6 @@ impl Record {
     }
 
     /// Replaces the success that is kept besides the events.
-    #[cfg(feature = "redis")]
     pub(crate) fn keep_success(&mut self, success: Option<Event>) {
         self.success = success;
     }

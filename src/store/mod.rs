@@ -4,14 +4,12 @@
 //! each key and replace it atomically. [`RecordStore`] turns such a backend into a `Store`. It applies the lock rules
 //! of [`crate::model`] within [`RecordBackend::transact`].
 
-mod doctor;
-mod error;
+mod api;
+#[cfg(feature = "remote")]
+mod engine;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
-mod finding_id;
-mod fresh_credentials;
-mod listing;
 #[cfg(feature = "redis")]
 mod multi;
 #[cfg(feature = "mysql")]
@@ -19,52 +17,35 @@ mod multi;
 mod mysql;
 #[cfg(feature = "nats")]
 mod nats;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod net;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
-mod notify;
-mod observer;
-mod open;
-#[cfg(any(feature = "mysql", feature = "nats", feature = "postgres"))]
-mod overflow;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(any(feature = "etcd", feature = "nats"))]
-mod precedence;
-mod record_backend;
-mod record_store;
 #[cfg(feature = "redis")]
 mod redis;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-mod row;
-mod scheme;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-mod table;
+mod registry;
+#[cfg(feature = "remote")]
+mod sql;
 mod type_aliases;
-mod url;
 
-use std::os::fd::OwnedFd;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-pub use self::doctor::{Diagnosis, Finding, Severity};
-pub use self::error::{ErrorKind, StoreError};
-pub use self::fresh_credentials::{ReadUrl, RefreshingStore};
-use self::listing::read_each;
-pub use self::listing::{Inspected, Listing, Scope};
+pub use self::api::doctor::{Diagnosis, Finding, Severity};
+pub use self::api::error::{ErrorKind, StoreError};
+pub use self::api::finding_id::FindingId;
+pub use self::api::listing::{Inspected, Listing, Scope};
+pub use self::api::observer::{Changed, Observer};
+pub use self::api::record_backend::RecordBackend;
+pub use self::api::record_store::RecordStore;
+pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
 #[cfg(feature = "redis")]
 pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]
 pub use self::multi::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
-pub use self::observer::{Changed, Observer};
-pub use self::open::{OpenMode, open, open_guards};
-pub use self::record_backend::RecordBackend;
-pub use self::record_store::RecordStore;
-pub use self::url::{InvalidUrl, StoreUrl};
+pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
+pub use self::registry::open::{OpenMode, open, open_guards};
+pub use self::registry::url::{InvalidUrl, StoreUrl};
 #[cfg(feature = "etcd")]
 pub use etcd::{EtcdAddress, EtcdBackend};
 pub use file::FileBackend;
-pub use finding_id::FindingId;
 #[cfg(feature = "mysql")]
 pub use mysql::{MysqlAddress, MysqlBackend};
 #[cfg(feature = "nats")]
@@ -76,270 +57,4 @@ pub use redis::{Address, RedisStore, ServerList};
 
 #[doc(hidden)]
 pub use self::type_aliases::*;
-use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
-};
-
-/// A store of leases.
-///
-/// A result is a definite yes or no. An error always means that the outcome is unknown. On a remote store, a method
-/// with a `within` parameter returns within that time. All other methods return within the timeout that was passed to
-/// [`open()`].
-pub trait Store: Send + Sync {
-    /// Returns a text that identifies the store. It contains no password.
-    fn identity(&self) -> &str;
-
-    /// Returns the name of the store for messages.
-    fn describe(&self) -> String;
-
-    /// Uses the credentials of `url`, and of the files that it names, for new connections. It must name this store.
-    #[expect(unused_variables, reason = "a directory has no credentials")]
-    fn use_credentials(&self, url: &StoreUrl) {}
-
-    /// Returns what the store can do.
-    fn capabilities(&self) -> Capabilities;
-
-    /// Requests a key, or repeats an earlier request.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the caller holds the key.
-    fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError>;
-
-    /// Extends a level of a lease by `ttl`.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the level was extended.
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError>;
-
-    /// Releases a level of a lease, or leaves the queue.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the level still exists.
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError>;
-
-    /// Unlocks exactly these leases, on behalf of the user `by`; see [`Record::unlock`].
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether they were unlocked.
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError>;
-
-    /// Keeps a key from being granted during a pause; see [`Record::pause`]. [`Store::revoke`] ends the pause.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the key is paused.
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError>;
-
-    /// Notes that a run did not get a key; see [`Record::note_refusal`]. A store may leave some of them out.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether that was noted.
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError>;
-
-    /// Stores the schedule of a key's job; see [`Record::set_schedule`].
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether it was stored.
-    #[expect(unused_variables, reason = "a store of another crate may not know schedules")]
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
-    }
-
-    /// Removes the past of a free key; see [`Record::forget`]. Returns `false` if the key is held.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the past was removed.
-    #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot forget keys", self.describe())))
-    }
-
-    /// Returns the record of a key as an operation would find it now.
-    ///
-    /// Returns `None` if the key was never held. Changes nothing.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError>;
-
-    /// Returns the record of a key like [`Store::inspect`], but may leave out the end of a long queue.
-    ///
-    /// Waiters use this. If each of them read all others, the load would grow with the square of their number.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.inspect(key)
-    }
-
-    /// Returns the record of [`Key::pauses`] from the server that has `key`.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    #[expect(unused_variables, reason = "most stores have one list for all keys")]
-    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.inspect(&Key::pauses())
-    }
-
-    /// Returns all copies of the record of [`Key::pauses`] that can be read. They differ if a server has missed a change.
-    ///
-    /// # Errors
-    /// [`StoreError`] if none can be read.
-    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
-        Ok(self.inspect(&Key::pauses())?.into_iter().collect())
-    }
-
-    /// Returns the store's time as far as this process knows it.
-    ///
-    /// It serves to display ages. The store itself decides when a lease ends.
-    fn now(&self) -> Timestamp;
-
-    /// Returns the records of several keys, in the order of `keys`.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store does not answer. An error of a single record is in its own result.
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        read_each(keys, |key| self.inspect(key))
-    }
-
-    /// Asks the store for its time. This is as cheap as the cheapest request.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store does not answer.
-    fn ask_clock(&self) -> Result<Timestamp, StoreError>;
-
-    /// Returns how wrong [`Store::ask_clock`] may be even if the answer comes at once, because of the clock's
-    /// resolution.
-    fn clock_grain(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Checks whether the store is safe for locks, beyond what makes it unusable. Changes nothing.
-    ///
-    /// `silence` is how long the store may fail to answer before a holder's command is stopped.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store cannot be used.
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError>;
-
-    /// Prepares the store for locks, if the first lock does not do so by itself.
-    ///
-    /// Repeating this changes nothing. If held keys are in the way, it waits for their release as long as
-    /// `keep_waiting` returns true.
-    ///
-    /// # Errors
-    /// [`StoreError`]: the store may not be ready.
-    #[expect(unused_variables, reason = "there is nothing to prepare, and so nothing to wait for")]
-    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
-        self.ask_clock().map(|_| SetupOutcome::NotNeeded)
-    }
-
-    /// Returns a script with which an administrator can prepare the store by hand.
-    ///
-    /// Returns `None` if there is nothing to do. Sends no request to the store.
-    fn set_up_script(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns the keys that have a record.
-    ///
-    /// With [`Scope::Live`], keys that are neither held nor waited for may be missing.
-    ///
-    /// # Errors
-    /// [`StoreError`] if no part of the store answers.
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError>;
-
-    /// Subscribes to all changes of a key, or of all keys.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store cannot be observed.
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError>;
-
-    /// Waits until the condition `watch` may have become true, at most for `timeout`.
-    ///
-    /// May return too early, but never too late.
-    ///
-    /// # Errors
-    /// [`StoreError`] if changes may be missed.
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError>;
-
-    /// Ends the sessions with a server that would otherwise report them as abandoned.
-    ///
-    /// Pending calls of [`Store::await_change`] fail. The caller sends no further requests.
-    fn close(&self) {}
-
-    /// Returns a file descriptor that shows the store that the holder is alive.
-    ///
-    /// The guardian keeps it open until all processes of the command have ended. Returns `None` if the store goes by
-    /// heartbeats instead.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the descriptor cannot be opened.
-    #[expect(unused_variables, reason = "most stores notice a dead holder by its missing heartbeats")]
-    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        Ok(None)
-    }
-}
-
-/// Locks a mutex even if a thread panicked while it held the lock.
-///
-/// This is safe for data that no change leaves half done.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The result of [`Store::set_up`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SetupOutcome {
-    /// The store needs no preparation.
-    NotNeeded,
-    /// The store is ready for locks. It was prepared now or earlier.
-    Ready,
-    /// Nothing was changed, because these keys are held and would have to move.
-    Held(Vec<Key>),
-}
-
-/// The condition that [`Store::await_change`] waits for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WaitFor {
-    /// The waiter with this level may take the key.
-    Turn(LevelId),
-    /// The holder with this level was asked to release the key, or has lost it.
-    Hold(LevelId),
-    /// All these leases have ended.
-    Ends(Vec<LeaseId>),
-}
-
-/// The capabilities of a store. Requests that need a missing one are refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a capability of its own")]
-pub struct Capabilities {
-    /// Whether several holders can share a key.
-    pub shared: bool,
-    /// Whether a key can have slots.
-    pub slots: bool,
-    /// Whether waiters get a key in the order of their requests.
-    pub fifo: bool,
-    /// Whether the leases of `dlock run` need a heartbeat. Otherwise the store itself notices when a holder dies.
-    pub beats: bool,
-    /// The shortest possible time to live of a lease.
-    pub least_ttl: Duration,
-}
-
-impl Capabilities {
-    /// Returns whether a key can be held in this mode.
-    #[must_use]
-    pub fn allow(self, mode: Mode) -> bool {
-        match mode {
-            Mode::Exclusive => true,
-            Mode::Shared => self.shared,
-            Mode::Slots(_) => self.slots,
-        }
-    }
-}
+use crate::os::mutex::lock;

@@ -224,7 +224,7 @@ mod what_version_0_2_0_stored_opens_whole {
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 fn reports_newer_records(dump: &Dump) {
     let Some(store) = (dump.start)() else { return };
     let mut data = read(LATEST, dump);
@@ -241,7 +241,7 @@ fn reports_newer_records(dump: &Dump) {
 }
 
 /// Changes the layout version of each record in a dump to an unknown one.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 fn raise_layout(kept: &mut Value) {
     match kept {
         Value::String(text) => *text = text.replace("\"layout\":1,", "\"layout\":99,"),
@@ -257,7 +257,7 @@ fn raise_layout(kept: &mut Value) {
     }
 }
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod what_a_later_version_stored_is_not_taken_for_nothing {
     on_servers!(reports_newer_records: redis postgres mysql nats etcd);
 }

@@ -16,7 +16,7 @@ pub(crate) fn new_host() -> String {
 }
 
 /// Returns a key prefix that no other test of this process uses.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 pub(crate) fn new_prefix() -> String {
     static USED: AtomicUsize = AtomicUsize::new(1);
     format!("t{}", USED.fetch_add(1, Ordering::Relaxed))

@@ -4,7 +4,7 @@
 pub(crate) mod activity;
 pub(crate) mod address;
 pub(crate) mod ask;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 pub(crate) mod certificates;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod commit_proxy;
@@ -33,17 +33,17 @@ pub(crate) mod proxy;
 pub(crate) mod race;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 pub(crate) mod relay;
 pub(crate) mod schema;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod server_log;
 pub(crate) mod shared;
 #[cfg(feature = "etcd")]
 pub(crate) mod sockets;
 pub(crate) mod stores;
 pub(crate) mod strace;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 mod tcp;
 pub(crate) mod terminal;
 pub(crate) mod tree;
@@ -294,10 +294,7 @@ impl Store {
     }
 
     /// Waits until a holder is notified of changes to its lease. It subscribes once its command has run for a while.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),
-        expect(clippy::unused_self, reason = "with a server feature, self is used")
-    )]
+    #[cfg_attr(not(feature = "remote"), expect(clippy::unused_self, reason = "with a server feature, self is used"))]
     pub(crate) fn await_listening(&self, holder: &Running) {
         let listens = || {
             #[cfg(feature = "postgres")]

@@ -1,15 +1,15 @@
 //! Commands that start a tree of processes, and checks that all of these processes are gone.
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 use std::fs::File;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 use std::time::SystemTime;
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 use nix::fcntl::{Flock, FlockArg};
 
 use super::{Running, Store, is_alive, stat};
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(feature = "remote")]
 use super::{child_of, wait_for};
 
 /// A dlock that runs a tree of processes, or waits to run it.
@@ -85,7 +85,7 @@ impl Tree {
     /// the kill.
     ///
     /// The actual end would depend on the machine, which may stall for longer than a lease.
-    #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+    #[cfg(feature = "remote")]
     pub(crate) fn await_set_end(&self, store: &Store) -> SystemTime {
         let guardian = child_of(self.dlock.pid().as_raw());
         let file = File::open(store.path("alone")).expect("the tree has opened the file");

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use self::accepted_findings::AcceptedFindings;
-use super::support::json::SCHEMA;
-use super::support::messages;
+use super::view::json::SCHEMA;
+use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{Origin, Setting, Settings, Zone};

@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::connection::Connection;
 use super::error::RequestError;
-use super::{EtcdBackend, api, lock};
+use super::wire::api;
+use super::wire::connection::Connection;
+use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
 

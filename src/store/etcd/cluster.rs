@@ -1,7 +1,7 @@
 //! Checks that all hosts of the URL are members of one cluster. Two clusters would each grant a key to a client of their own.
 
-use super::api::{self, Range};
 use super::error::RequestError;
+use super::wire::api::{self, Range};
 use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::store::net::socket::Endpoint;

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::EtcdBackend;
 use super::address::Address;
-use super::api::{self, Header, Range, Request};
-use super::connection::Connection;
 use super::error::RequestError;
+use super::wire::api::{self, Header, Range, Request};
+use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::store::{Diagnosis, Finding, FindingId, StoreError};
 

@@ -5,9 +5,9 @@ use std::io;
 use serde_json::Value;
 
 use super::address::Address;
-use super::api::Refusal;
+use super::wire::api::Refusal;
 use crate::store::ErrorKind;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::tls;
 

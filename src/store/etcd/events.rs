@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::EtcdBackend;
 use super::address::range_end;
-use super::api::{self, Range, Request};
-use super::connection::{Connection, parse};
 use super::error::RequestError;
 use super::snapshot::Snapshot;
+use super::wire::api::{self, Range, Request};
+use super::wire::connection::{Connection, parse};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
 use crate::model::{Event, MAX_EVENTS, Record};

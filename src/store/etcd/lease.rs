@@ -10,12 +10,12 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::address::liveness_name;
-use super::api::{self, LeaseTtl, Request};
-use super::connection::Connection;
 use super::error::RequestError;
 use super::lease_end::LeaseEnd;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
+use super::wire::api::{self, LeaseTtl, Request};
+use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::address::END_SUFFIX;
-use super::api;
+use super::wire::api;
 use crate::model::Timestamp;
 
 /// The end of a level's lease, as its owner wrote it down at the grant or the last renewal.

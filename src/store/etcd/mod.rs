@@ -5,32 +5,24 @@
 //! key.
 
 mod address;
-mod api;
-mod auth;
 mod backoff;
 mod clock;
 mod cluster;
-mod connection;
 mod doctor;
 mod error;
 mod events;
-mod gateway;
-mod grpc;
-mod hpack;
-mod http2;
 mod lease;
 mod lease_end;
 mod min_hold;
 mod notify;
 mod offer;
 mod overflow;
-mod protobuf;
-mod schema;
 mod snapshot;
 mod transact;
 mod url;
 mod wait;
 mod watch;
+mod wire;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -40,15 +32,15 @@ use std::time::Duration;
 
 pub use self::address::Address as EtcdAddress;
 use self::address::range_end;
-use self::api::Range;
-use self::auth::Login;
 use self::backoff::Backoff;
 use self::clock::ClockCheck;
 use self::cluster::KnownCluster;
-use self::connection::{Connection, Protocol};
 use self::error::{RequestError, ServerError};
 use self::overflow::OwnEntry;
 use self::snapshot::{CachedSnapshot, LivenessCache, Snapshot};
+use self::wire::api::{self, Range};
+use self::wire::auth::Login;
+use self::wire::connection::{Connection, Protocol};
 use super::net::credentials::CurrentCredentials;
 use super::net::pool::Pool;
 use super::net::socket::Endpoint;

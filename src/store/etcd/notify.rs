@@ -3,14 +3,14 @@
 use serde_json::Value;
 
 use super::address::{END_SUFFIX, liveness_name};
-use super::api::{self, Request};
-use super::connection::Connection;
 use super::offer;
 use super::snapshot::{Snapshot, liveness_names};
 use super::transact::RecordWriter;
+use super::wire::api::{self, Request};
+use super::wire::connection::Connection;
 use crate::message_code::log_info;
 use crate::model::{LevelId, LevelState, Record};
-use crate::store::notify::{self, ACT};
+use crate::store::engine::notify::{self, ACT};
 
 /// An operation that notifies another level of a change, or deletes a liveness key that is no longer needed.
 pub(super) struct Notification {

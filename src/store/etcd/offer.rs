@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::EtcdBackend;
 use super::address::liveness_name;
-use super::api::{Event, Header};
 use super::events::without_events;
 use super::snapshot::{LivenessKey, Snapshot};
+use super::wire::api::{Event, Header};
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
-use crate::store::notify::ACT;
+use crate::store::engine::notify::ACT;
 
 /// The longest queue that an offer contains. Waiters of version 0.1.0 may make the record long.
 const MAX_QUEUE: usize = 32;

@@ -16,17 +16,17 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::address::{liveness_name, range_end};
-use super::api::{self, Range, Request, WatchMessage};
-use super::connection::{Connection, WatchConnection, parse};
 use super::error::RequestError;
 use super::lease::{random_id, renew_lease};
 use super::snapshot::Snapshot;
 use super::transact::{RecordWriter, WriteOutcome};
 use super::wait::TURN_DELAY;
+use super::wire::api::{self, Range, Request, WatchMessage};
+use super::wire::connection::{Connection, WatchConnection, parse};
 use super::{EtcdBackend, events, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Mode, Record, WAITER_TTL, Waiter};
-use crate::store::notify::{LOOK, WATCHERS};
+use crate::store::engine::notify::{LOOK, WATCHERS};
 
 /// The length of a record's queue from which on new waiters go to the overflow queue.
 const FULL_QUEUE: usize = 8;

@@ -22,16 +22,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::address::{END_SUFFIX, MIN_HOLD_SUFFIX, RECORD, liveness_name, min_hold_name, range_end};
-use super::api::{self, LeaseTtl, Range, Request};
-use super::connection::{Connection, parse};
 use super::error::RequestError;
 use super::lease_end::LeaseEnd;
 use super::min_hold::MinHold;
+use super::wire::api::{self, LeaseTtl, Range, Request};
+use super::wire::connection::{Connection, parse};
 use super::{EtcdBackend, events, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::error::no_record;
-use crate::store::notify::WATCHERS;
+use crate::store::api::error::no_record;
+use crate::store::engine::notify::WATCHERS;
 
 /// The precision of the remaining time of a lease: etcd reports whole seconds.
 const TTL_PRECISION: Duration = Duration::from_secs(1);

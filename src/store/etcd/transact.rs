@@ -8,17 +8,17 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::address::{liveness_name, min_hold_name, range_end};
-use super::api::{self, Range, Request};
-use super::connection::{Connection, parse};
 use super::error::RequestError;
 use super::notify::{Notification, cleanup, notifications};
 use super::snapshot::{Snapshot, WrittenLiveness};
+use super::wire::api::{self, Range, Request};
+use super::wire::connection::{Connection, parse};
 use super::{EtcdBackend, lock};
 use super::{events, offer};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::precedence;
+use crate::store::engine::precedence;
 
 /// The number of operations in a transaction. etcd's own limit is 128.
 const MAX_OPERATIONS: usize = 100;

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::EtcdBackend;
 use super::address::{END_SUFFIX, LIVENESS_RANGE, liveness_name, range_end};
-use super::api::{self, Event, WatchMessage};
-use super::connection::{Connection, WatchConnection};
 use super::error::{RequestError, watch_canceled};
 use super::offer::is_offer;
 use super::snapshot::{LivenessKey, Snapshot};
+use super::wire::api::{self, Event, WatchMessage};
+use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, WAITER_TTL};
 use crate::store::WaitFor;
-use crate::store::notify::{ACT, LOOK, WATCHERS, Yields, limits, plan};
-use crate::store::precedence::PATIENCE;
+use crate::store::engine::notify::{ACT, LOOK, WATCHERS, Yields, limits, plan};
+use crate::store::engine::precedence::PATIENCE;
 
 /// How often a waiter without events reads the record. An event may get lost between the member and the client.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::EtcdBackend;
 use super::address::{Address, range_end};
-use super::api::{self, Range, Request, WatchMessage};
-use super::connection::{Connection, WatchConnection};
 use super::error::{RequestError, watch_canceled};
+use super::wire::api::{self, Range, Request, WatchMessage};
+use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
 use crate::store::{Changed, Observer, StoreError};

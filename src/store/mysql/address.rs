@@ -4,12 +4,12 @@ use std::fmt;
 
 use rustls::ClientConfig;
 
-use super::security::Security;
+use super::wire::security::Security;
 use crate::secret::Secret;
 use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::url::{listed, sorted};
-use crate::store::table::Table;
+use crate::store::sql::table::Table;
 
 /// The address of a store in a MySQL or MariaDB database.
 #[derive(Clone, PartialEq, Eq)]

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::MysqlBackend;
-use super::connection::{Connection, QueryResult};
 use super::error::{RequestError, ServerError};
+use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::model::{Clock, Key, LevelId, Record};
-use crate::store::overflow::Access;
-use crate::store::row::requests_key;
+use crate::store::engine::overflow::Access;
+use crate::store::engine::row::requests_key;
 
 /// How long a newcomer waits for the row of a key before it looks again whether there is an overflow queue.
 const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);

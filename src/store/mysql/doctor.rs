@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::connection::{Connection, QueryResult};
+use super::MysqlBackend;
 use super::error::RequestError;
 use super::replication::{Replicas, Replication};
 use super::schema::literal;
-use super::{MysqlBackend, auth};
+use super::wire::auth;
+use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding, FindingId};

@@ -5,7 +5,7 @@
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError, unprepared};
 
 /// An error in an exchange with a server.

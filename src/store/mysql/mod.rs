@@ -4,26 +4,21 @@
 //! that wait are woken by the server; see [`presence`].
 
 mod address;
-mod auth;
-mod connection;
 mod crowd;
 mod doctor;
 mod drivers;
 mod error;
-mod login_method;
 mod option_file;
 mod overflow;
-mod packet;
 mod presence;
 mod release;
 mod replication;
 mod schema;
-mod security;
-mod session;
 mod transact;
 mod url;
 mod wait;
 mod watch;
+mod wire;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -32,15 +27,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as MysqlAddress;
-use self::connection::{Connection, QueryResult};
 use self::error::{RequestError, ServerError};
 use self::schema::{CLOCK, Statements};
 use self::wait::Watchers;
-use super::error::no_record;
+use self::wire::connection::{Connection, QueryResult};
+use super::api::error::no_record;
+use super::engine::overflow::OwnEntries;
+use super::engine::row::Snapshot;
 use super::net::credentials::CurrentCredentials;
 use super::net::pool::Pool;
-use super::overflow::OwnEntries;
-use super::row::Snapshot;
 use super::{
     Capabilities, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor,
     lock,
@@ -141,7 +136,7 @@ impl MysqlBackend {
             // The servers share the time, so that a silent one leaves time for the others.
             let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
             let until = BootInstant::now().after(share);
-            let opened = auth::connect(server, address, &credentials.tls, until).and_then(|connection| {
+            let opened = wire::auth::connect(server, address, &credentials.tls, until).and_then(|connection| {
                 if address.hosts.len() > 1 && !connection.took_writes {
                     return Err(RequestError::Server(ServerError::Replica));
                 }

@@ -1,17 +1,17 @@
-//! Waits in the overflow queue of a key; see [`crate::store::overflow`].
+//! Waits in the overflow queue of a key; see [`crate::store::engine::overflow`].
 //!
 //! A waiter awaits the end of another one's presence there, too; see [`super::presence`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::connection::{Connection, PRESENCE};
 use super::error::RequestError;
 use super::presence::MIN_WAIT;
+use super::wire::connection::{Connection, PRESENCE};
 use super::{MysqlBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, Mode, Record, Timestamp, WAITER_TTL, Waiter};
-use crate::store::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, entries};
+use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, entries};
 use crate::store::{RecordBackend as _, WaitFor};
 
 /// How often to look at the queue where the waiter cannot await another one. An offered key passes to the next waiter after a

@@ -13,8 +13,8 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use super::MysqlBackend;
-use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
+use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};

@@ -1,7 +1,7 @@
 //! Releases a key in one round trip, if no other client has changed its record since this process has written it.
 
-use super::connection::PRESENCE;
 use super::error::RequestError;
+use super::wire::connection::PRESENCE;
 use super::{MysqlBackend, lock};
 use crate::clock::BootInstant;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};

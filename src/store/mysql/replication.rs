@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
-use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
+use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 
 /// The counters that matter. Each server knows some of them.

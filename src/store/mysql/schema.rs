@@ -1,15 +1,15 @@
 //! The tables, and the statements that use them.
 //!
 //! Each key has one row with its record as JSON text. The type JSON of MySQL would change the text. A second table has a
-//! row for each waiter that has renewed its sign of life. It also has the overflow queues, see [`crate::store::overflow`].
+//! row for each waiter that has renewed its sign of life. It also has the overflow queues, see [`crate::store::engine::overflow`].
 //!
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
-use super::session::READ_ONLY;
+use super::wire::session::READ_ONLY;
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
+use crate::store::engine::overflow::{self, BATCH_SIZE};
 use crate::store::net::into_text;
-use crate::store::overflow::{self, BATCH_SIZE};
-use crate::store::table::Table;
+use crate::store::sql::table::Table;
 
 /// The server's clock in microseconds since the Unix epoch, when a statement begins. No time zone has an effect on it.
 pub(super) const CLOCK: &str = "CAST(@@timestamp * 1000000 AS UNSIGNED)";

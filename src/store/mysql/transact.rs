@@ -11,16 +11,17 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::connection::{Connection, PRESENCE, QueryResult};
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
 use super::schema::{self, USUAL_TIMEOUT, open_gate};
-use super::{MysqlBackend, Row, lock, session};
+use super::wire::connection::{Connection, PRESENCE, QueryResult};
+use super::wire::session;
+use super::{MysqlBackend, Row, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::store::RecordBackend as _;
-use crate::store::error::shown;
-use crate::store::overflow::Access;
+use crate::store::api::error::shown;
+use crate::store::engine::overflow::Access;
 
 /// The backoff after a lost race: a random part of this step, multiplied by the number of losses up to this maximum.
 const BACKOFF: (Duration, u32) = (Duration::from_millis(4), 16);

@@ -10,7 +10,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::address::{Access, Address, parse_table};
 use super::drivers::{self, PARAMETERS, Parameters};
 use super::option_file::{Environment, Options, warn};
-use super::security::Security;
+use super::wire::security::Security;
 use crate::secret::Secret;
 use crate::store::net::location::{Location, host};
 use crate::store::net::socket::Endpoint;

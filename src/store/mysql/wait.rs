@@ -6,14 +6,14 @@
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use super::connection::Connection;
 use super::error::RequestError;
 use super::presence::{MIN_WAIT, awaited};
+use super::wire::connection::Connection;
 use super::{MysqlBackend, Row, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState};
 use crate::store::WaitFor;
-use crate::store::notify::{WATCHERS, limits, next_wake, plan};
+use crate::store::engine::notify::{WATCHERS, limits, next_wake, plan};
 
 /// The shortest time between two looks. It grows with the time since the last change, up to one of the following times.
 const MIN_PAUSE: Duration = Duration::from_millis(5);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::MysqlBackend;
 use super::address::Address;
-use super::connection::{Connection, QueryResult};
 use super::error::RequestError;
+use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
-use crate::store::overflow;
+use crate::store::engine::overflow;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How often to compare.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::connection::{Connection, Received, ServerInfo, plain};
 use super::error::ServerError;
 use super::schema::{self, Peer, StreamInfo};
+use super::wire::connection::{Connection, Received, ServerInfo, plain};
 use super::{NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;

@@ -8,14 +8,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::NatsBackend;
-use super::connection::{Connection, Request, plain};
 use super::error::RequestError;
 use super::swap::parse_swap_reply;
 use super::value::{Snapshot, Value};
+use super::wire::connection::{Connection, Request, plain};
 use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
 use crate::model::{Key, LevelId, Record};
-use crate::store::overflow::OverflowChange;
+use crate::store::engine::overflow::OverflowChange;
 
 /// The number of subjects for the entries of one key.
 const SLOTS: u64 = 4096;

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 use crate::store::net::error::{self, CLOSED, ClassifyError, unprepared};
 
 /// An error in an exchange with a server.

@@ -4,23 +4,20 @@
 //! read. Each waiter and each holder subscribes to a subject of its own, on which other clients notify it of changes.
 
 mod address;
-mod auth;
-mod connection;
 mod doctor;
 mod entries;
 mod error;
-mod nkey;
 mod notify;
 mod overflow;
 mod release;
 mod schema;
-mod server_info;
 mod swap;
 mod transact;
 mod url;
 mod value;
 mod wait;
 mod watch;
+mod wire;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -29,13 +26,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use self::error::RequestError;
+use self::wire::connection::{Connection, KnownServer, plain};
 pub use address::Address as NatsAddress;
-use connection::{Connection, KnownServer, plain};
 use value::Snapshot;
 
+use super::engine::overflow::OwnEntries;
 use super::net::credentials::CurrentCredentials;
 use super::net::pool::Pool;
-use super::overflow::OwnEntries;
 use super::{
     Capabilities, Diagnosis, ErrorKind, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
     WaitFor, lock,

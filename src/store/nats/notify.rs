@@ -6,7 +6,7 @@
 use super::{Connection, NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, Record};
-use crate::store::notify::{self, LOOK};
+use crate::store::engine::notify::{self, LOOK};
 
 impl NatsBackend {
     /// Returns the subjects on which to announce a change that the caller made. It has moved the clients in `moved` from the

@@ -1,19 +1,19 @@
-//! The overflow queue of a key; see [`crate::store::overflow`]. [`super::entries`] stores its entries.
+//! The overflow queue of a key; see [`crate::store::engine::overflow`]. [`super::entries`] stores its entries.
 //!
 //! An entry is written once. Its client subscribes to the notifications of its level. So the server tells at once if it is gone,
 //! and the clients that wait there need not show that they are alive.
 
 use std::time::Duration;
 
-use super::connection::{Connection, plain};
 use super::entries::{MAX_GAP, number, numbered};
 use super::error::RequestError;
 use super::transact::record_limit;
 use super::value::Snapshot;
+use super::wire::connection::{Connection, plain};
 use super::{NatsBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
-use crate::store::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, needs_refill, refill_due};
+use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, needs_refill, refill_due};
 
 /// The length of a queue from which on new clients go to the overflow queue. They compete with each other there, and not with
 /// the holders and waiters that change the record.

@@ -7,11 +7,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::address::{Address, Bucket, Storage};
-use super::connection::{Connection, plain};
 use super::error::{ApiError, RequestError, ServerError};
+use super::wire::connection::{Connection, plain};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 
 /// How long a follower may be silent until dlock no longer counts it as connected to the leader.
 ///

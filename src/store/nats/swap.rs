@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-use super::connection::{Connection, Request};
 use super::error::{ApiError, RequestError, ServerError};
+use super::wire::connection::{Connection, Request};
 use crate::clock::BootInstant;
 
 /// The reply to a write.

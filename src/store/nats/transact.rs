@@ -23,17 +23,17 @@
 
 use std::time::Duration;
 
-use super::connection::{Connection, Request, plain};
 use super::error::{RequestError, ServerError};
 use super::schema::{self, StreamInfo};
 use super::swap::{parse_write_reply, swap};
 use super::value::{Liveness, Snapshot, Value, clock_offset, converted};
+use super::wire::connection::{Connection, Request, plain};
 use super::{NatsBackend, ServerTime, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
-use crate::store::error::no_record;
-use crate::store::precedence;
+use crate::store::api::error::no_record;
+use crate::store::engine::precedence;
 
 /// The longest backoff after a first lost swap, and after many.
 ///

@@ -7,8 +7,8 @@ use super::{Connection, NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::WaitFor;
-use crate::store::notify::{ACT, Yields, limits, next_wake, plan};
-use crate::store::precedence::PATIENCE;
+use crate::store::engine::notify::{ACT, Yields, limits, next_wake, plan};
+use crate::store::engine::precedence::PATIENCE;
 
 /// How often to read the record without any notification. A client may die between a change and its notification.
 ///

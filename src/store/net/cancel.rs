@@ -3,9 +3,7 @@
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 
-#[cfg(any(feature = "postgres", feature = "redis"))]
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-#[cfg(any(feature = "postgres", feature = "redis"))]
 use nix::sys::eventfd::EfdFlags;
 use nix::sys::eventfd::EventFd;
 
@@ -17,7 +15,6 @@ pub(in crate::store) struct CancelToken {
     event: Option<Arc<EventFd>>,
 }
 
-#[cfg(any(feature = "postgres", feature = "redis"))]
 impl CancelToken {
     /// Creates a token that can cancel.
     ///
@@ -35,7 +32,6 @@ impl CancelToken {
         }
     }
 
-    #[cfg(feature = "redis")]
     pub(in crate::store) fn end(&self) {
         if let Some(event) = &self.event {
             // This fails if nothing was cancelled.

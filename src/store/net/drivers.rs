@@ -47,7 +47,6 @@ pub(in crate::store) fn is_harmless(name: &str) -> bool {
 }
 
 /// Returns the meaning of a value that switches something on or off, or `None` for other values.
-#[cfg(any(feature = "mysql", feature = "redis"))]
 pub(in crate::store) fn switch(value: &str) -> Option<bool> {
     match &*value.to_ascii_lowercase() {
         "true" | "1" | "on" | "yes" => Some(true),

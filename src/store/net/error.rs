@@ -30,18 +30,10 @@ pub(in crate::store) enum RequestError<S> {
     /// The settings are invalid.
     Config(String),
     /// The login failed: the server refused the credentials, or dlock refused the server's terms.
-    #[cfg_attr(
-        not(any(feature = "mysql", feature = "nats", feature = "postgres")),
-        expect(dead_code, reason = "etcd reports a failed login as a server error")
-    )]
     Login(String),
     /// The stored data or an answer is invalid.
     Invalid(String),
     /// Other clients changed the data first, again and again.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres")),
-        expect(dead_code, reason = "Redis changes records in scripts")
-    )]
     Contended,
     /// The server reported this error.
     Server(S),
@@ -91,7 +83,6 @@ pub(in crate::store) trait ClassifyError: Sized {
     fn is_definite(&self) -> bool;
 
     /// Returns whether another server may succeed.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     fn may_be_the_server(&self) -> bool {
         false
     }
@@ -123,19 +114,16 @@ impl<S: ClassifyError> RequestError<S> {
     }
 
     /// Returns whether the server did not answer in time.
-    #[cfg(any(feature = "etcd", feature = "nats", feature = "postgres"))]
     pub(in crate::store) fn is_timeout(&self) -> bool {
         matches!(self.cause(), Self::Timeout)
     }
 
     /// Returns whether the server refused the connection, or dlock refused to use it.
-    #[cfg(any(feature = "nats", feature = "postgres"))]
     pub(in crate::store) fn is_refusal(&self) -> bool {
         matches!(self.cause(), Self::Server(_) | Self::Login(_) | Self::Tls(_) | Self::NoTls | Self::Config(_))
     }
 
     /// Returns whether another server may succeed.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn may_be_the_server(&self) -> bool {
         match self.cause() {
             Self::Io(_) | Self::Timeout | Self::Protocol | Self::Tls(_) | Self::NoTls => true,
@@ -145,7 +133,6 @@ impl<S: ClassifyError> RequestError<S> {
     }
 
     /// Returns the server that the request was sent to, if known.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn server(&self) -> Option<&Endpoint> {
         match self {
             Self::AtServer(server, _) => Some(server),
@@ -173,7 +160,6 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns the error of a change that other clients have forestalled at least once.
     ///
     /// The server has answered before, so a timeout only means that the time was too short for another attempt.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn after_lost_writes(self) -> Self {
         match self {
             Self::AtServer(server, failure) => Self::AtServer(server, failure.after_lost_writes().into()),
@@ -224,7 +210,6 @@ impl<S: ClassifyError> RequestError<S> {
 pub(in crate::store) const CLOSED: &str = "it closed the connection";
 
 /// Returns the error for a missing `object` that this user may not create. `reason` is the server's message.
-#[cfg(any(feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn unprepared(object: &str, reason: &str) -> (ErrorKind, String) {
     let remedy = "let an administrator run 'dlock setup', or the output of 'dlock setup --print'";
     (ErrorKind::Unprepared, format!("it has no {object}, and dlock may not create it ({reason}); {remedy}"))

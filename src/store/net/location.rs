@@ -5,7 +5,6 @@ use std::path::Path;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 use super::socket::Endpoint;
-#[cfg(any(feature = "etcd", feature = "nats"))]
 use super::tls::Tls;
 use super::url::{absolute, parameter, written};
 use crate::secret::Secret;
@@ -14,7 +13,6 @@ use crate::secret::Secret;
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 /// The error for a URL with a path that its store does not have.
-#[cfg(any(feature = "etcd", feature = "nats"))]
 const NO_PATH: &str = "only '?' may follow the hosts; write a '/' in a password as %2F";
 
 /// The kind of a parameter's value.
@@ -30,10 +28,6 @@ type Kind<'a> = &'a dyn Fn(&str) -> Option<Value>;
 
 /// The parts of a URL.
 pub(in crate::store) struct Location<'a> {
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "nats")),
-        expect(dead_code, reason = "other stores have one scheme")
-    )]
     pub(in crate::store) scheme: &'a str,
     /// The text before the `@`, if any.
     pub(in crate::store) login: Option<&'a str>,
@@ -51,7 +45,6 @@ impl<'a> Location<'a> {
     ///
     /// # Errors
     /// A message that says what is wrong. It does not repeat any part that may be a password.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn read(
         text: &'a str,
         form: &str,
@@ -91,7 +84,6 @@ impl<'a> Location<'a> {
     }
 
     /// Removes a parameter and returns its value, if there is one.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn take(&mut self, name: &str) -> Option<String> {
         let index = self.parameters.iter().position(|(other, _)| other == name)?;
         Some(self.parameters.swap_remove(index).1)
@@ -101,13 +93,11 @@ impl<'a> Location<'a> {
     ///
     /// # Errors
     /// Fails if there is a certificate without a key, or the reverse.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn tls(&mut self) -> Result<Tls, String> {
         Tls::of(["ca", "cert", "key"], |name| self.take(name))
     }
 
     /// Returns whether the URL names a server.
-    #[cfg(feature = "mysql")]
     pub(in crate::store) fn has_hosts(&self) -> bool {
         !self.hosts.is_empty()
     }

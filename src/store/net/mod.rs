@@ -2,14 +2,11 @@
 
 pub(super) mod cancel;
 pub(super) mod credentials;
-#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(super) mod drivers;
 pub(super) mod error;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats"))]
 pub(super) mod location;
 pub(super) mod masking;
 pub(super) mod pem;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(super) mod pool;
 pub(super) mod socket;
 pub(super) mod stream;
@@ -21,7 +18,6 @@ pub(super) mod x509;
 /// Converts bytes to text. Invalid UTF-8 is replaced.
 ///
 /// For the record of a long queue, this is much faster than `String::from_utf8_lossy`.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "postgres"))]
 pub(super) fn into_text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|bad| String::from_utf8_lossy(bad.as_bytes()).into_owned())
 }

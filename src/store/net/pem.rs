@@ -43,7 +43,6 @@ pub(in crate::store) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Strin
 ///
 /// # Errors
 /// If the directory cannot be read or has no such file. `wanted` is the name of the files' contents in messages.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(in crate::store) fn files_in(
     folder: &Path,
     is_wanted: fn(&str) -> bool,
@@ -62,7 +61,6 @@ pub(in crate::store) fn files_in(
 ///
 /// # Errors
 /// If one cannot be read, or if there is none. OpenSSL then trusts no certificate either.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Vec<T>, String> {
     let mut lists = Vec::new();
     for file in files_in(folder, |end| end.starts_with('r'), "revocation list")? {

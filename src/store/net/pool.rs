@@ -2,7 +2,6 @@
 
 use std::sync::Mutex;
 
-#[cfg(any(feature = "mysql", feature = "nats", feature = "postgres"))]
 use super::error::{ClassifyError, RequestError};
 use crate::store::lock;
 
@@ -54,7 +53,6 @@ impl<C: PooledConnection> Pool<C> {
     }
 
     /// Closes all idle connections.
-    #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
     pub(in crate::store) fn clear(&self) {
         lock(&self.0).clear();
     }
@@ -63,7 +61,6 @@ impl<C: PooledConnection> Pool<C> {
     ///
     /// If the idle connection turns out to be closed, the others are as well. In this case the pool is emptied, and
     /// `work` runs again on a new connection.
-    #[cfg(any(feature = "mysql", feature = "nats", feature = "postgres"))]
     pub(in crate::store) fn with<T, S: ClassifyError>(
         &self,
         channel: Option<&str>,
@@ -81,7 +78,6 @@ impl<C: PooledConnection> Pool<C> {
     }
 
     /// Closes the connections for which `is_good` returns false.
-    #[cfg(any(feature = "etcd", feature = "nats"))]
     pub(in crate::store) fn retain(&self, is_good: impl Fn(&C) -> bool) {
         lock(&self.0).retain(is_good);
     }

@@ -26,16 +26,11 @@ pub(in crate::store) enum Endpoint {
     /// A host and a port. An IPv6 address has no brackets here.
     Tcp(String, u16),
     /// A Unix socket.
-    #[cfg_attr(
-        not(any(feature = "mysql", feature = "postgres", feature = "redis")),
-        expect(dead_code, reason = "only PostgreSQL and Redis use Unix sockets")
-    )]
     Unix(PathBuf),
 }
 
 impl Endpoint {
     /// Connects to the server.
-    #[cfg(any(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
     pub(in crate::store) fn connect(&self, until: BootInstant) -> io::Result<Socket> {
         match self {
             Self::Unix(path) => unix(path, until),
@@ -45,7 +40,6 @@ impl Endpoint {
 
     /// Connects to the server, and begins a second connection at the same time if `twice`. A write to that one waits until it
     /// is there.
-    #[cfg(feature = "etcd")]
     pub(in crate::store) fn connect_twice(
         &self,
         twice: bool,

@@ -39,7 +39,6 @@ impl Stream {
     }
 
     /// Returns the protocol that the server has chosen during the TLS handshake.
-    #[cfg(feature = "etcd")]
     pub(in crate::store) fn protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
@@ -54,7 +53,6 @@ impl Stream {
     }
 }
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 impl Stream {
     /// Returns whether others on the network could read the traffic.
     pub(in crate::store) fn can_be_read(&mut self) -> bool {
@@ -88,14 +86,12 @@ impl Write for Stream {
 }
 
 /// A stream with a read buffer.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats"))]
 pub(in crate::store) struct BufferedStream {
     pub(in crate::store) stream: Stream,
     bytes: Vec<u8>,
     used: usize,
 }
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats"))]
 impl BufferedStream {
     pub(in crate::store) fn over(stream: Stream) -> Self {
         Self { stream, bytes: Vec::new(), used: 0 }
@@ -141,7 +137,6 @@ impl BufferedStream {
 
 impl DeadlineSocket {
     /// Wraps a socket whose reads cannot be cancelled.
-    #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
     pub(in crate::store) fn over(socket: Socket, until: BootInstant) -> Self {
         Self { socket, until, hurry: CancelToken::default() }
     }

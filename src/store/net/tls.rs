@@ -11,7 +11,6 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, InconsistentKeys, SupportedProtocolVersion};
 
 use super::pem;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 use super::stream::{DeadlineSocket, Stream};
 use super::verifier::Verifier;
 use super::x509::Certificate;
@@ -52,7 +51,6 @@ impl TlsConfig {
     ///
     /// # Errors
     /// A message that says why the settings cannot be used, or why not with this host.
-    #[cfg(any(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
     pub(in crate::store) fn session(
         &self,
         host: &str,
@@ -62,7 +60,6 @@ impl TlsConfig {
     }
 
     /// Starts a TLS session like [`Self::session`], and offers these protocols to the server.
-    #[cfg(feature = "etcd")]
     pub(in crate::store) fn session_for(
         &self,
         host: &str,
@@ -95,7 +92,6 @@ impl TlsConfig {
 ///
 /// # Errors
 /// A message that says why they cannot be used.
-#[cfg(any(feature = "etcd", feature = "nats", feature = "redis"))]
 pub(in crate::store) fn read(tls: &Tls) -> Result<ClientConfig, String> {
     let trusted = super::verifier::Trusted::read(tls.ca.as_slice(), Vec::new())?;
     config(Verifier::new(Some(trusted), true), rustls::DEFAULT_VERSIONS, tls)
@@ -147,7 +143,6 @@ pub(in crate::store) fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Completes the TLS handshake.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn secured(mut wire: DeadlineSocket, mut session: ClientConnection) -> std::io::Result<Stream> {
     while session.is_handshaking() {
         if let Err(error) = session.complete_io(&mut wire) {
@@ -160,7 +155,6 @@ pub(in crate::store) fn secured(mut wire: DeadlineSocket, mut session: ClientCon
 }
 
 /// Returns the alert that the server sent before it closed the connection, if any.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 fn server_alert(session: &mut ClientConnection, wire: &mut DeadlineSocket) -> Option<std::io::Error> {
     session.read_tls(wire).ok()?;
     session.process_new_packets().err().map(std::io::Error::other)

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 use nix::unistd::{User, geteuid};
 use percent_encoding::percent_decode_str;
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::socket::Endpoint;
@@ -17,14 +15,12 @@ pub(in crate::store) fn decode(text: &str) -> Result<String, String> {
 }
 
 /// Returns the login name of the user of this process, which clients of databases use if a URL names no user.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(in crate::store) fn login_name() -> Result<String, String> {
     let user = User::from_uid(geteuid()).ok().flatten();
     user.map(|user| user.name).ok_or_else(|| "it names no user, and the user of this process has no name".into())
 }
 
 /// Parses one of the parameters after the `?` into its name and value.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn parameter(pair: &str) -> Result<(String, String), String> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     // The '?' or '&' before this may be part of a password. URLs for JDBC have the login here, and do not encode it.
@@ -40,7 +36,6 @@ pub(in crate::store) fn absolute(here: &Path, name: &str, value: &str) -> Result
 }
 
 /// Returns a URL with its parameters replaced. The characters in `plain` are not percent-encoded.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn written(text: &str, parameters: &[(String, String)], plain: &'static AsciiSet) -> String {
     let start = text.split('?').next().unwrap_or_default();
     let pair = |(name, value): &(String, String)| format!("{name}={}", utf8_percent_encode(value, plain));
@@ -49,7 +44,6 @@ pub(in crate::store) fn written(text: &str, parameters: &[(String, String)], pla
 }
 
 /// Returns the servers in their order, separated by commas.
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(in crate::store) fn listed(servers: &[Endpoint]) -> String {
     servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

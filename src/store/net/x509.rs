@@ -74,7 +74,6 @@ impl<'a> Element<'a> {
 pub(in crate::store) struct Certificate<'a> {
     /// Whether it is of X.509 version 1, which `rustls` does not read.
     pub(super) is_version_1: bool,
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only channel binding needs it"))]
     signature: Element<'a>,
     validity: Element<'a>,
     subject: Element<'a>,
@@ -94,7 +93,6 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the object identifier of the algorithm that signed the certificate.
-    #[cfg(feature = "postgres")]
     pub(in crate::store) fn signature_algorithm(&self) -> Option<&'a [u8]> {
         Some(self.signature.parts().next()?.content)
     }

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::hosts::Server;
 use super::passfile::Passwords;
-use super::security::Security;
+use super::wire::hosts::Server;
+use super::wire::security::Security;
 use crate::secret::Secret;
 use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::url::{listed, sorted};
-use crate::store::table::Table;
+use crate::store::sql::table::Table;
 
 /// The address of a store in a database.
 #[derive(Clone, PartialEq, Eq)]

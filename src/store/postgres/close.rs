@@ -5,7 +5,7 @@
 use std::sync::{Condvar, Mutex, OnceLock};
 
 use super::PostgresBackend;
-use super::connection::{Connection, LAST_WORDS};
+use super::wire::connection::{Connection, LAST_WORDS};
 use crate::store::lock;
 use crate::store::net::cancel::CancelToken;
 

@@ -6,13 +6,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::connection::{Connection, QueryResult, Statement, plain};
 use super::error::{RequestError, ServerError};
+use super::wire::connection::{Connection, QueryResult, Statement, plain};
 use super::{PostgresBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::store::overflow::Access;
-use crate::store::row::requests_key;
+use crate::store::engine::overflow::Access;
+use crate::store::engine::row::requests_key;
 
 /// Returns whether this user has at least half of its connections, and dlock a quarter and more than a few. A holder that
 /// gives up its connection may not get one again, so it does not make room for other programs.

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::PostgresBackend;
-use super::connection::{Connection, plain, with};
 use super::error::RequestError;
+use super::wire::connection::{Connection, plain, with};
 use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest that it was tested with.

@@ -5,7 +5,7 @@ use postgres_protocol::message::backend::ErrorResponseBody;
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError, unprepared};
 use crate::store::net::tls;
 

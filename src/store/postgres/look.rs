@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use super::PostgresBackend;
-use super::connection::{Connection, with};
 use super::error::RequestError;
+use super::wire::connection::{Connection, with};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelState, Record, Timestamp};
 use crate::store::WaitFor;

@@ -6,15 +6,11 @@
 //! polls.
 
 mod address;
-mod auth;
-mod backlog;
 mod close;
-mod connection;
 mod crowd;
 mod doctor;
 mod drivers;
 mod error;
-mod hosts;
 mod look;
 mod notify;
 mod overflow;
@@ -22,13 +18,12 @@ mod parameters;
 mod passfile;
 mod release;
 mod schema;
-mod security;
 mod service;
-mod tls;
 mod transact;
 mod url;
 mod wait;
 mod watch;
+mod wire;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -38,20 +33,20 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::backlog::Backlog;
 use self::close::WatchedConnections;
 use self::error::RequestError;
 use self::notify::Channels;
 use self::schema::{CLOCK, Statements};
+use self::wire::backlog::Backlog;
+use self::wire::connection::{Connection, QueryResult, Statement, plain, with};
 pub use address::Address as PostgresAddress;
-use connection::{Connection, QueryResult, Statement, plain, with};
 use transact::UnconfirmedCommit;
 
-use super::error::no_record;
+use super::api::error::no_record;
+use super::engine::overflow::OwnEntries;
+use super::engine::row::Snapshot;
 use super::net::credentials::CurrentCredentials;
 use super::net::pool::Pool;
-use super::overflow::OwnEntries;
-use super::row::Snapshot;
 use super::{
     Capabilities, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor,
     lock,

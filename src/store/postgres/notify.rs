@@ -11,14 +11,14 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::PostgresBackend;
-use super::connection::{Connection, QueryResult, Statement, plain, with};
 use super::error::RequestError;
 use super::look;
 use super::schema::{BEGIN, NOTIFY};
+use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use crate::clock::BootInstant;
 use crate::model::{Holder, Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::notify::{self, LOOK, WATCHERS};
-use crate::store::table::Table;
+use crate::store::engine::notify::{self, LOOK, WATCHERS};
+use crate::store::sql::table::Table;
 
 /// The message that dlock sends to itself as a test.
 const TEST_MESSAGE: &str = "proof";

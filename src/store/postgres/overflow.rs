@@ -1,18 +1,18 @@
-//! Waits in the overflow queue of a key; see [`crate::store::overflow`].
+//! Waits in the overflow queue of a key; see [`crate::store::engine::overflow`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::connection::{Connection, Statement, plain, with};
 use super::error::RequestError;
 use super::schema::BEGIN;
+use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::overflow::{self, OverflowChange, entries};
-use crate::store::row::Snapshot;
+use crate::store::engine::overflow::{self, OverflowChange, entries};
+use crate::store::engine::row::Snapshot;
 
 /// How often the oldest waiters ask for the key, in case no other client moves it to the record.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! Releases a key in one round trip, if no other client has changed its record since this process has written it.
 
-use super::connection::{Statement, plain, with};
 use super::error::RequestError;
 use super::schema::{BEGIN, LIMITS};
 use super::transact::{IDLE_TIMEOUT, millis, text};
+use super::wire::connection::{Statement, plain, with};
 use super::{PostgresBackend, lock};
 use crate::clock::BootInstant;
 use crate::model::{Clock, Key, LevelId, LevelState, Record};

@@ -9,12 +9,12 @@
 //! behind.
 //!
 //! The liveness of waiters has a table of its own. Otherwise each renewal would rewrite the record of a long queue. This table
-//! also has the overflow queues, see [`crate::store::overflow`].
+//! also has the overflow queues, see [`crate::store::engine::overflow`].
 
 use crate::model::WAITER_TTL;
-use crate::store::notify::WATCHERS;
-use crate::store::overflow::{BATCH_SIZE, HELPERS};
-use crate::store::table::Table;
+use crate::store::engine::notify::WATCHERS;
+use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
+use crate::store::sql::table::Table;
 
 /// Begins a transaction that sees all earlier commits, whatever the defaults of the session are.
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE";

@@ -9,18 +9,18 @@ use std::time::Duration;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::connection::{Connection, QueryResult, Statement, plain, with};
 use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, LIMITS};
+use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::{PostgresBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::store::RecordBackend as _;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
+use crate::store::engine::overflow::{Access, OverflowChange};
+use crate::store::engine::row::Snapshot;
 use crate::store::net::into_text;
-use crate::store::overflow::{Access, OverflowChange};
-use crate::store::row::Snapshot;
 
 /// How long the server waits for the next statement in a transaction.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 use super::address::{Access, Address, parse_table};
-use super::hosts::servers;
 use super::parameters::{Environment, Parameters, home};
-use super::security::{Mode, Security};
+use super::wire::hosts::servers;
+use super::wire::security::{Mode, Security};
 use crate::secret::Secret;
 use crate::store::net::url::{login_name, written};
 use crate::url_scheme::canonical;
@@ -80,7 +80,7 @@ mod tests {
     use crate::secret::Secret;
     use crate::store::net::socket::Endpoint;
     use crate::store::postgres::address::Address;
-    use crate::store::postgres::security::{Authorities, Binding, Mode};
+    use crate::store::postgres::wire::security::{Authorities, Binding, Mode};
 
     fn exposed(password: Option<&Secret<Vec<u8>>>) -> Option<&[u8]> {
         password.map(|password| &**password.expose())

@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use super::PostgresBackend;
-use super::connection::{Connection, Notification, plain, with};
 use super::error::RequestError;
 use super::look::NextLook;
 use super::schema::BEGIN;
+use super::wire::connection::{Connection, Notification, plain, with};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, Timestamp};
 use crate::store::WaitFor;
-use crate::store::notify::{LOOK, limits, next_wake, plan};
-use crate::store::row::Snapshot;
+use crate::store::engine::notify::{LOOK, limits, next_wake, plan};
+use crate::store::engine::row::Snapshot;
 
 /// How often to poll the record. An offered key passes to the next waiter after a while, so this must be shorter.
 const POLL: Duration = Duration::from_millis(600);

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::PostgresBackend;
 use super::address::Address;
-use super::connection::{Connection, plain, with};
 use super::error::RequestError;
+use super::wire::connection::{Connection, plain, with};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
-use crate::store::overflow;
+use crate::store::engine::overflow;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How often to compare the versions of the rows. This also shows whether the server answers.

@@ -2,7 +2,7 @@
 
 use super::address::{Address, Endpoint, Servers};
 use super::cluster::is_down;
-use crate::store::error::shown;
+use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::{ErrorKind, Membership};
 

@@ -1,0 +1,223 @@
+//! Acquires and releases keys for `run`, `guard` and `acquire`.
+
+use std::time::Duration;
+
+use super::enclosing_run;
+use super::report::Reason;
+use crate::command::view::messages;
+use crate::config::{AcquireOptions, EnclosingLeases, Settings};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::{self, Lease, LeaseSet};
+use crate::message_code::{MessageCode, log_error, log_info, log_warn};
+use crate::model::{
+    self, AcquireRequest, CommandExit, Holder, Key, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
+};
+use crate::store::{Store, StoreError};
+
+/// How long a run that did not get the key may take to note that.
+const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Checks that the store supports the mode of the request.
+pub(in crate::command) fn check_mode(options: &AcquireOptions, store: &dyn Store) -> Result<(), ExitError> {
+    if store.capabilities().allow(options.mode) {
+        return Ok(());
+    }
+    Err(ExitError::new(
+        Code::Config,
+        format_args!("{} does not support the lock mode '{}'", store.describe(), options.mode),
+    ))
+}
+
+/// Returns the ttl of a lease, which is at least the minimum of the store.
+pub(in crate::command) fn effective_ttl(wanted: Duration, store: &dyn Store) -> Duration {
+    at_least("the ttl", wanted, store)
+}
+
+/// Returns `wanted` or the minimum ttl of the store. Tells the user if the minimum is longer.
+fn at_least(name: &str, wanted: Duration, store: &dyn Store) -> Duration {
+    let minimum = store.capabilities().least_ttl;
+    if wanted < minimum {
+        let [wanted, minimum] = [wanted, minimum].map(humantime::format_duration);
+        log_info!(TtlRaised, "{name} was raised from {wanted} to {minimum}, the minimum of {}", store.describe());
+    }
+    wanted.max(minimum)
+}
+
+/// Returns a request for a new lease that no `dlock run` renews.
+pub(in crate::command) fn new_request(
+    options: &AcquireOptions,
+    store: &dyn Store,
+) -> Result<AcquireRequest, ExitError> {
+    let lease = holder::new_lease_id().map_err(|error| ExitError::os("cannot make a lease id", &error))?;
+    let wait_mode = match options.limits.wait {
+        Some(Duration::ZERO) => WaitMode::None,
+        // A caller that compares fencing tokens wants an answer at once.
+        _ if options.if_fence.is_some() => WaitMode::None,
+        _ => WaitMode::SignOfLife(model::WAITER_TTL),
+    };
+    let min_hold = options.min_hold;
+    Ok(AcquireRequest {
+        lease,
+        level: lease,
+        mode: options.mode,
+        ttl: Some(effective_ttl(options.ttl, store)),
+        patience: wait_mode,
+        if_fence: options.if_fence,
+        proposal: None,
+        min_hold: if min_hold.is_zero() { min_hold } else { at_least("'--min-hold'", min_hold, store) },
+        max_reentry: 0,
+        attended: false,
+        info: options.info.clone(),
+    })
+}
+
+/// Reports who holds the key. Returns the exit status and the message.
+pub(in crate::command) fn report_busy(
+    options: &AcquireOptions,
+    settings: &Settings,
+    store: &dyn Store,
+    holders: &[Holder],
+    waiting: usize,
+) -> (ExitStatus, String) {
+    let gave_up = match options.limits.wait {
+        Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
+            format!("; gave up after {}", messages::span(wait))
+        }
+        _ => String::new(),
+    };
+    let mut taken = messages::taken(&options.key, holders, waiting, store.now());
+    if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
+        taken.push_str(", and other waiters are ahead in the queue");
+    }
+    let (reason, by) = refusal_reason(holders);
+    note_refusal(options, store, reason, by);
+    let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
+    let message = format!("{taken}{}{end}", messages::place(settings, store));
+    Reason::of(holders).log(MessageCode::Busy, &message);
+    (ExitStatus::Code(options.conflict), message)
+}
+
+/// Returns why a run did not get the key, and who was in the way.
+pub(super) fn refusal_reason(holders: &[Holder]) -> (&'static str, Option<&OwnerInfo>) {
+    let pause = holders.iter().find(|holder| holder.pause.is_some());
+    let reason = match pause.or(holders.first()) {
+        Some(holder) if holder.pause.is_some() => "paused",
+        Some(holder) if holder.is_cooling() => "cooling",
+        Some(_) => "held",
+        None => "waiters",
+    };
+    (reason, pause.or(holders.first()).map(|holder| &holder.info))
+}
+
+/// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
+pub(super) fn note_refusal(options: &AcquireOptions, store: &dyn Store, reason: &str, by: Option<&OwnerInfo>) {
+    let run = RefusedRun::new(reason, &options.info, by);
+    if let Err(error) = store.note_refusal(&options.key, &run, NOTE_TIMEOUT) {
+        log_info!(NotNotified, "cannot note that '{}' was refused: {error}", options.key);
+    }
+}
+
+/// Reports why the store refused the request. Returns the exit status and the message.
+pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refusal) -> (ExitStatus, String) {
+    let key = &options.key;
+    let message = match refusal {
+        Refusal::Fence(fence) => {
+            let expected = options.if_fence.unwrap_or_default();
+            format!("'{key}' has fencing token {fence}, not {expected}: it was held in the meantime")
+        }
+        Refusal::Ahead(ahead) => {
+            let ahead = messages::span(Duration::from_secs(ahead.as_secs()));
+            format!(
+                "cannot acquire '{key}': its fencing token comes from the clock of this host, which is \
+                 {ahead} ahead of the store's"
+            )
+        }
+        Refusal::TooDeep(0) => format!("'{key}' is already held by the enclosing dlock run, and cannot be reentered"),
+        Refusal::TooDeep(limit) => format!("'{key}' can be reentered at most {limit} levels deep; see '--max-reentry'"),
+        Refusal::Narrower(mode) => {
+            format!(
+                "'{key}' is already held by the enclosing dlock run as {mode}, and cannot be reentered as {}",
+                options.mode
+            )
+        }
+        Refusal::Lost if std::env::var_os(EnclosingLeases::VARIABLE).is_none() => {
+            format!("'{key}' was unlocked before this dlock could use it")
+        }
+        Refusal::Lost => {
+            format!(
+                "'{key}' is no longer held by the enclosing dlock run; unset DLOCK_HELD to acquire it with a new lease"
+            )
+        }
+    };
+    // A changed fencing token is expected. All other refusals are mistakes in the job, so `-q` does not hide them.
+    let level = if matches!(refusal, Refusal::Fence(_)) { log::Level::Warn } else { log::Level::Error };
+    let code = match refusal {
+        Refusal::Fence(_) => MessageCode::FenceChanged,
+        Refusal::Ahead(_) => MessageCode::ClockOff,
+        Refusal::TooDeep(_) | Refusal::Narrower(_) => MessageCode::ReentryRefused,
+        Refusal::Lost => MessageCode::Lost,
+    };
+    log::log!(level, code = code; "{message}");
+    (if refusal == Refusal::Lost { Code::Lost.into() } else { ExitStatus::Code(options.conflict) }, message)
+}
+
+/// Releases a lease that the user does not get.
+pub(in crate::command) fn release(lease: Lease) {
+    let (key, ttl) = (lease.key().clone(), lease.deadline().map(|_| lease.ttl()));
+    report_release(&key, ttl, None, lease.release(None));
+}
+
+/// Releases all leases of a run, and ends the sessions with their store.
+///
+/// `ending` returns how the command ended, for the history of a key. Returns a key that was not held any more, if there
+/// is one. Warns if a release fails, unless `error_reported` says that the user already knows of a worse error.
+pub(in crate::command) fn release_all(
+    mut leases: LeaseSet,
+    ending: &dyn Fn(&Key) -> Option<CommandExit>,
+    error_reported: bool,
+) -> Option<Key> {
+    if leases.is_empty() {
+        return None;
+    }
+    let lost = release_each(&mut leases, ending, error_reported);
+    leases.store().close();
+    lost
+}
+
+/// Releases all leases like [`release_all`], for a caller that goes on to use their store.
+pub(super) fn release_each(
+    leases: &mut LeaseSet,
+    ending: &dyn Fn(&Key) -> Option<CommandExit>,
+    error_reported: bool,
+) -> Option<Key> {
+    let mut lost = None;
+    leases.release(ending, |lease, ending, result| {
+        let ttl = lease.deadline().map(|_| lease.ttl());
+        if matches!(result, Ok(Released::NotYours)) {
+            lost = Some(lease.key().clone());
+        } else if result.is_ok() || !error_reported {
+            report_release(lease.key(), ttl, ending, result);
+        }
+    });
+    lost
+}
+
+/// Tells the user the result of a release. A lease of this `ttl` ends by itself if it could not be released.
+fn report_release(
+    key: &Key,
+    ttl: Option<Duration>,
+    ending: Option<&CommandExit>,
+    result: Result<Released, StoreError>,
+) {
+    match result {
+        Ok(Released::NotYours) => {}
+        Ok(_) => log_info!(Released, "released '{key}'"),
+        Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
+            log_error!(NotReleased, "cannot record the success of '{key}', so the next run repeats it: {error}");
+        }
+        Err(error) => {
+            let expiry = ttl.map_or_else(String::new, |ttl| format!("; its lease ends within {}", messages::span(ttl)));
+            log_warn!(NotReleased, "cannot release '{key}': {error}{expiry}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The main path of dlock: acquires keys, runs a command under them, and releases them. It begins in [`run_command`].
+
+pub(super) mod acquire;
+mod acquire_all;
+pub(super) mod enclosing_run;
+pub(super) mod job;
+pub(super) mod report;
+pub(super) mod run_command;
+mod schedule;
+pub(super) mod script_lease;
+pub(super) mod wait_progress;

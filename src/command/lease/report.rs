@@ -1,0 +1,366 @@
+//! Writes the JSON report of `dlock run --report`, whatever the outcome of the run is.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write as _};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::panic::{self, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
+use std::process;
+use std::time::SystemTime;
+
+use nix::errno::Errno;
+use nix::libc::{O_NOCTTY, O_NONBLOCK};
+use nix::unistd::{AccessFlags, access, geteuid};
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::clock::BootInstant;
+use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
+use crate::config::{self, RunPlan};
+use crate::event::Status;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::LeaseSet;
+use crate::message_code::{MessageCode, log_error};
+use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, Timestamp};
+use crate::output;
+use crate::sys;
+
+/// The maximum number of symbolic links to follow, as in the kernel.
+const MAX_LINKS: usize = 40;
+
+/// The outcome of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) enum Outcome {
+    /// The command ran to its end, with any exit code.
+    Ran,
+    /// The key could not be acquired.
+    Busy,
+    /// The lease was lost.
+    Lost,
+    /// A user unlocked the key.
+    Revoked,
+    /// The command ran longer than `--max-run`.
+    MaxRun,
+    /// A signal arrived before the command started.
+    Signal,
+    /// The store cannot be reached.
+    Unreachable,
+    /// The store refused access.
+    Refused,
+    /// Another error occurred.
+    Error,
+}
+
+/// Why a run with the outcome [`Outcome::Busy`] was left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) enum Reason {
+    /// The job has succeeded already.
+    Done,
+    /// The key was still taken when the time of `-n` or `-w` was over.
+    Timeout,
+    /// The key was still paused at that time.
+    Paused,
+}
+
+impl Reason {
+    /// Returns why a run does not get a key with these holders.
+    pub(in crate::command) fn of(holders: &[Holder]) -> Self {
+        if holders.iter().any(|holder| holder.pause.is_some()) { Self::Paused } else { Self::Timeout }
+    }
+
+    /// Prints a warning, which has this reason in the JSON log.
+    pub(in crate::command) fn log(self, code: MessageCode, message: &str) {
+        log::warn!(code = code, reason = self.name(); "{message}");
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Timeout => "timeout",
+            Self::Paused => "paused",
+        }
+    }
+}
+
+/// The data for the report, collected while the run proceeds.
+#[derive(Default)]
+pub(in crate::command) struct RunReport {
+    info: Option<OwnerInfo>,
+    store: Option<String>,
+    asked: Option<BootInstant>,
+    granted: Option<(BootInstant, LeaseId, Fence)>,
+    /// The keys of `--also`, with their leases if the run got them.
+    also: Vec<(Key, Option<(LeaseId, Fence)>)>,
+    command: Option<Status>,
+    end: Option<(Outcome, Option<String>)>,
+    reason: Option<Reason>,
+    scheduled: Option<Timestamp>,
+    holders: Option<Vec<Value>>,
+}
+
+/// Calls `work` to run a command under `key`, and writes a report to `file` if there is one.
+pub(in crate::command) fn with_report(
+    file: Option<&OsStr>,
+    key: &OsStr,
+    work: impl FnOnce(&mut RunReport) -> Result<ExitStatus, ExitError>,
+) -> Result<ExitStatus, ExitError> {
+    let mut run = RunReport::default();
+    let Some(file) = file else { return work(&mut run) };
+    let file = Path::new(file);
+    let write_error =
+        |error: &io::Error| format!("cannot write the report '{}': {}", file.display(), sys::words(error));
+    let destination =
+        Destination::find(file.as_os_str()).map_err(|error| ExitError::new(Code::CannotCreate, write_error(&error)))?;
+    let (started, dlock) = (SystemTime::now(), process::id());
+    let result = panic::catch_unwind(AssertUnwindSafe(|| work(&mut run)));
+    // After a panic, the guardian process returns through this function, too. Only dlock itself writes the report.
+    if process::id() == dlock {
+        let bug = Err(ExitError::new(Code::Bug, "a bug in dlock"));
+        let mut report = run.into_json(result.as_ref().unwrap_or(&bug));
+        let times = json!({ "key": output::redact(&key.to_string_lossy()), "started": rfc3339(started), "ended": rfc3339(SystemTime::now()) });
+        add(&mut report, &times);
+        if let Err(error) = destination.write(&output::escape_json(&format!("{report:#}\n"))) {
+            log_error!(ReportNotWritten, "{}", write_error(&error));
+        }
+    }
+    result.unwrap_or_else(|bug| panic::resume_unwind(bug))
+}
+
+impl RunReport {
+    /// Records the owner of the leases, and the keys of `--also`.
+    pub(in crate::command) fn set_plan(&mut self, plan: &RunPlan) {
+        self.info = Some(plan.terms.info.clone());
+        self.also = plan.also.iter().map(|key| (key.clone(), None)).collect();
+    }
+
+    /// Records the store and the start of the wait.
+    pub(in crate::command) fn set_store(&mut self, store: &str) {
+        self.store = Some(store.to_owned());
+        self.asked = Some(BootInstant::now());
+    }
+
+    /// Records the leases of all keys. The first key of the command line is `key`.
+    pub(in crate::command) fn set_leases(&mut self, key: &Key, leases: &LeaseSet) {
+        let lease = |key| (leases[key].id(), leases[key].fence());
+        let (id, fence) = lease(key);
+        self.granted = Some((BootInstant::now(), id, fence));
+        for (key, granted) in &mut self.also {
+            *granted = Some(lease(key));
+        }
+    }
+
+    /// Records the holders of a busy key. `now` is the time of the store.
+    pub(in crate::command) fn set_holders(&mut self, holders: &[Holder], now: Timestamp) {
+        self.holders = Some(holders.iter().map(|holder| hold_json(holder, now)).collect());
+    }
+
+    /// Records how the command ended, if that is known.
+    pub(in crate::command) fn set_command_status(&mut self, status: Option<Status>) {
+        self.command = status;
+    }
+
+    /// Records the outcome and the message that the user saw. The last call counts.
+    pub(in crate::command) fn set_outcome(&mut self, outcome: Outcome, message: impl Into<Option<String>>) {
+        self.end = Some((outcome, message.into()));
+    }
+
+    /// Records that the command was left out, and the message that the user saw.
+    pub(in crate::command) fn set_left_out(&mut self, reason: Reason, message: String) {
+        self.set_outcome(Outcome::Busy, message);
+        self.reason = Some(reason);
+    }
+
+    /// Records the scheduled time that the run is for.
+    pub(in crate::command) fn set_scheduled(&mut self, time: Option<Timestamp>) {
+        self.scheduled = time;
+    }
+
+    /// Returns the report after the run.
+    fn into_json(self, result: &Result<ExitStatus, ExitError>) -> Value {
+        let (outcome, error) = match (result, self.end) {
+            (Err(failure), _) => (outcome_of(failure.code), Some(format!("{:#}", failure.error))),
+            (Ok(_), Some(end)) => end,
+            (Ok(_), None) => (Outcome::Ran, None),
+        };
+        let (exit, signal) = match *result {
+            Ok(ExitStatus::Code(code)) => (Some(code), None),
+            Ok(ExitStatus::Signal(number)) => (None, Some(number)),
+            Err(ExitError { code, .. }) => (Some(code.number()), None),
+        };
+        let (command_exit, command_signal) = exit_and_signal(self.command);
+        let now = BootInstant::now();
+        let granted = self.granted.map_or(now, |(granted, ..)| granted);
+        let mut report = json!({
+            "schema": SCHEMA,
+            "outcome": outcome.name(),
+            "error": error.map(|message| output::redact(&message)),
+            "store": self.store,
+            "lease": self.granted.map(|(_, lease, _)| lease.short()),
+            "fence": self.granted.map(|(_, _, fence)| fence),
+            "waited_ms": self.asked.map(|asked| millis(granted.since(asked))),
+            "held_ms": self.granted.map(|_| millis(now.since(granted))),
+            "exit": exit,
+            "signal": signal,
+            "command_exit": command_exit,
+            "command_signal": command_signal,
+            "holders": self.holders,
+        });
+        if let Some(reason) = self.reason {
+            report["reason"] = reason.name().into();
+        }
+        if let Some(scheduled) = self.scheduled {
+            report["scheduled"] = time(scheduled).into();
+        }
+        if !self.also.is_empty() {
+            add(&mut report, &json!({ "also": self.also.iter().map(also_json).collect::<Vec<_>>() }));
+        }
+        add(&mut report, &info(&self.info.unwrap_or_else(|| config::info(None, None))));
+        report
+    }
+}
+
+/// Returns a key of `--also` as a JSON object.
+fn also_json((key, granted): &(Key, Option<(LeaseId, Fence)>)) -> Value {
+    json!({
+        "key": output::redact(key.as_str()),
+        "lease": granted.map(|(lease, _)| lease.short()),
+        "fence": granted.map(|(_, fence)| fence),
+    })
+}
+
+/// Returns the exit code or the signal with which a command ended.
+pub(super) fn exit_and_signal(status: Option<Status>) -> (Option<i32>, Option<i32>) {
+    match status {
+        Some(Status::Exited(code)) => (Some(code), None),
+        Some(Status::Killed(number)) => (None, Some(number)),
+        None => (None, None),
+    }
+}
+
+fn outcome_of(code: Code) -> Outcome {
+    match code {
+        Code::Unreachable => Outcome::Unreachable,
+        Code::Refused => Outcome::Refused,
+        _ => Outcome::Error,
+    }
+}
+
+impl Outcome {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Ran => "ran",
+            Self::Busy => "busy",
+            Self::Lost => "lost",
+            Self::Revoked => "revoked",
+            Self::MaxRun => "max-run",
+            Self::Signal => "signal",
+            Self::Unreachable => "unreachable",
+            Self::Refused => "refused",
+            Self::Error => "error",
+        }
+    }
+}
+
+/// The destination of a report.
+enum Destination {
+    /// A regular file, which is created or replaced.
+    Replace(PathBuf),
+    /// An existing pipe or device.
+    Existing(PathBuf),
+    /// An inherited descriptor, such as `/dev/stderr`.
+    Descriptor(File),
+}
+
+impl Destination {
+    /// Follows symbolic links and checks that the destination is writable.
+    fn find(file: &OsStr) -> io::Result<Self> {
+        let mut path = PathBuf::from(file);
+        for _ in 0..MAX_LINKS {
+            let errno = if path.as_os_str().is_empty() { Errno::ENOENT } else { Errno::EISDIR };
+            let name = path.file_name().ok_or(errno)?.to_owned();
+            let folder = match path.parent() {
+                Some(folder) if !folder.as_os_str().is_empty() => folder.canonicalize()?,
+                _ => Path::new(".").canonicalize()?,
+            };
+            path = folder.join(&name);
+            if folder.starts_with("/proc") && folder.ends_with("fd") {
+                return open_descriptor(&folder, &name).map(Self::Descriptor);
+            }
+            match fs::symlink_metadata(&path) {
+                Ok(metadata) if metadata.is_symlink() => {
+                    check_link_owner(&metadata, &folder)?;
+                    path = folder.join(fs::read_link(&path)?);
+                }
+                Ok(metadata) if metadata.is_dir() => return Err(Errno::EISDIR.into()),
+                Ok(metadata) if metadata.file_type().is_socket() => return Err(Errno::ENXIO.into()),
+                Ok(metadata) if !metadata.is_file() => {
+                    access(&path, AccessFlags::W_OK)?;
+                    return Ok(Self::Existing(path));
+                }
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                // The temporary file proves that the report can be created later.
+                _ => return temporary_file(&path).map(|_| Self::Replace(path)),
+            }
+        }
+        Err(Errno::ELOOP.into())
+    }
+
+    fn write(&self, text: &str) -> io::Result<()> {
+        match self {
+            Self::Replace(path) => {
+                let mut file = temporary_file(path)?;
+                // The new report keeps the permissions of the previous one.
+                if let Ok(last) = fs::metadata(path) {
+                    file.as_file().set_permissions(last.permissions())?;
+                }
+                file.as_file_mut().write_all(text.as_bytes())?;
+                file.persist(path).map(drop).map_err(|error| error.error)
+            }
+            Self::Existing(path) => append_options().open(path)?.write_all(text.as_bytes()),
+            Self::Descriptor(file) => (&*file).write_all(text.as_bytes()),
+        }
+    }
+}
+
+/// Checks that a symbolic link may be followed.
+///
+/// In a folder where all users may create links, the link must belong to this user or to the owner of the folder. The
+/// kernel has the same rule (`fs.protected_symlinks`), but it does not apply here, because dlock reads the links
+/// itself.
+fn check_link_owner(link: &Metadata, folder: &Path) -> io::Result<()> {
+    let destination = fs::metadata(folder)?;
+    let is_shared = destination.mode() & 0o1002 == 0o1002;
+    if is_shared && ![geteuid().as_raw(), destination.uid()].contains(&link.uid()) {
+        return Err(Errno::EACCES.into());
+    }
+    Ok(())
+}
+
+/// Creates a temporary file in the same folder, which is deleted when it is dropped.
+fn temporary_file(path: &Path) -> io::Result<NamedTempFile> {
+    let folder = path.parent().unwrap_or(Path::new("/"));
+    // The process's umask applies, as for any new file.
+    let make = |path: &Path| File::options().write(true).create_new(true).mode(0o666).open(path);
+    tempfile::Builder::new().prefix(".dlock-report-").make_in(folder, make)
+}
+
+/// Opens an inherited descriptor before the run, because stdout is another file at its end.
+fn open_descriptor(folder: &Path, name: &OsStr) -> io::Result<File> {
+    let ours = folder == Path::new(&format!("/proc/{}/fd", process::id()));
+    match name.to_str().filter(|_| ours) {
+        Some("1") => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+        Some("2") => io::stderr().as_fd().try_clone_to_owned().map(File::from),
+        _ => append_options().open(folder.join(name)),
+    }
+}
+
+/// Returns options that append to an existing file.
+///
+/// Opening a pipe without a reader fails, and a terminal does not become the controlling terminal.
+fn append_options() -> fs::OpenOptions {
+    let mut options = File::options();
+    options.append(true).custom_flags(O_NONBLOCK | O_NOCTTY);
+    options
+}

@@ -1,0 +1,8 @@
+//! Selects keys, reads their records, and describes them to people and programs.
+
+pub(super) mod follow;
+pub(super) mod job_state;
+pub(super) mod json;
+pub(super) mod key_filter;
+pub(super) mod messages;
+pub(super) mod paused_keys;

@@ -1,0 +1,10 @@
+//! What dlock needs from the operating system: time, processes, signals, streams and files.
+
+pub mod clock;
+pub(crate) mod mutex;
+pub mod process;
+pub mod signal;
+pub mod stdio;
+pub mod sys;
+pub(crate) mod timer;
+pub mod user_file;

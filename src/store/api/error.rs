@@ -1,0 +1,91 @@
+//! The errors of stores.
+
+use std::fmt;
+
+#[cfg(feature = "remote")]
+use crate::model::{Key, RecordError};
+
+/// How much of a server's message is shown, in characters.
+#[cfg(feature = "remote")]
+const MAX_MESSAGE: usize = 200;
+
+/// The kind of an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The store cannot be reached. A retry may help.
+    Unreachable,
+    /// The store answers, but other clients changed the data first, again and again. A retry helps.
+    Contended,
+    /// The store answers, but has no connection left for another client. A retry helps once others have disconnected.
+    Crowded,
+    /// Another client blocks the store.
+    Stuck,
+    /// The store refused the request.
+    Refused,
+    /// The store is not prepared for locks; see [`set_up`](crate::store::Store::set_up).
+    Unprepared,
+    /// The store or its data cannot be used, or is from a newer version of dlock.
+    Unfit,
+    /// The lock directory or a file in it is not safe to use.
+    Untrusted,
+    /// The operating system reported an error.
+    Os,
+}
+
+/// The error of a store that did not do what it was asked for.
+#[derive(Clone, Debug)]
+pub struct StoreError {
+    /// The kind of error.
+    pub trouble: ErrorKind,
+    /// Whether the store may have done what it was asked for, although there was no answer.
+    pub maybe_done: bool,
+    /// Whether a server refused the credentials or a permission, even if that is not why the request failed.
+    pub refused: bool,
+    /// The message. It ends with the cause.
+    pub words: String,
+}
+
+impl StoreError {
+    /// Creates an error with a message. The store may have done what it was asked for.
+    pub fn new(trouble: ErrorKind, words: impl fmt::Display) -> Self {
+        Self { trouble, maybe_done: true, refused: trouble == ErrorKind::Refused, words: words.to_string() }
+    }
+
+    /// Returns whether a retry may help.
+    #[must_use]
+    pub const fn is_temporary(&self) -> bool {
+        matches!(self.trouble, ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded)
+    }
+
+    /// Returns the same error, with the knowledge that the store has done nothing.
+    #[must_use]
+    pub fn before_anything(self) -> Self {
+        Self { maybe_done: false, ..self }
+    }
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.words)
+    }
+}
+
+impl std::error::Error for StoreError {}
+
+/// Returns a server's message on one line, cut to a readable length.
+#[cfg(feature = "remote")]
+pub(in crate::store) fn shown(words: &str) -> String {
+    let clean = words.chars().map(|c| if c.is_control() { ' ' } else { c });
+    clean.take(MAX_MESSAGE).collect::<String>().trim_end().to_owned()
+}
+
+/// Returns why the bytes at `place` are not the record of a key. `place` follows the key in the message.
+#[cfg(feature = "remote")]
+pub(in crate::store) fn no_record(key: &Key, place: &str, why: &RecordError) -> String {
+    match why {
+        RecordError::Newer(layout) => {
+            format!("the record of '{key}' was written by a newer version of dlock (layout {layout}); use that one")
+        }
+        RecordError::Corrupt(why) => format!("the record of '{key}'{place} is not a valid dlock record: {why}"),
+    }
+}

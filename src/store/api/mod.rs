@@ -1,0 +1,10 @@
+//! What a store offers to the rest of dlock, and what a backend has to provide.
+
+pub(super) mod doctor;
+pub(super) mod error;
+pub(super) mod finding_id;
+pub(super) mod listing;
+pub(super) mod observer;
+pub(super) mod record_backend;
+pub(super) mod record_store;
+pub(super) mod store;

@@ -1,0 +1,350 @@
+//! A connection to a member of the cluster, by gRPC or by the member's JSON gateway.
+//!
+//! A member handles gRPC in a third of the time. The gateway also works behind a proxy that only speaks HTTP/1.1. Each
+//! exchange has a deadline. A connection that has missed one is not used again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::api::{Refusal, Request, Streamed};
+use super::auth::Login;
+use super::gateway::Gateway;
+use super::grpc::Grpc;
+use crate::clock::BootInstant;
+use crate::store::etcd::error::{RequestError, ServerError, refusal_in_stream};
+use crate::store::net::credentials::Credentials;
+use crate::store::net::pool::PooledConnection;
+use crate::store::net::socket::Endpoint;
+use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
+use crate::store::net::tls;
+
+/// The number of logins for one request. A token with a short lifetime may expire again before a busy server checks it.
+const MAX_LOGINS: u32 = 3;
+
+/// How many times in a row a server may refuse to begin with any of the requests.
+const MAX_REFUSALS: u32 = 3;
+
+/// The largest body of an answer in bytes: the records of many keys, or one batch of changes.
+pub(in crate::store) const MAX_BODY: usize = 128 << 20;
+
+/// What to ask for to get an answer with a date. It needs no login.
+pub(in crate::store) const DATE_PATH: &str = "/version";
+
+/// How long to wait for the time of a member that has answered a request.
+const DATE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the second connection to a member may take after the first. Without it, dlock asks for the time later.
+const SECOND_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) enum Protocol {
+    /// gRPC, if the member speaks it.
+    Grpc {
+        /// Whether to ask for the time as well.
+        asks_time: bool,
+    },
+    /// The JSON gateway.
+    Gateway,
+}
+
+/// A connection to one member.
+pub(in crate::store) struct Connection {
+    /// The member.
+    pub(in crate::store) server: Endpoint,
+    credentials: Arc<Credentials<Login>>,
+    protocol: Protocol,
+    transport: Box<dyn Transport + Send>,
+    /// Whether an answer is outstanding.
+    broken: bool,
+    /// The date of the last answer, and when its request was sent.
+    date: Option<(String, BootInstant)>,
+    /// A second connection, on which the member was asked for the time. Answers of gRPC have no date.
+    clock: Option<(Gateway, BootInstant)>,
+}
+
+/// A protocol to exchange requests with a member.
+pub(in crate::store) trait Transport {
+    /// Waits until the server has named its limits, if the protocol has any.
+    fn await_settings(&mut self, _until: BootInstant) -> Result<(), RequestError> {
+        Ok(())
+    }
+
+    /// Sends the first requests in one go, and returns their answers.
+    ///
+    /// An answer is `None` if the request has had no effect and is to be sent again. So are the requests after the last answer.
+    fn exchange(
+        &mut self,
+        requests: &[&Request],
+        token: Option<&str>,
+        until: BootInstant,
+    ) -> Result<Vec<Option<Reply>>, RequestError>;
+
+    /// Starts watches. The connection cannot be used for anything else after that.
+    ///
+    /// Returns `false` if the server has not begun with the request.
+    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError>;
+
+    /// Returns the next message of the watches, or `None` if there is none before `until`.
+    fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError>;
+
+    /// Returns whether the connection is open, and no unexpected data has arrived.
+    fn is_usable(&mut self) -> bool;
+
+    /// Returns whether the server has said that it takes no more requests on this connection.
+    fn is_closing(&self) -> bool;
+
+    /// Sends a request whose answer has a date, if the server also serves plain HTTP on this connection.
+    fn request_date(&mut self, until: BootInstant) -> Result<(), RequestError>;
+
+    /// Takes the date of the last answer.
+    fn take_date(&mut self) -> Option<String>;
+
+    fn stream(&mut self) -> &mut Stream;
+}
+
+/// The answer to a request, or the server's refusal.
+pub(in crate::store) type Reply = Result<Answer, Refusal>;
+
+/// An answer in JSON.
+pub(in crate::store) enum Answer {
+    Text(Vec<u8>),
+    Parsed(Value),
+}
+
+impl Connection {
+    /// Connects to `server`.
+    pub(in crate::store) fn open(
+        server: &Endpoint,
+        credentials: Arc<Credentials<Login>>,
+        protocol: Protocol,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let Credentials { access: login, tls: config } = &*credentials;
+        let asks_time = protocol == Protocol::Grpc { asks_time: true } && login.tls.is_none();
+        let (socket, second) = server.connect_twice(asks_time, until)?;
+        let socket = DeadlineSocket::over(socket, until);
+        let mut speaks_grpc = protocol != Protocol::Gateway;
+        let stream = match (server, &login.tls) {
+            (Endpoint::Tcp(host, _), Some(files)) => {
+                let names: &[&[u8]] = if speaks_grpc { &[b"h2", b"http/1.1"] } else { &[] };
+                let session = config.session_for(host, names, || tls::read(files)).map_err(RequestError::Config)?;
+                let stream =
+                    tls::secured(socket, session).map_err(RequestError::from).map_err(RequestError::in_handshake)?;
+                speaks_grpc &= stream.protocol() == Some(b"h2");
+                stream
+            }
+            _ => Stream::Plain(socket),
+        };
+        let buffered = BufferedStream::over(stream);
+        let transport: Box<dyn Transport + Send> = if speaks_grpc {
+            Box::new(Grpc::over(buffered, server.to_string(), login.tls.is_some()))
+        } else {
+            Box::new(Gateway::over(buffered, server.to_string()))
+        };
+        let clock = second.and_then(|second| {
+            let sent = BootInstant::now();
+            let soon = sent.after(SECOND_TIMEOUT);
+            let stream = Stream::Plain(DeadlineSocket::over(second, soon));
+            let mut clock = Gateway::over(BufferedStream::over(stream), server.to_string());
+            clock.ask_date(soon).ok().map(|()| (clock, sent))
+        });
+        let protocol = if speaks_grpc { Protocol::Grpc { asks_time: false } } else { Protocol::Gateway };
+        Ok(Self { server: server.clone(), credentials, protocol, transport, broken: false, date: None, clock })
+    }
+
+    pub(in crate::store) fn login(&self) -> &Login {
+        &self.credentials.access
+    }
+
+    /// Connects again if the server takes no more requests, or if it `has_refused` all of the last ones.
+    ///
+    /// nginx may refuse the requests that come before the client has acknowledged its settings, and then end the connection.
+    fn reopen_if_needed(&mut self, has_refused: bool, until: BootInstant) -> Result<(), RequestError> {
+        if has_refused || self.transport.is_closing() {
+            self.transport = Self::open(&self.server, Arc::clone(&self.credentials), self.protocol, until)?.transport;
+            self.transport.await_settings(until)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request and returns the answer.
+    pub(in crate::store) fn request<T: DeserializeOwned>(
+        &mut self,
+        request: &Request,
+        until: BootInstant,
+    ) -> Result<T, RequestError> {
+        let answer = self.request_all(std::slice::from_ref(request), until)?.pop();
+        parse(answer.ok_or(RequestError::Protocol)?)
+    }
+
+    /// Sends a request that is answered with a stream, and returns its first message.
+    pub(in crate::store) fn request_stream<T: DeserializeOwned>(
+        &mut self,
+        request: &Request,
+        until: BootInstant,
+    ) -> Result<T, RequestError> {
+        first_message(self.request(request, until)?)
+    }
+
+    /// Sends requests in one go, and returns the answer to each.
+    ///
+    /// If the server rejects the token of any request, this logs in and sends all of them again.
+    pub(in crate::store) fn request_all(
+        &mut self,
+        requests: &[Request],
+        until: BootInstant,
+    ) -> Result<Vec<Reply>, RequestError> {
+        let mut token = self.log_in_once(until)?;
+        let mut logins = 0;
+        loop {
+            let answers = self.exchange(requests, token.as_deref(), until)?;
+            let is_rejected = |answer: &Reply| answer.as_ref().is_err_and(Refusal::is_invalid_token);
+            if logins == MAX_LOGINS || !answers.iter().any(is_rejected) {
+                return Ok(answers);
+            }
+            logins += 1;
+            token = self.renew_token(token.as_deref(), until)?;
+            // A client certificate is a login that needs no token.
+            let is_outdated = |answer: &Reply| answer.as_ref().is_err_and(Refusal::is_outdated_login);
+            if token.is_none() && !answers.iter().any(is_outdated) {
+                return Ok(answers);
+            }
+        }
+    }
+
+    /// Sends requests with this token, and reads the answer to each.
+    ///
+    /// Requests that the server has not begun with are sent again, and no others.
+    pub(in crate::store) fn exchange(
+        &mut self,
+        requests: &[Request],
+        token: Option<&str>,
+        until: BootInstant,
+    ) -> Result<Vec<Reply>, RequestError> {
+        let sent = BootInstant::now();
+        self.broken = true;
+        let mut answers: Vec<Option<Reply>> = requests.iter().map(|_| None).collect();
+        let mut refusals = 0;
+        while answers.iter().any(Option::is_none) {
+            let is_untouched = answers.iter().all(Option::is_none);
+            let unsent = |failure: RequestError| if is_untouched { failure.unchanged() } else { failure };
+            if refusals == MAX_REFUSALS {
+                return Err(unsent(ServerError::NotAccepted.into()));
+            }
+            self.reopen_if_needed(refusals > 0, until).map_err(unsent)?;
+            let (open, places): (Vec<_>, Vec<_>) =
+                requests.iter().zip(&mut answers).filter(|(_, answer)| answer.is_none()).unzip();
+            let new = self.transport.exchange(&open, token.filter(|token| !token.is_empty()), until)?;
+            refusals = if new.iter().any(Option::is_some) { 0 } else { refusals + 1 };
+            places.into_iter().zip(new).for_each(|(place, answer)| *place = answer);
+        }
+        self.broken = false;
+        self.date = self.transport.take_date().map(|date| (date, sent)).or(self.date.take());
+        Ok(answers.into_iter().flatten().collect())
+    }
+
+    /// Starts watches. The connection cannot be used for anything else after that.
+    pub(in crate::store) fn watch(
+        mut self,
+        creations: &[Value],
+        until: BootInstant,
+    ) -> Result<WatchConnection, RequestError> {
+        let token = self.log_in_once(until)?;
+        for refusals in 0..MAX_REFUSALS {
+            self.reopen_if_needed(refusals > 0, until)?;
+            if self.transport.watch(creations, token.as_deref().filter(|token| !token.is_empty()), until)? {
+                return Ok(WatchConnection(self));
+            }
+        }
+        Err(ServerError::NotAccepted.into())
+    }
+
+    /// Returns whether the member has sent a date, or was asked for one.
+    pub(in crate::store) fn has_date(&self) -> bool {
+        self.clock.is_some() || self.date.is_some()
+    }
+
+    /// Takes the last date that the member has sent, and the instant before the request for it.
+    pub(in crate::store) fn take_date(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
+        match self.clock.take() {
+            Some((mut clock, sent)) => Some((clock.read_date(date_deadline(until))?, sent)),
+            None => self.date.take(),
+        }
+    }
+
+    /// Asks the member for the date. Returns it with the instant before the request.
+    pub(in crate::store) fn ask_date(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
+        // With TLS, a member serves HTTP on the connections for gRPC, too. That saves a handshake.
+        if self.login().tls.is_some()
+            && let Some(date) = self.ask_date_here(date_deadline(until))
+        {
+            return Some(date);
+        }
+        let until = date_deadline(until);
+        Self::open(&self.server, Arc::clone(&self.credentials), Protocol::Gateway, until).ok()?.ask_date_here(until)
+    }
+
+    fn ask_date_here(&mut self, until: BootInstant) -> Option<(String, BootInstant)> {
+        let sent = BootInstant::now();
+        self.transport.request_date(until).ok()?;
+        Some((self.transport.take_date()?, sent))
+    }
+
+    /// Returns whether others on the network could read the traffic.
+    pub(in crate::store) fn is_exposed(&mut self) -> bool {
+        self.transport.stream().can_be_read()
+    }
+}
+
+impl PooledConnection for Connection {
+    fn is_usable(&mut self) -> bool {
+        !self.broken && self.transport.is_usable()
+    }
+}
+
+/// A connection on which a member reports changes.
+pub(in crate::store) struct WatchConnection(Connection);
+
+impl WatchConnection {
+    /// Returns the member that reports the changes.
+    pub(in crate::store) fn server(&self) -> &Endpoint {
+        &self.0.server
+    }
+
+    /// Returns the next message, or `None` if there is none before `until`.
+    pub(in crate::store) fn next<T: DeserializeOwned>(
+        &mut self,
+        until: BootInstant,
+    ) -> Result<Option<T>, RequestError> {
+        // With a deadline that has passed, not even buffered data would be read.
+        let at_least = BootInstant::now().after(Duration::from_millis(1));
+        let message = self.0.transport.next_message(until.max(at_least))?;
+        message.map(|message| first_message(parse(Ok(message))?)).transpose()
+    }
+}
+
+/// Returns until when to wait for a date. That leaves time for the operation that has to end at `until`.
+fn date_deadline(until: BootInstant) -> BootInstant {
+    BootInstant::now().after(DATE_TIMEOUT.min(until.left() / 2))
+}
+
+/// Parses an answer.
+pub(in crate::store) fn parse<T: DeserializeOwned>(answer: Reply) -> Result<T, RequestError> {
+    let parsed = match answer? {
+        Answer::Text(text) => serde_json::from_slice(&text),
+        Answer::Parsed(value) => serde_json::from_value(value),
+    };
+    parsed.map_err(|_| RequestError::Protocol)
+}
+
+fn first_message<T>(streamed: Streamed<T>) -> Result<T, RequestError> {
+    match (streamed.result, streamed.error) {
+        (Some(result), _) => Ok(result),
+        (None, Some(error)) => Err(refusal_in_stream(&error).into()),
+        (None, None) => Err(RequestError::Protocol),
+    }
+}

@@ -1,0 +1,183 @@
+//! Connects to a server with TLS and a login (MySQL, "Connection Phase").
+
+use super::connection::{Connection, OK};
+use super::login_method::{Channel, Login, Method};
+use super::packet::{ERROR, Fields, push_with_length};
+use super::session;
+use crate::clock::BootInstant;
+use crate::store::mysql::address::{Access, Address, SslMode};
+use crate::store::mysql::error::RequestError;
+use crate::store::net::socket::Endpoint;
+use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
+use crate::store::net::tls::{self, TlsConfig};
+
+/// The version of the protocol that all supported servers speak.
+const PROTOCOL_VERSION: u8 = 10;
+
+/// The features of the protocol that dlock uses: long passwords, affected rows are those found, a database, protocol 4.1, transactions,
+/// 20-byte challenges, several statements and results, login methods, attributes, and long answers to a challenge.
+const FEATURES: u32 =
+    1 | 1 << 1 | 1 << 3 | 1 << 9 | 1 << 13 | 1 << 15 | 1 << 16 | 1 << 17 | 1 << 19 | ATTRIBUTES | 1 << 21;
+const ATTRIBUTES: u32 = 1 << 20;
+const TLS: u32 = 1 << 11;
+
+/// The longest packet that the server may send.
+const MAX_PACKET: u32 = 1 << 30;
+
+/// `utf8mb4_general_ci`, which all servers know.
+const CHARACTERS: u8 = 45;
+
+/// The first byte of a packet that asks for another login method, and of one with a message of the method.
+const OTHER_METHOD: u8 = 0xfe;
+const METHOD_DATA: u8 = 1;
+
+/// What the server says first.
+struct Greeting {
+    features: u32,
+    challenge: Vec<u8>,
+    method: String,
+}
+
+/// Connects to a server, logs in, and prepares the session.
+pub(in crate::store) fn connect(
+    server: &Endpoint,
+    address: &Address,
+    config: &TlsConfig,
+    until: BootInstant,
+) -> Result<Connection, RequestError> {
+    let socket = DeadlineSocket::over(server.connect(until)?, until);
+    let mut connection = Connection::over(server, Stream::Plain(socket));
+    let greeting = read_greeting(&mut connection, until)?;
+    let channel = match (server, address.mode) {
+        // A connection over a socket does not leave this machine.
+        (Endpoint::Unix(_), _) => Channel::UnixSocket,
+        (_, SslMode::Disabled) => Channel::Plain,
+        (_, SslMode::Preferred) if greeting.features & TLS == 0 => Channel::Plain,
+        _ if greeting.features & TLS == 0 => return Err(RequestError::NoTls),
+        (Endpoint::Tcp(host, _), mode) => {
+            let session = config.session(host, || address.tls_config()).map_err(RequestError::Config)?;
+            connection.write_packet(&head(greeting.shared_features() | TLS), until)?;
+            connection = start_tls(connection, session)?;
+            if matches!(mode, SslMode::VerifyCa | SslMode::VerifyIdentity) {
+                Channel::Verified
+            } else {
+                Channel::Encrypted
+            }
+        }
+    };
+    log_in(&mut connection, &address.access, greeting, channel, until)?;
+    session::prepare(&mut connection, until)?;
+    Ok(connection)
+}
+
+impl Greeting {
+    /// Returns the features that dlock asks this server for, besides TLS.
+    const fn shared_features(&self) -> u32 {
+        FEATURES & (self.features | !ATTRIBUTES)
+    }
+}
+
+fn read_greeting(connection: &mut Connection, until: BootInstant) -> Result<Greeting, RequestError> {
+    let packet = connection.read_packet(until)?;
+    let mut fields = Fields(&packet);
+    match fields.take(1)?[0] {
+        ERROR => return Err(fields.error()?.into()),
+        PROTOCOL_VERSION => {}
+        _ => return Err(RequestError::Protocol),
+    }
+    // The version of the server.
+    fields.until_zero();
+    connection.session = fields.number(4)?;
+    let mut challenge = fields.take(8)?.to_vec();
+    fields.take(1)?;
+    let low = fields.number(2)?;
+    fields.take(3)?;
+    let features = u32::try_from(fields.number(2)? << 16 | low).map_err(|_| RequestError::Protocol)?;
+    // The length of the challenge, and reserved bytes.
+    fields.take(11)?;
+    challenge.extend(fields.take(12)?);
+    fields.take(1)?;
+    Ok(Greeting { features, challenge, method: String::from_utf8_lossy(fields.until_zero()).into_owned() })
+}
+
+/// Returns the first part of the answer to the greeting, which is all that a server gets before TLS.
+fn head(features: u32) -> Vec<u8> {
+    [&features.to_le_bytes()[..], &MAX_PACKET.to_le_bytes(), &[CHARACTERS], &[0; 23]].concat()
+}
+
+/// Replaces the plain stream of a connection by one with TLS.
+fn start_tls(mut connection: Connection, session: rustls::ClientConnection) -> Result<Connection, RequestError> {
+    // Unencrypted data must not be taken for data from inside TLS.
+    if !connection.buffered.unused().is_empty() {
+        return Err(RequestError::Protocol);
+    }
+    let wire = connection.buffered.stream.wire();
+    let plain = DeadlineSocket::over(wire.socket.try_clone()?, wire.until);
+    connection.buffered = BufferedStream::over(tls::secured(plain, session)?);
+    Ok(connection)
+}
+
+fn log_in(
+    connection: &mut Connection,
+    access: &Access,
+    greeting: Greeting,
+    channel: Channel,
+    until: BootInstant,
+) -> Result<(), RequestError> {
+    let has_tls = matches!(channel, Channel::Encrypted | Channel::Verified);
+    let features = greeting.shared_features() | if has_tls { TLS } else { 0 };
+    // If the server wants another method for this user, it says so.
+    let method = if greeting.method == Method::CachingSha2.name() { Method::CachingSha2 } else { Method::Native };
+    let mut login =
+        Login { method, channel, password: access.password.expose().as_bytes(), challenge: greeting.challenge };
+    connection.write_packet(&login_request(access, &login, features)?, until)?;
+    loop {
+        let packet = connection.read_packet(until)?;
+        let (kind, rest) = packet.split_first().ok_or(RequestError::Protocol)?;
+        let mut fields = Fields(rest);
+        let answer = match *kind {
+            OK => {
+                connection.complete_login();
+                return Ok(());
+            }
+            ERROR => return Err(fields.error()?.into()),
+            OTHER_METHOD => Method::named(&String::from_utf8_lossy(fields.until_zero())).and_then(|method| {
+                (login.method, login.challenge) = (method, fields.0.to_vec());
+                login.first_answer().map(Some)
+            }),
+            METHOD_DATA => login.next_answer(rest),
+            _ => return Err(RequestError::Protocol),
+        };
+        match answer {
+            Ok(Some(answer)) => connection.write_packet(&answer, until)?,
+            Ok(None) => {}
+            Err(failure) => {
+                // After 100 abandoned logins, a server blocks the host for all programs (`max_connect_errors`). A refused
+                // login does not count. The error that ends this one is known already.
+                let _ = connection.write_packet(&[0], until).and_then(|()| connection.read_packet(until));
+                return Err(failure);
+            }
+        }
+    }
+}
+
+/// Returns the answer to the greeting.
+fn login_request(access: &Access, login: &Login, features: u32) -> Result<Vec<u8>, RequestError> {
+    let mut request = head(features);
+    request.extend(access.user.as_bytes());
+    request.push(0);
+    push_with_length(&mut request, &login.first_answer()?);
+    for text in [&*access.database, login.method.name()] {
+        request.extend(text.as_bytes());
+        request.push(0);
+    }
+    if features & ATTRIBUTES != 0 {
+        // `performance_schema.session_connect_attrs` shows it.
+        let mut attributes = Vec::new();
+        for text in ["program_name", "dlock"] {
+            push_with_length(&mut attributes, text.as_bytes());
+        }
+        push_with_length(&mut request, &attributes);
+    }
+    Ok(request)
+}

@@ -1,0 +1,283 @@
+//! A connection to a MySQL or MariaDB server, with statements as text (MySQL, "Command Phase").
+//!
+//! Every operation has a deadline. Several statements take one round trip.
+
+use std::time::Duration;
+
+use super::packet::{ERROR, Fields};
+use crate::clock::BootInstant;
+use crate::store::mysql::error::RequestError;
+use crate::store::mysql::schema::{USUAL_TIMEOUT, open_gate};
+use crate::store::net::pool::PooledConnection;
+use crate::store::net::socket::Endpoint;
+use crate::store::net::stream::{BufferedStream, Stream};
+
+/// The maximum size of the data of a packet. Longer data continues in the next packet.
+const MAX_PACKET: usize = 0xff_ffff;
+
+/// The maximum size of one answer, in bytes. A record with 10,000 waiters has some 4 MiB.
+const MAX_ANSWER: usize = 64 << 20;
+
+/// The time limit for the last message on a connection. Only a full socket takes any time.
+const LAST_WORDS: Duration = Duration::from_millis(50);
+
+/// The channel of the sessions that keep a presence. A holder watches its lease over another one.
+pub(in crate::store) const PRESENCE: &str = "presence";
+
+/// The commands `COM_QUIT` and `COM_QUERY`.
+const QUIT: u8 = 1;
+const QUERY: u8 = 3;
+
+/// The flags of `SERVER_STATUS_flags_enum`.
+const IN_TRANSACTION: u64 = 1;
+const MORE_RESULTS: u64 = 8;
+
+/// The first byte of a packet without a result set, and of one that ends a list.
+pub(in crate::store) const OK: u8 = 0;
+const END: u8 = 0xfe;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The login is not complete, or an answer is outstanding.
+    Unusable,
+    Idle,
+    InTransaction,
+}
+
+/// A connection to a server.
+pub(in crate::store) struct Connection {
+    pub(in crate::store) server: Endpoint,
+    pub(in crate::store) buffered: BufferedStream,
+    /// The number of the next packet. It restarts with each command.
+    sequence: u8,
+    state: State,
+    /// The gate that this session may have closed in its last transaction; see [`crate::store::mysql::schema::Statements::lock`].
+    pub(in crate::store) gate: Option<String>,
+    /// Whether this session keeps the presence of a client; see [`crate::store::mysql::presence`].
+    pub(in crate::store) is_present: bool,
+    /// The id of the session, as the server or a proxy reported it before the login.
+    pub(in crate::store) session: u64,
+    /// Whether the server took writes when the session began.
+    pub(in crate::store) took_writes: bool,
+    /// Whether the server is a node of a Galera cluster.
+    pub(in crate::store) is_galera: bool,
+}
+
+/// The result of a statement: its rows as text, or the number of rows that it has changed.
+#[derive(Debug, Default)]
+pub(in crate::store) struct QueryResult {
+    pub(in crate::store) rows: Vec<Vec<Option<String>>>,
+    pub(in crate::store) changed: usize,
+}
+
+impl QueryResult {
+    /// Returns a value of the first row.
+    pub(in crate::store) fn value(&self, column: usize) -> Option<&str> {
+        self.rows.first()?.get(column)?.as_deref()
+    }
+
+    /// Returns a number of the first row.
+    pub(in crate::store) fn number(&self, column: usize) -> Option<u64> {
+        self.value(column)?.parse().ok()
+    }
+
+    /// Returns the first two values of each row.
+    pub(in crate::store) fn into_pairs(self) -> impl Iterator<Item = (String, String)> {
+        self.rows.into_iter().filter_map(|row| {
+            let mut cells = row.into_iter().flatten();
+            Some((cells.next()?, cells.next()?))
+        })
+    }
+}
+
+impl Connection {
+    /// Returns a connection over this stream, before the login.
+    pub(in crate::store) fn over(server: &Endpoint, stream: Stream) -> Self {
+        let buffered = BufferedStream::over(stream);
+        Self {
+            server: server.clone(),
+            buffered,
+            sequence: 0,
+            state: State::Unusable,
+            gate: None,
+            is_present: false,
+            session: 0,
+            took_writes: false,
+            is_galera: false,
+        }
+    }
+
+    /// Executes statements in one round trip, and returns the result of each.
+    ///
+    /// If the server refuses one, it does not execute the following ones.
+    pub(in crate::store) fn execute(
+        &mut self,
+        statements: &[String],
+        until: BootInstant,
+    ) -> Result<Vec<QueryResult>, RequestError> {
+        match self.execute_some(statements, until)? {
+            (results, None) if results.len() == statements.len() => Ok(results),
+            (_, Some(failure)) => Err(failure),
+            (_, None) => Err(RequestError::Protocol),
+        }
+    }
+
+    /// Executes statements until the server refuses one. Returns the results before that, and the error.
+    pub(in crate::store) fn execute_some(
+        &mut self,
+        statements: &[String],
+        until: BootInstant,
+    ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
+        // An error does not report whether a transaction is open, but every result before it does.
+        let mut state = std::mem::replace(&mut self.state, State::Unusable);
+        self.sequence = 0;
+        self.write_packet(&[&[QUERY], statements.join("; ").as_bytes()].concat(), until)?;
+        let mut results = Vec::with_capacity(statements.len());
+        loop {
+            match self.read_result(until) {
+                Ok((result, status)) => {
+                    results.push(result);
+                    state = if status & IN_TRANSACTION == 0 { State::Idle } else { State::InTransaction };
+                    if status & MORE_RESULTS == 0 {
+                        self.state = state;
+                        return Ok((results, None));
+                    }
+                }
+                Err(failure @ RequestError::Server(_)) => {
+                    self.state = state;
+                    return Ok((results, Some(failure)));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Reads the result of a statement, and the status of the server after it.
+    fn read_result(&mut self, until: BootInstant) -> Result<(QueryResult, u64), RequestError> {
+        let packet = self.read_packet(until)?;
+        let mut fields = Fields(&packet);
+        match packet.first() {
+            Some(&ERROR) => return Err(Fields(&packet[1..]).error()?.into()),
+            Some(&OK) => {
+                fields.take(1)?;
+                let changed = fields.length()?.unwrap_or_default();
+                fields.length()?;
+                return Ok((QueryResult { rows: Vec::new(), changed }, fields.number(2)?));
+            }
+            _ => {}
+        }
+        let columns = fields.length()?.ok_or(RequestError::Protocol)?;
+        for _ in 0..columns {
+            self.read_packet(until)?;
+        }
+        // The end of the list of columns.
+        self.read_packet(until)?;
+        let (mut rows, mut size) = (Vec::new(), 0);
+        loop {
+            let packet = self.read_packet(until)?;
+            let mut fields = Fields(&packet);
+            match packet.first() {
+                Some(&ERROR) => return Err(Fields(&packet[1..]).error()?.into()),
+                Some(&END) if packet.len() < 9 => {
+                    fields.take(3)?;
+                    return Ok((QueryResult { rows, changed: 0 }, fields.number(2)?));
+                }
+                _ => {}
+            }
+            size += packet.len();
+            if size > MAX_ANSWER {
+                return Err(RequestError::Protocol);
+            }
+            rows.push((0..columns).map(|_| fields.text()).collect::<Result<_, _>>()?);
+        }
+    }
+
+    /// Reads the next packet, with its continuations.
+    pub(in crate::store) fn read_packet(&mut self, until: BootInstant) -> Result<Vec<u8>, RequestError> {
+        let mut data = Vec::new();
+        loop {
+            self.buffered.fill_to(4, until)?;
+            let mut head = Fields(self.buffered.unused());
+            let length = usize::try_from(head.number(3)?).map_err(|_| RequestError::Protocol)?;
+            if head.number(1)? != u64::from(self.sequence) || data.len() + length > MAX_ANSWER {
+                return Err(RequestError::Protocol);
+            }
+            self.sequence = self.sequence.wrapping_add(1);
+            self.buffered.advance(4);
+            self.buffered.fill_to(length, until)?;
+            data.extend_from_slice(&self.buffered.unused()[..length]);
+            self.buffered.advance(length);
+            if length < MAX_PACKET {
+                return Ok(data);
+            }
+        }
+    }
+
+    /// Writes a packet, with continuations if it is long.
+    pub(in crate::store) fn write_packet(&mut self, data: &[u8], until: BootInstant) -> Result<(), RequestError> {
+        let mut bytes = Vec::with_capacity(data.len() + 4);
+        let mut rest = Some(data);
+        while let Some(data) = rest {
+            let (part, more) = data.split_at(data.len().min(MAX_PACKET));
+            bytes.extend(part.len().to_le_bytes().into_iter().take(3));
+            bytes.push(self.sequence);
+            bytes.extend(part);
+            self.sequence = self.sequence.wrapping_add(1);
+            // Data that ends with a full packet is followed by an empty one.
+            rest = Some(more).filter(|_| part.len() == MAX_PACKET);
+        }
+        Ok(self.buffered.write(&bytes, until)?)
+    }
+
+    /// Marks the connection as ready for statements.
+    pub(in crate::store) fn complete_login(&mut self) {
+        self.state = State::Idle;
+    }
+
+    /// Returns whether this is the id of the session, as a statement reported it. If not, a proxy has several sessions.
+    pub(in crate::store) fn is_session(&self, id: Option<u64>) -> bool {
+        // Before the login, the server reports only the last 32 bits.
+        id.is_some_and(|id| id & u64::from(u32::MAX) == self.session)
+    }
+
+    /// Returns whether the server has ended the session since its last answer.
+    pub(in crate::store) fn has_ended(&mut self) -> bool {
+        !self.buffered.unused().is_empty() || self.buffered.stream.wire().is_readable(Duration::ZERO)
+    }
+
+    /// Rolls back a transaction that was not committed. Returns whether the connection can be used again.
+    pub(in crate::store) fn roll_back(&mut self, until: BootInstant) -> bool {
+        let gate = self.gate.take();
+        if self.state == State::Unusable {
+            return false;
+        }
+        let mut statements = vec!["ROLLBACK".into(), USUAL_TIMEOUT.into()];
+        statements.extend(gate.iter().map(|gate| open_gate(gate)));
+        (self.state == State::Idle && gate.is_none()) || self.execute(&statements, until).is_ok()
+    }
+}
+
+impl Drop for Connection {
+    /// Ends the session, which the server otherwise reports as aborted.
+    fn drop(&mut self) {
+        if self.state != State::Unusable {
+            self.sequence = 0;
+            // A full socket or a closed one leaves no way to do so.
+            let _ = self.write_packet(&[QUIT], BootInstant::now().after(LAST_WORDS));
+        }
+    }
+}
+
+impl PooledConnection for Connection {
+    fn is_usable(&mut self) -> bool {
+        self.state == State::Idle && !self.has_ended()
+    }
+
+    fn listens(&self) -> bool {
+        self.is_present
+    }
+
+    fn listens_to(&self, channel: &str) -> bool {
+        channel == PRESENCE && self.is_present
+    }
+}

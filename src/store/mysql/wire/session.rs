@@ -1,0 +1,54 @@
+//! Sets all state of a new session that dlock relies on, and finds out what kind of server it has reached.
+//!
+//! An administrator can change each default of a session, globally or with `init_connect`.
+
+use super::connection::{Connection, QueryResult};
+use crate::clock::BootInstant;
+use crate::store::mysql::error::RequestError;
+
+/// The settings that all supported servers have.
+const SETTINGS: [&str; 3] = [
+    "SET NAMES utf8mb4",
+    "SET SESSION autocommit = 1, completion_type = 0, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
+     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0",
+    "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE",
+];
+
+/// Reads two columns that are both off if the server takes writes. The readers of Aurora have only the second one on.
+pub(in crate::store) const READ_ONLY: &str = "@@global.read_only, @@global.innodb_read_only";
+
+/// Makes a member of Group Replication apply all that others have committed before it answers. It has no effect on other
+/// servers of MySQL, and MariaDB skips the comment.
+const GROUP_SETTINGS: &str = "SET SESSION autocommit = 1 /*!80014 , group_replication_consistency = 'BEFORE' */";
+
+/// Does the same for a node of Galera: before reads, updates, deletes and inserts.
+const GALERA_SETTINGS: &str = "SET SESSION wsrep_sync_wait = 7, wsrep_dirty_reads = 0";
+
+/// Prepares a session after its login.
+pub(in crate::store) fn prepare(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+    let mut statements: Vec<String> = SETTINGS.map(Into::into).into();
+    // The last two fail on a server that does not know their variables.
+    statements.extend([format!("SELECT {READ_ONLY}"), GROUP_SETTINGS.into(), "SELECT @@wsrep_on".into()]);
+    let (results, failure) = connection.execute_some(&statements, until)?;
+    if let Some(failure) = failure.filter(|failure| results.len() <= SETTINGS.len() || !failure.is_unknown_variable()) {
+        return Err(failure);
+    }
+    connection.took_writes = takes_writes(results.get(SETTINGS.len()).ok_or(RequestError::Protocol)?, 0);
+    if results.get(statements.len() - 1).is_some_and(|galera| !is_off(galera.value(0))) {
+        let results = connection.execute(&["SHOW STATUS LIKE 'wsrep_ready'".into(), GALERA_SETTINGS.into()], until)?;
+        // A node that has lost the majority is not ready.
+        connection.took_writes &= results.first().is_some_and(|ready| !is_off(ready.value(1)));
+        connection.is_galera = true;
+    }
+    Ok(())
+}
+
+/// Returns whether the server takes writes. `column` is the first one of [`READ_ONLY`].
+pub(in crate::store) fn takes_writes(result: &QueryResult, column: usize) -> bool {
+    is_off(result.value(column)) && is_off(result.value(column + 1))
+}
+
+fn is_off(value: Option<&str>) -> bool {
+    // MariaDB 12 reports `read_only` as a word.
+    matches!(value, Some("0" | "OFF"))
+}

@@ -1,0 +1,379 @@
+//! A connection to a PostgreSQL server, with statements and notifications.
+//!
+//! Every operation has a deadline. Statements have no names, so that a pooler may assign each transaction to another
+//! session.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::{self, Read as _, Write as _};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use fallible_iterator::FallibleIterator as _;
+use postgres_protocol::IsNull;
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+
+use super::auth;
+use super::backlog::Backlog;
+use super::hosts::Server;
+use crate::clock::BootInstant;
+use crate::store::net::credentials::Credentials;
+use crate::store::net::into_text;
+use crate::store::net::pool::PooledConnection;
+use crate::store::net::socket::Endpoint;
+use crate::store::net::stream::Stream;
+use crate::store::postgres::address::Address;
+use crate::store::postgres::error::{RequestError, ServerError, SqlError};
+
+/// The maximum size of one message, in bytes. A record with 10,000 waiters has some 4 MiB.
+const MAX_MESSAGE: usize = 64 << 20;
+
+/// The maximum size of all rows in one round trip, in bytes. The largest results are the records of very many keys.
+const MAX_ROUND_TRIP: usize = 512 << 20;
+
+/// The maximum number of queued notifications. A listener with so many has to read the records anyway.
+const MAX_NOTIFICATIONS: usize = 10_000;
+
+/// The time limit for the last message on a connection. Only a full socket takes any time.
+pub(in crate::store) const LAST_WORDS: Duration = Duration::from_millis(50);
+
+/// The status of a session without a transaction.
+const IDLE: u8 = b'I';
+
+/// The status of a connection before the login, and of one that cannot be used again.
+const UNUSABLE: u8 = 0;
+
+/// A connection to a server.
+pub(in crate::store) struct Connection {
+    pub(in crate::store) server: Endpoint,
+    pub(in crate::store) stream: Stream,
+    buffer: BytesMut,
+    /// The transaction status that the server last reported, or [`UNUSABLE`].
+    pub(in crate::store) state: u8,
+    /// The ID of the server process, as the server or a pooler reported it at login.
+    pub(in crate::store) process: i32,
+    /// Whether this process executes the statements, or `None` if that is not known yet.
+    is_direct: Option<bool>,
+    /// The channels on which the session listens.
+    pub(in crate::store) channels: BTreeSet<String>,
+    notifications: VecDeque<Notification>,
+}
+
+/// A notification (`NOTIFY`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::store) struct Notification {
+    pub(in crate::store) channel: String,
+    pub(in crate::store) payload: String,
+}
+
+/// A statement with its parameters as text.
+pub(in crate::store) struct Statement<'a> {
+    text: &'a str,
+    values: Vec<String>,
+}
+
+/// The result of a statement: its rows as text, and its command tag.
+#[derive(Debug, Default)]
+pub(in crate::store) struct QueryResult {
+    pub(in crate::store) rows: Vec<Vec<Option<String>>>,
+    pub(in crate::store) tag: String,
+}
+
+impl QueryResult {
+    /// Returns a value of the first row.
+    pub(in crate::store) fn value(&self, column: usize) -> Option<&str> {
+        self.rows.first()?.get(column)?.as_deref()
+    }
+
+    /// Returns the number of rows that the statement changed.
+    pub(in crate::store) fn changed(&self) -> u64 {
+        self.tag.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0)
+    }
+}
+
+/// Returns a statement without parameters.
+pub(in crate::store) fn plain(text: &str) -> Statement<'_> {
+    Statement { text, values: Vec::new() }
+}
+
+/// Returns a statement with the values of `$1`, `$2` and so on.
+pub(in crate::store) fn with<const N: usize>(text: &str, values: [String; N]) -> Statement<'_> {
+    Statement { text, values: values.into() }
+}
+
+impl Connection {
+    /// Connects to the first server that accepts the login and can grant locks.
+    pub(in crate::store) fn open(
+        credentials: &Credentials<Address>,
+        backlog: &Backlog,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let address = &credentials.access;
+        let mut best_error = None;
+        for (at, server) in address.hosts.iter().enumerate() {
+            // The servers share the time, so that a silent one leaves time for the others.
+            let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
+            let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
+            match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
+                Ok(connection) => return Ok(connection),
+                // A refused login says more than a standby or the absence of another server.
+                Err(failure) if best_error.is_none() || !failure.code().is_empty() => best_error = Some(failure),
+                Err(_) => {}
+            }
+        }
+        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+    }
+
+    fn open_at(
+        server: &Server,
+        credentials: &Credentials<Address>,
+        backlog: &Backlog,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let mut connection = auth::connect(server, credentials, backlog, until)?;
+        if credentials.access.primary {
+            let standby = connection.execute(&[plain("SELECT pg_is_in_recovery()")], until)?;
+            if standby.first().and_then(|result| result.value(0)) == Some("t") {
+                return Err(RequestError::Server(ServerError::Standby));
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Returns a connection over this stream, before the login.
+    pub(in crate::store) fn over(server: &Endpoint, stream: Stream) -> Self {
+        Self {
+            server: server.clone(),
+            stream,
+            buffer: BytesMut::new(),
+            state: UNUSABLE,
+            process: 0,
+            is_direct: None,
+            channels: BTreeSet::new(),
+            notifications: VecDeque::new(),
+        }
+    }
+
+    /// Executes statements in one round trip, and returns the result of each.
+    ///
+    /// If the server refuses one, it does not execute the following ones.
+    pub(in crate::store) fn execute(
+        &mut self,
+        statements: &[Statement],
+        until: BootInstant,
+    ) -> Result<Vec<QueryResult>, RequestError> {
+        self.send(statements, until)?;
+        let mut results = Vec::with_capacity(statements.len());
+        let mut current = QueryResult::default();
+        let mut error = None;
+        let mut size = 0;
+        loop {
+            match self.receive(until) {
+                Ok(Message::DataRow(row)) => {
+                    let bytes = row.buffer();
+                    size += bytes.len();
+                    if size > MAX_ROUND_TRIP {
+                        self.state = UNUSABLE;
+                        return Err(RequestError::Protocol);
+                    }
+                    let text =
+                        |range: Option<std::ops::Range<usize>>| range.map(|range| into_text(bytes[range].to_vec()));
+                    let cells = row.ranges().map(|range| Ok(text(range))).collect();
+                    current.rows.push(cells.map_err(|_| RequestError::Protocol)?);
+                }
+                Ok(Message::CommandComplete(body)) => {
+                    body.tag().map_err(|_| RequestError::Protocol)?.clone_into(&mut current.tag);
+                    results.push(std::mem::take(&mut current));
+                }
+                Ok(Message::EmptyQueryResponse) => results.push(std::mem::take(&mut current)),
+                Ok(Message::ErrorResponse(body)) => error = Some(SqlError::read(&body)),
+                Ok(Message::ReadyForQuery(body)) => {
+                    self.state = body.status();
+                    break;
+                }
+                Ok(_) => {}
+                // The server had replied to everything, or had refused a statement, before it closed the connection.
+                Err(_) if results.len() == statements.len() || error.is_some() => {
+                    self.state = UNUSABLE;
+                    break;
+                }
+                Err(failure) => {
+                    self.state = UNUSABLE;
+                    return Err(failure);
+                }
+            }
+        }
+        match error {
+            Some(error) if results.len() < statements.len() => Err(error.into()),
+            Some(_) => {
+                self.state = UNUSABLE;
+                Ok(results)
+            }
+            None if results.len() == statements.len() => Ok(results),
+            None => Err(RequestError::Protocol),
+        }
+    }
+
+    /// Returns whether the connection always has the same session.
+    ///
+    /// Behind a pooler, each transaction may get another one.
+    pub(in crate::store) fn is_direct(&mut self, until: BootInstant) -> Result<bool, RequestError> {
+        if self.is_direct.is_none() {
+            let results = self.execute(&[plain("SELECT pg_backend_pid()")], until)?;
+            self.set_backend_process(results.first().and_then(|result| result.value(0)));
+        }
+        Ok(self.is_direct == Some(true))
+    }
+
+    /// Records the ID of the process that executed a statement.
+    pub(in crate::store) fn set_backend_process(&mut self, process: Option<&str>) {
+        self.is_direct = Some(process.and_then(|process| process.parse().ok()) == Some(self.process));
+    }
+
+    /// Sends statements without waiting for their results, and closes the connection. Gives up if the socket stays
+    /// full.
+    pub(in crate::store) fn send_last(mut self, statements: &[Statement]) {
+        let _ = self.send(statements, BootInstant::now().after(LAST_WORDS));
+    }
+
+    fn send(&mut self, statements: &[Statement], until: BootInstant) -> Result<(), RequestError> {
+        let mut bytes = BytesMut::new();
+        for Statement { text, values } in statements {
+            frontend::parse("", text, None, &mut bytes).map_err(RequestError::Io)?;
+            let write = |value: &String, bytes: &mut BytesMut| {
+                bytes.extend_from_slice(value.as_bytes());
+                Ok(IsNull::No)
+            };
+            if frontend::bind("", "", None, values, write, None, &mut bytes).is_err() {
+                return Err(RequestError::Invalid("a value is too long for the protocol of PostgreSQL".into()));
+            }
+            frontend::execute("", 0, &mut bytes).map_err(RequestError::Io)?;
+        }
+        frontend::sync(&mut bytes);
+        self.write(&bytes, until)
+    }
+
+    pub(in crate::store) fn write(&mut self, bytes: &[u8], until: BootInstant) -> Result<(), RequestError> {
+        self.stream.wire().until = until;
+        Ok(self.stream.write_all(bytes).and_then(|()| self.stream.flush())?)
+    }
+
+    /// Returns the next message that belongs to a request.
+    pub(in crate::store) fn receive(&mut self, until: BootInstant) -> Result<Message, RequestError> {
+        loop {
+            let message = self.next_message(until)?;
+            if let Some(other) = self.handle_async(message)? {
+                return Ok(other);
+            }
+        }
+    }
+
+    /// Handles a message that the server sent without a request. Returns all other messages.
+    fn handle_async(&mut self, message: Message) -> Result<Option<Message>, RequestError> {
+        match message {
+            Message::NotificationResponse(body) => {
+                let (Ok(channel), Ok(payload)) = (body.channel(), body.message()) else {
+                    return Err(RequestError::Protocol);
+                };
+                if self.notifications.len() < MAX_NOTIFICATIONS {
+                    self.notifications
+                        .push_back(Notification { channel: channel.to_owned(), payload: payload.to_owned() });
+                }
+            }
+            Message::ParameterStatus(_) | Message::NoticeResponse(_) => {}
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    fn next_message(&mut self, until: BootInstant) -> Result<Message, RequestError> {
+        loop {
+            match Message::parse(&mut self.buffer) {
+                Ok(Some(message)) => return Ok(message),
+                Ok(None) if self.buffer.len() > MAX_MESSAGE => return Err(RequestError::Protocol),
+                Ok(None) => self.fill(until)?,
+                Err(_) => return Err(RequestError::Protocol),
+            }
+        }
+    }
+
+    fn fill(&mut self, until: BootInstant) -> Result<(), RequestError> {
+        let mut bytes = [0; 8192];
+        self.stream.wire().until = until;
+        match self.stream.read(&mut bytes)? {
+            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            read => {
+                self.buffer.extend_from_slice(&bytes[..read]);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the next notification, or `None` if there is none before `until`.
+    pub(in crate::store) fn next_notification(
+        &mut self,
+        until: BootInstant,
+    ) -> Result<Option<Notification>, RequestError> {
+        loop {
+            if let Some(notification) = self.notifications.pop_front() {
+                return Ok(Some(notification));
+            }
+            // Without any time left, a read would not even return data that has already arrived.
+            let minimum = BootInstant::now().after(Duration::from_millis(1));
+            let message = match self.next_message(until.max(minimum)) {
+                Err(failure) if failure.is_timeout() => return Ok(None),
+                message => message?,
+            };
+            match self.handle_async(message)? {
+                None => {}
+                Some(Message::ErrorResponse(body)) => return Err(SqlError::read(&body).into()),
+                Some(_) => return Err(RequestError::Protocol),
+            }
+        }
+    }
+
+    /// Rolls back a failed transaction. Returns whether the connection can be used again.
+    pub(in crate::store) fn roll_back(&mut self, until: BootInstant) -> bool {
+        self.state == IDLE || self.state != UNUSABLE && self.execute(&[plain("ROLLBACK")], until).is_ok()
+    }
+}
+
+impl Drop for Connection {
+    /// Ends the session, which the server otherwise counts as abandoned.
+    fn drop(&mut self) {
+        if self.state == UNUSABLE {
+            return;
+        }
+        let mut bytes = BytesMut::new();
+        frontend::terminate(&mut bytes);
+        // A full socket or a closed one leaves no way to do so.
+        let _ = self.write(&bytes, BootInstant::now().after(LAST_WORDS));
+    }
+}
+
+impl PooledConnection for Connection {
+    fn is_usable(&mut self) -> bool {
+        if self.state != IDLE {
+            return false;
+        }
+        let mut queued = std::mem::take(&mut self.notifications);
+        while self.stream.wire().is_readable(Duration::ZERO) {
+            match self.next_notification(BootInstant::now()) {
+                Ok(Some(notification)) => queued.push_back(notification),
+                Ok(None) => {}
+                Err(_) => return false,
+            }
+        }
+        queued.append(&mut self.notifications);
+        self.notifications = queued;
+        self.notifications.len() < MAX_NOTIFICATIONS
+    }
+
+    fn listens(&self) -> bool {
+        !self.channels.is_empty()
+    }
+
+    fn listens_to(&self, channel: &str) -> bool {
+        self.channels.contains(channel)
+    }
+}

@@ -1,0 +1,8 @@
+//! The protocol of PostgreSQL and the login. Nothing here knows about locks.
+
+pub(super) mod auth;
+pub(super) mod backlog;
+pub(super) mod connection;
+pub(super) mod hosts;
+pub(super) mod security;
+pub(super) mod tls;

@@ -1,0 +1,201 @@
+//! Reads the credentials of a store again after it refused a request.
+//!
+//! Hosted services replace passwords, tokens and certificates while jobs run. The server then refuses the next connection
+//! of a client that still has the old ones.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::clock::BootInstant;
+use crate::model::{
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
+    Released, Renewed, Schedule, Timestamp, Unlocked,
+};
+use crate::store::{
+    Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
+};
+
+/// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
+pub type ReadUrl = Box<dyn Fn() -> Option<StoreUrl> + Send + Sync>;
+
+/// A store that reads its credentials again after a refusal, and repeats the request once.
+///
+/// If the store has refused every request so far, its credentials are wrong, not old. Then it does not repeat the request.
+pub struct RefreshingStore {
+    store: Arc<dyn Store>,
+    has_answered: AtomicBool,
+    read_url: ReadUrl,
+}
+
+impl RefreshingStore {
+    /// Creates a store that passes all requests on to `store`.
+    pub fn new(store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
+        Self { store, has_answered: AtomicBool::new(false), read_url }
+    }
+
+    /// Runs a request, and repeats it with fresh credentials if the store refuses it.
+    fn request<T>(&self, request: impl Fn(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        match request(&*self.store) {
+            Err(error) if self.refresh(&error) => {
+                // The first attempt may have had an effect, whatever the second one reports.
+                let maybe_done =
+                    |again: StoreError| StoreError { maybe_done: again.maybe_done || error.maybe_done, ..again };
+                request(&*self.store).map_err(maybe_done)
+            }
+            result => {
+                self.has_answered.fetch_or(result.is_ok(), Ordering::Relaxed);
+                result
+            }
+        }
+    }
+
+    /// Like [`RefreshingStore::request`], for a request that has to end `within` a time.
+    fn request_within<T>(
+        &self,
+        within: Duration,
+        request: impl Fn(&dyn Store, Duration) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let until = BootInstant::now().after(within);
+        self.request(|store| request(store, until.left()))
+    }
+
+    /// Replaces the credentials if they may be the reason for `error`. Returns whether it did.
+    fn refresh(&self, error: &StoreError) -> bool {
+        if !error.refused || !self.has_answered.load(Ordering::Relaxed) {
+            return false;
+        }
+        let url = (self.read_url)();
+        url.as_ref().inspect(|url| self.store.use_credentials(url)).is_some()
+    }
+}
+
+impl Store for RefreshingStore {
+    fn identity(&self) -> &str {
+        self.store.identity()
+    }
+
+    fn describe(&self) -> String {
+        self.store.describe()
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        self.store.use_credentials(url);
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities()
+    }
+
+    fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
+        self.request_within(within, |store, within| store.acquire(key, request, within))
+    }
+
+    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
+        self.request_within(within, |store, within| store.renew(key, level, ttl, within))
+    }
+
+    fn release(
+        &self,
+        key: &Key,
+        level: LevelId,
+        ending: Option<CommandExit>,
+        within: Duration,
+    ) -> Result<Released, StoreError> {
+        let until = BootInstant::now().after(within);
+        match self.store.release(key, level, ending.clone(), within) {
+            Err(error) if self.refresh(&error) => match self.store.release(key, level, ending, until.left()) {
+                // The first attempt has released the level before the refusal.
+                Ok(Released::NotYours) if error.maybe_done => Ok(Released::Freed),
+                released => released,
+            },
+            released => released,
+        }
+    }
+
+    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
+        self.request(|store| store.revoke(key, leases, force, by))
+    }
+
+    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
+        self.request(|store| store.pause(key, pause, instead_of))
+    }
+
+    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
+        self.request_within(within, |store, within| store.note_refusal(key, run, within))
+    }
+
+    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
+        self.request(|store| store.set_schedule(key, schedule))
+    }
+
+    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
+        self.request(|store| store.forget(key, state))
+    }
+
+    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.request(|store| store.inspect(key))
+    }
+
+    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.request(|store| store.inspect_head(key))
+    }
+
+    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.request(|store| store.inspect_pauses(key))
+    }
+
+    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
+        self.request(|store| store.inspect_all_pauses())
+    }
+
+    fn now(&self) -> Timestamp {
+        self.store.now()
+    }
+
+    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        self.request(|store| store.inspect_all(keys))
+    }
+
+    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
+        self.request(|store| store.ask_clock())
+    }
+
+    fn clock_grain(&self) -> Duration {
+        self.store.clock_grain()
+    }
+
+    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.request(|store| store.examine(silence))
+    }
+
+    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
+        self.request(|store| store.set_up(keep_waiting))
+    }
+
+    fn set_up_script(&self) -> Option<String> {
+        self.store.set_up_script()
+    }
+
+    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
+        self.request(|store| store.list(scope))
+    }
+
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
+        self.request(|store| store.observe(key))
+    }
+
+    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        let until = timeout.map(|timeout| BootInstant::now().after(timeout));
+        self.request(|store| store.await_change(key, watch, until.map(BootInstant::left)))
+    }
+
+    fn close(&self) {
+        self.store.close();
+    }
+
+    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
+        self.store.sign_of_life(level)
+    }
+}

@@ -1,0 +1,92 @@
+//! Opens the store that a URL names.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "etcd")]
+use crate::store::EtcdBackend;
+#[cfg(feature = "mysql")]
+use crate::store::MysqlBackend;
+#[cfg(feature = "nats")]
+use crate::store::NatsBackend;
+#[cfg(feature = "postgres")]
+use crate::store::PostgresBackend;
+#[cfg(feature = "redis")]
+use crate::store::{Address, ErrorKind, Node, NodeList, Quorum, RedisStore, Ring, ServerList, Voter};
+use crate::store::{FileBackend, RecordStore, Store, StoreError, StoreUrl};
+
+/// The purpose for which a store is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpenMode {
+    /// To acquire keys. Missing parts of the store are created.
+    Lock,
+    /// To read records, and to change only what exists.
+    Look,
+}
+
+/// Opens a store. Starts no thread.
+///
+/// `timeout` limits the operations that have no timeout of their own.
+///
+/// # Errors
+/// [`StoreError`] if it is clear without a request to a server that the store cannot be used.
+#[cfg_attr(not(feature = "remote"), expect(unused_variables, reason = "the file store has limits of its own"))]
+pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
+    let may_create = mode == OpenMode::Lock;
+    Ok(match url {
+        StoreUrl::File(path) => Arc::new(RecordStore::new(FileBackend::open(path, may_create)?)),
+        #[cfg(feature = "redis")]
+        StoreUrl::Redis(address) => Arc::new(RedisStore::new(address, timeout)),
+        #[cfg(feature = "redis")]
+        StoreUrl::Ring(servers) => Arc::new(ring(servers, timeout)),
+        #[cfg(feature = "redis")]
+        StoreUrl::Quorum(servers) => Arc::new(quorum(servers, timeout)),
+        #[cfg(feature = "postgres")]
+        StoreUrl::Postgres(address) => Arc::new(RecordStore::new(PostgresBackend::new(address, may_create, timeout))),
+        #[cfg(feature = "mysql")]
+        StoreUrl::Mysql(address) => Arc::new(RecordStore::new(MysqlBackend::new(address, may_create, timeout))),
+        #[cfg(feature = "nats")]
+        StoreUrl::Nats(address) => Arc::new(RecordStore::new(NatsBackend::new(address, may_create, timeout))),
+        #[cfg(feature = "etcd")]
+        StoreUrl::Etcd(address) => Arc::new(RecordStore::new(EtcdBackend::new(address, timeout))),
+    })
+}
+
+/// Opens the directory in which `dlock guard` remembers fences, and creates it if it is missing. Starts no thread.
+///
+/// # Errors
+/// [`StoreError`] if the directory cannot be created or is not safe to use.
+pub fn open_guards(directory: &Path) -> Result<Arc<RecordStore<FileBackend>>, StoreError> {
+    Ok(Arc::new(RecordStore::new(FileBackend::guards(directory)?)))
+}
+
+#[cfg(feature = "redis")]
+fn node_list(servers: &ServerList) -> NodeList {
+    let names: Vec<String> = servers.addresses().iter().map(Address::name).collect();
+    NodeList::new(names.iter().map(String::as_str))
+}
+
+#[cfg(feature = "redis")]
+fn quorum(servers: &ServerList, timeout: Duration) -> Quorum {
+    let stamp = node_list(servers).stamp();
+    let voter = |address| Arc::new(RedisStore::voter(address, &stamp, timeout)) as Arc<dyn Voter>;
+    Quorum::new(servers.addresses().iter().map(voter), servers.identity(), servers.to_string(), timeout)
+}
+
+#[cfg(feature = "redis")]
+fn ring(servers: &ServerList, timeout: Duration) -> Ring {
+    let list = node_list(servers);
+    let node = |address| Arc::new(RedisStore::node(address, Some(&list), timeout)) as Arc<dyn Node>;
+    let nodes = servers.addresses().iter().map(node).collect();
+    let all = servers.clone();
+    let connect = move |name: &str, timeout| {
+        let listed = all.addresses().iter().find(|address| address.name() == name).cloned();
+        let invalid = || {
+            StoreError::new(ErrorKind::Unfit, format_args!("'{name}' is not the address (HOST:PORT) of a ring node"))
+        };
+        let address = listed.or_else(|| all.other(name)).ok_or_else(invalid)?;
+        Ok(Arc::new(RedisStore::node(&address, None, timeout)) as Arc<dyn Node>)
+    };
+    Ring::new(servers.identity(), servers.to_string(), nodes, Box::new(connect), timeout)
+}

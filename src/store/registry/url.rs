@@ -1,0 +1,397 @@
+//! Parses the URL of a store.
+//!
+//! A new backend needs a variant of [`StoreUrl`], a row in the table of schemes, an arm in [`StoreUrl::parse`] and in
+//! `match_url`, and one in [`open()`](super::open()).
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use super::scheme;
+#[cfg(feature = "etcd")]
+use crate::store::EtcdAddress;
+#[cfg(feature = "mysql")]
+use crate::store::MysqlAddress;
+#[cfg(feature = "nats")]
+use crate::store::NatsAddress;
+#[cfg(feature = "postgres")]
+use crate::store::PostgresAddress;
+#[cfg(feature = "redis")]
+use crate::store::{Address, ServerList};
+use crate::url_scheme::{self, Backend, Scheme};
+
+/// The parsed URL of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreUrl {
+    /// `file:DIR`: a directory on this machine.
+    File(PathBuf),
+    /// `redis://…`: a Redis or Valkey server, a cluster, or servers with Sentinel.
+    #[cfg(feature = "redis")]
+    Redis(Box<Address>),
+    /// `redis+ring://…`: independent servers that share the keys among them.
+    #[cfg(feature = "redis")]
+    Ring(Box<ServerList>),
+    /// `redis+quorum://…`: independent servers that grant each lease by majority.
+    #[cfg(feature = "redis")]
+    Quorum(Box<ServerList>),
+    /// `postgres://…`: a table in a PostgreSQL database.
+    #[cfg(feature = "postgres")]
+    Postgres(Box<PostgresAddress>),
+    /// `mysql://…`: a table in a `MySQL` or `MariaDB` database.
+    #[cfg(feature = "mysql")]
+    Mysql(Box<MysqlAddress>),
+    /// `nats://…`: a bucket in NATS JetStream.
+    #[cfg(feature = "nats")]
+    Nats(Box<NatsAddress>),
+    /// `etcd://…`: keys in etcd.
+    #[cfg(feature = "etcd")]
+    Etcd(Box<EtcdAddress>),
+}
+
+/// The error for a text that is not the URL of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidUrl(String);
+
+/// Evaluates one expression for a directory, and another one for the address of any store on a server.
+macro_rules! match_url {
+    ($url:expr, $path:ident => $of_path:expr, $address:ident => $of_address:expr) => {
+        match $url {
+            StoreUrl::File($path) => $of_path,
+            #[cfg(feature = "redis")]
+            StoreUrl::Redis($address) => $of_address,
+            #[cfg(feature = "redis")]
+            StoreUrl::Ring($address) | StoreUrl::Quorum($address) => $of_address,
+            #[cfg(feature = "postgres")]
+            StoreUrl::Postgres($address) => $of_address,
+            #[cfg(feature = "mysql")]
+            StoreUrl::Mysql($address) => $of_address,
+            #[cfg(feature = "nats")]
+            StoreUrl::Nats($address) => $of_address,
+            #[cfg(feature = "etcd")]
+            StoreUrl::Etcd($address) => $of_address,
+        }
+    };
+}
+
+impl StoreUrl {
+    /// Parses the URL of a store. A relative path in it starts at `here`.
+    ///
+    /// # Errors
+    /// [`InvalidUrl`] says what is wrong. It does not repeat any part that may be a password.
+    pub fn parse(typed: &str, here: &Path) -> Result<Self, InvalidUrl> {
+        let text = &*url_scheme::canonical(typed);
+        let Some((scheme, rest)) = text.split_once(':') else { return Err(InvalidUrl(scheme::missing_scheme(text))) };
+        if scheme == "file" {
+            return Ok(Self::File(here.join(directory(rest)?)));
+        }
+        let backend = Scheme::named(scheme).filter(|known| known.name == scheme).map(|known| known.backend);
+        // Otherwise a '://' in a parameter would be taken for the one before the hosts.
+        if !rest.starts_with("//") && backend.is_some() {
+            return Err(InvalidUrl(format!("write '//' after '{scheme}:', as in '{scheme}://HOST'")));
+        }
+        let address = rest.strip_prefix("//").unwrap_or_default();
+        let (hosts, after) = address.split_at(address.find(['/', '?', '#']).unwrap_or(address.len()));
+        if hosts.contains(',') && hosts.ends_with(':') && after.starts_with("//") {
+            return Err(InvalidUrl("write the scheme only once, before all hosts: 'SCHEME://HOST,HOST'".into()));
+        }
+        match backend {
+            #[cfg(feature = "redis")]
+            Some(Backend::Redis) => on_server(scheme, Self::Redis, Address::parse(text, here)),
+            #[cfg(feature = "redis")]
+            Some(Backend::Ring) => on_server(scheme, Self::Ring, ServerList::parse(text, here)),
+            #[cfg(feature = "redis")]
+            Some(Backend::Quorum) => {
+                on_server(scheme, Self::Quorum, ServerList::parse(text, here).and_then(check_quorum))
+            }
+            // Some parameters have another meaning after 'jdbc:'.
+            #[cfg(feature = "postgres")]
+            Some(Backend::Postgres) => on_server(scheme, Self::Postgres, PostgresAddress::parse(typed, here)),
+            #[cfg(feature = "etcd")]
+            Some(Backend::Etcd) => on_server(scheme, Self::Etcd, EtcdAddress::parse(text, here)),
+            #[cfg(feature = "mysql")]
+            Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
+            #[cfg(feature = "nats")]
+            Some(Backend::Nats) => on_server(scheme, Self::Nats, NatsAddress::parse(text, here)),
+            _ => Err(InvalidUrl(scheme::unknown_scheme(scheme, rest))),
+        }
+    }
+
+    /// Returns the directory of a `file:` URL, and `None` for other URLs.
+    #[must_use]
+    pub fn directory(&self) -> Option<&Path> {
+        match_url!(self, path => Some(path), _address => None)
+    }
+
+    /// Returns whether a text has the scheme of a store on a server.
+    #[must_use]
+    pub fn is_store(text: &str) -> bool {
+        url_scheme::canonical(text).split_once("://").is_some_and(|(scheme, _)| Scheme::of_server(scheme).is_some())
+    }
+
+    /// Returns whether a text that may be a URL contains a password, after a user name or as a parameter.
+    #[must_use]
+    pub fn holds_password(text: &str) -> bool {
+        let text = url_scheme::canonical(text);
+        let Some((scheme, rest)) = text.split_once("://") else { return false };
+        let backend = Scheme::of_server(scheme).map(|scheme| scheme.backend);
+        let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let authority = address.split('/').next().unwrap_or_default();
+        // In these URLs each host may have its own login, and a ',' in a password is written %2C.
+        let has_own_logins = matches!(backend, Some(Backend::Ring | Backend::Quorum));
+        let hosts: Vec<&str> = if has_own_logins { authority.split(',').collect() } else { vec![authority] };
+        let logins = hosts.iter().filter_map(|host| host.rsplit_once('@'));
+        // A NATS login without a ':' is a token.
+        let is_token = |login: &str| backend == Some(Backend::Nats) && !login.is_empty() && !login.contains(':');
+        let has_token = logins.clone().any(|(login, _)| is_token(login));
+        let follows_user =
+            logins.filter_map(|(login, _)| login.split_once(':')).any(|(_, password)| !password.is_empty());
+        has_token
+            || follows_user
+            || query
+                .split('&')
+                .filter_map(|parameter| parameter.split_once('='))
+                .any(|(name, value)| name.to_ascii_lowercase().ends_with("password") && !value.is_empty())
+    }
+
+    /// Returns the same text as [`Store::identity`](crate::store::Store::identity), without opening the store.
+    #[must_use]
+    pub fn identity(&self) -> String {
+        match_url!(self, path => format!("file:{}", path.display()), address => address.identity())
+    }
+
+    /// Returns the URL with absolute paths. It may contain a password.
+    #[must_use]
+    pub fn text(&self) -> OsString {
+        match_url!(self, path => {
+            let mut text = OsString::from("file:");
+            text.push(path);
+            text
+        }, address => address.text().into())
+    }
+}
+
+/// Writes the same text as [`Store::describe`](crate::store::Store::describe).
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match_url!(self, path => write!(f, "{}", path.display()), address => write!(f, "{address}"))
+    }
+}
+
+/// Returns the directory in the part of a `file:` URL after the scheme.
+fn directory(rest: &str) -> Result<&str, InvalidUrl> {
+    let path = rest.strip_prefix("//").filter(|rest| rest.starts_with('/')).unwrap_or(rest);
+    if path.is_empty() {
+        return Err(InvalidUrl("'file:' needs a directory".into()));
+    }
+    if path.starts_with("//") {
+        return Err(InvalidUrl("'file:' has no host: write a directory as 'file:/DIR'".into()));
+    }
+    if path.starts_with('~') {
+        let message = "'file:' does not support '~', which a shell expands only at the start of a word; write the full \
+                       path";
+        return Err(InvalidUrl(message.into()));
+    }
+    Ok(path)
+}
+
+/// Makes a URL of the parsed address of a store on a server, or adds the scheme to the error.
+#[cfg(feature = "remote")]
+fn on_server<A>(
+    scheme: &str,
+    url: impl FnOnce(Box<A>) -> StoreUrl,
+    parsed: Result<A, String>,
+) -> Result<StoreUrl, InvalidUrl> {
+    match parsed {
+        Ok(address) => Ok(url(Box::new(address))),
+        Err(message) => Err(InvalidUrl(format!("invalid '{scheme}:' URL: {message}"))),
+    }
+}
+
+/// Checks that these servers can form a quorum.
+#[cfg(feature = "redis")]
+fn check_quorum(nodes: ServerList) -> Result<ServerList, String> {
+    match nodes.addresses().len() {
+        0..3 => Err("a quorum needs at least three nodes: with fewer, no node may fail".into()),
+        even if even % 2 == 0 => Err(format!(
+            "a quorum needs an odd number of nodes: {even} nodes tolerate no more failures than {}",
+            even - 1
+        )),
+        _ if nodes.waits_for_replicas() => {
+            Err("a quorum does not support 'wait_replicas': it stores each lease on most of its nodes instead".into())
+        }
+        _ => Ok(nodes),
+    }
+}
+
+impl fmt::Display for InvalidUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for InvalidUrl {}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::{InvalidUrl, StoreUrl};
+
+    fn parse(text: &str) -> Result<StoreUrl, InvalidUrl> {
+        StoreUrl::parse(text, Path::new("/here"))
+    }
+
+    #[test]
+    fn aliases_of_schemes_are_accepted() {
+        for (text, usual) in [
+            ("REDIS://h", "redis://h"),
+            ("valkey://h", "redis://h"),
+            ("valkeys://h/1", "rediss://h/1"),
+            ("valkey+cluster://h", "redis+cluster://h"),
+            ("unix:///run/redis.sock?db=1", "redis+unix:///run/redis.sock?db=1"),
+            #[cfg(feature = "mysql")]
+            ("mariadb://h/d", "mysql://h/d"),
+            ("FILE:/srv/locks", "file:/srv/locks"),
+        ] {
+            assert_eq!(parse(text).expect(text), parse(usual).expect(usual));
+        }
+    }
+
+    #[test]
+    #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+    fn all_stores_read_lists_of_hosts_and_parameters_alike() {
+        for text in [
+            "redis+sentinel://a,b/m",
+            "redis+cluster://a,b",
+            "redis+ring://a,b",
+            "redis+quorum://a,b,c",
+            "postgres://a,b/d",
+            "mysql://a,b/d",
+            "nats://a,b",
+            "etcd://a,b",
+        ] {
+            let usual = parse(text).expect(text);
+            assert_eq!(parse(&text.replace(',', ", ")).expect(text).identity(), usual.identity());
+            let scheme = text.split("://").next().unwrap_or_default();
+            let repeated = parse(&text.replace(',', &format!(",{scheme}://"))).expect_err(text).to_string();
+            assert!(repeated.contains("the scheme only once"), "{repeated}");
+            let bare = parse(&text.replacen("a,", "::1,", 1)).expect_err(text).to_string();
+            assert!(bare.contains("in brackets"), "{bare}");
+        }
+        for text in ["redis+sentinel://a,b/m?sentinel_password=x://y", "postgres://u@a,b/d?application_name=ci://job"] {
+            parse(text).expect(text);
+        }
+        for text in [
+            "rediss://h?ca=/a%40b",
+            "rediss+quorum://a,b,c?ca=/a%40b",
+            "postgres://h/d?sslrootcert=/a%40b",
+            "mysql://h/d?ca=/a%40b",
+            "nats+tls://h?ca=/a%40b",
+            "etcds://h?ca=/a%40b",
+        ] {
+            let written = parse(text).expect(text).text();
+            assert_eq!(percent_encoding::percent_decode(written.as_encoded_bytes()).filter(|c| *c == b'@').count(), 1);
+        }
+    }
+
+    #[test]
+    fn an_invalid_url_gets_a_hint_and_is_not_repeated() {
+        for (text, hint) in [
+            ("s3cret", "this dlock supports"),
+            ("s3cret/x", "'file:DIR'"),
+            ("/s3cret/x", "'file:DIR'"),
+            ("s3cret@h", "no scheme"),
+            ("redis//s3cret", "write ':' after 'redis', as in 'redis://HOST'"),
+            ("etcds//s3cret@h", "write ':' after 'etcds'"),
+            ("s3cret:x", "this dlock supports"),
+            ("S3cret://x", "unsupported scheme; this dlock supports"),
+            ("host=h user=u password=s3cret", "'postgres://USER:PASSWORD@HOST/DATABASE'"),
+            ("'redis://:s3cret@h'", "a quote"),
+            ("\u{201c}redis://:s3cret@h\u{201d}", "a quote"),
+            ("export DLOCK_STORE=redis://:s3cret@h", "'DLOCK_STORE='"),
+            ("DLOCK_STORE=redis://:s3cret@h", "'DLOCK_STORE='"),
+            ("s3cret:6379", "'redis://HOST:6379'"),
+            ("http://u:s3cret@h:2379/", "'etcd://HOST:2379'"),
+            ("tcp://s3cret:4222", "'nats://HOST:4222'"),
+            ("nats://u:s3cret@a,nats://u:s3cret@b", "the scheme only once"),
+            ("etcd://::1:2379", "'[::1]'"),
+            ("etcds:/u:s3cret@h?ca=/xredis://b", "write '//' after 'etcds:'"),
+            ("mongodb://u:s3cret@h/db", "unsupported scheme 'mongodb:'; this dlock supports"),
+            ("mysql+ssl://u:s3cret@h/db", "did you mean 'mysql://'?"),
+            ("s3cret:3306", "'mysql://HOST/DATABASE'"),
+            ("redi://:s3cret@h", "did you mean 'redis://'?"),
+            ("nats+ssl://:s3cret@h", "did you mean 'nats+tls://'?"),
+            ("etcd3://u:s3cret@h", "did you mean 'etcd://'?"),
+            ("mysql-s3cret:3306", "'mysql://HOST/DATABASE'"),
+        ] {
+            let error = parse(text).expect_err(text).to_string();
+            assert!(error.contains(hint) && !error.to_lowercase().contains("s3cret"), "{text}: {error}");
+            let is_list = error.contains("this dlock supports");
+            assert!(!is_list || hint.contains("this dlock supports"), "one hint is enough: {error}");
+        }
+    }
+
+    #[test]
+    fn passwords_are_found_in_all_kinds_of_urls() {
+        for text in [
+            "redis://:x@h",
+            "rediss://u:x@h:1/2?ca=f",
+            "postgres://u:x@h1,h2/db",
+            "mysql://u:x@h1,h2/db",
+            "redis+unix:///s?db=1&password=x",
+            "redis+sentinel://h1,h2/m?sentinel_password=x",
+            "redis+ring://h1,u:x@h2",
+            "redis+quorum://h1:1,u:x@h2:2,h3",
+            "jdbc:mariadb://h/db?user=u&password=x",
+            "u:x@tcp(h)/db",
+            "NATS://token@h",
+            "nats://u:x@h1,h2",
+            "nats+tls://token@h",
+            "etcd://u:x@h1,h2",
+        ] {
+            assert!(StoreUrl::holds_password(text), "{text}");
+        }
+        for text in [
+            "",
+            "file:/a:b@c",
+            "file:///a:b@c",
+            "redis://h:1/0",
+            "redis://u@h:1",
+            "redis://:@h",
+            "redis+quorum://h1:1,u@h2:2,h3",
+            "redis+unix:///s?password=",
+            "redis+ring://h1:7000,u@h2",
+            "nats://h1,h2?creds=/f",
+        ] {
+            assert!(!StoreUrl::holds_password(text), "{text}");
+        }
+    }
+
+    #[test]
+    #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+    fn a_damaged_url_is_refused_or_means_the_same_when_it_is_written_again() {
+        let samples = [
+            "file:/srv/locks",
+            "redis://u:p%40@h:7000/3?prefix=a%20b&wait_replicas=2",
+            "rediss+sentinel://u:p@a,b:1/m/2?ca=/f&sentinel_password=x",
+            "redis+cluster://[::1]:1,b",
+            "redis+ring://a,u:p@b/1",
+            "redis+quorum://a,b,c",
+            "redis+unix:///run/s?db=1&password=p",
+            "redis-sentinel://:p@a,b/1?timeout=1&ssl=True&ssl_ca_certs=f#m",
+            "jdbc:postgresql://h/d?user=u@x&password=p+q&ssl=true&currentSchema=s",
+            "postgis://u@h/d?schema=s&sslaccept=strict&sslcert=f",
+            "u:p@tcp(h:1)/d?parseTime=true&tls=true&ssl-ca=f",
+            "postgres://u:p@a:1,b/d?sslmode=require&prefix=s.t",
+            "mysql://u:p@a:1,b/d?ssl-mode=REQUIRED&prefix=s.t",
+            "nats+tls://u:p@a,b?replicas=3&ca=/f",
+            "etcds://u:p@a,b?prefix=/x/y&ca=/f",
+        ];
+        crate::damaged_input::check_text(&samples, |text| {
+            let Ok(url) = parse(text) else { return };
+            let written = url.text().into_string().expect("it came from text");
+            let again = parse(&written).unwrap_or_else(|error| panic!("{written:?}: {error}"));
+            assert_eq!((again.identity(), again.text()), (url.identity(), url.text()), "{text:?}");
+        });
+    }
+}

@@ -1,0 +1,3 @@
+//! What the backends for SQL databases share.
+
+pub(super) mod table;
