@@ -40,7 +40,7 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 36] = [
+const FOLDERS: [&str; 35] = [
     "child",
     "cli",
     "codes",
@@ -53,7 +53,6 @@ const FOLDERS: [&str; 36] = [
     "config",
     "events",
     "holder",
-    "link",
     "model",
     "os",
     "output",
@@ -135,7 +134,7 @@ fn imports(text: &str) -> BTreeSet<String> {
 fn modules_import_only_what_the_architecture_allows() {
     for source in sources() {
         let module = source.module();
-        if ["main", "lib", "link"].contains(&module) {
+        if ["main", "lib"].contains(&module) {
             continue;
         }
         let row = ALLOWED_IMPORTS.iter().find(|(name, _)| *name == module);

@@ -18,8 +18,6 @@ struct Cost {
 }
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
-///
-/// If only the page faults have risen, run `tests/order-functions` first.
 const COSTS: [Cost; 3] = [
     Cost { name: "instructions", of: instructions, on_files: 3.9, on_redis: 2.74 },
     Cost { name: "system calls", of: system_calls, on_files: 4.51, on_redis: 4.3 },
