@@ -4,7 +4,6 @@
 //! waiters. Parsing and writing a thousand waiters takes several times as long as everything else that happens then.
 
 use memchr::memmem;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::{Key, LevelId, LevelState, OFFERS, Record, RecordError};
@@ -17,10 +16,10 @@ const PARSED_TO_SHARE: usize = 3 * OFFERS;
 
 /// What stands before the first waiter, and after the last one.
 const QUEUE_START: &[u8] = br#","queue":["#;
-pub(crate) const QUEUE_END: &[u8] = b"]}";
+const QUEUE_END: &[u8] = b"]}";
 
 /// How each waiter begins.
-const WAITER_START: &[u8] = br#"{"lease":""#;
+pub(crate) const WAITER_START: &[u8] = br#"{"lease":""#;
 
 /// What a waiter contains that wants the key for itself.
 const EXCLUSIVE: &str = r#""mode":"exclusive""#;
@@ -106,23 +105,10 @@ fn split(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     rest.starts_with(b",").then(|| ([&bytes[..end], QUEUE_END].concat(), rest))
 }
 
-/// Returns where the result of [`Record::encode`] can be cut, so that the first part has at least one waiter, and at most `limit`
-/// bytes. With a [`QUEUE_END`], this part is a valid record.
-#[must_use]
-pub(crate) fn cut_position(bytes: &[u8], limit: usize) -> Option<usize> {
-    let mut end = queue_start(bytes)?;
-    let mut position = None;
-    while let Some((_, next)) = next_waiter(bytes, end).filter(|(_, next)| *next <= limit) {
-        end = next;
-        position = Some(end).filter(|_| bytes.get(end) == Some(&b','));
-    }
-    position.filter(|end| serde_json::from_slice::<IgnoredAny>(&[&bytes[..*end], QUEUE_END].concat()).is_ok())
-}
-
 /// Returns the number of waiters in a part of a queue. It is at least 1 if there are any.
 ///
 /// Otherwise the number is for people: fields of newer versions could change it.
-pub(crate) fn count_waiters(waiters: &[u8]) -> usize {
+fn count_waiters(waiters: &[u8]) -> usize {
     memmem::find_iter(waiters, WAITER_START).count().max(usize::from(!waiters.is_empty()))
 }
 
@@ -146,7 +132,7 @@ fn next_waiter(bytes: &[u8], start: usize) -> Option<(&str, usize)> {
 mod tests {
     use std::num::NonZeroU32;
 
-    use super::{PARSED, QUEUE_END, Rest, cut_position};
+    use super::{PARSED, Rest};
     use crate::model::{
         AcquireRequest, Clock, Key, LeaseId, Mode, OwnerInfo, Record, Role, Ticket, Timestamp, WaitMode, Waiter,
     };
@@ -284,20 +270,6 @@ mod tests {
             let whole = Record::decode(&record.key, text.as_bytes()).expect("a record");
             let (near, rest) = Record::decode_for(&record.key, text.as_bytes(), lease(1), 0).expect("a record");
             assert_eq!(Record::decode(&record.key, &near.encode_with(&rest)), Ok(whole));
-            assert_eq!(cut_position(text.as_bytes(), text.len() / 2), None);
-        }
-    }
-
-    #[test]
-    fn a_record_is_cut_between_two_waiters() {
-        let whole = with_waiters(50);
-        let bytes = whole.encode();
-        assert_eq!(cut_position(&bytes, 300), None, "not even one waiter fits");
-        for limit in [bytes.len() / 3, bytes.len() / 2, bytes.len() - 3] {
-            let cut = cut_position(&bytes, limit).expect("some waiters fit");
-            assert!(cut <= limit && bytes[cut..].starts_with(b",{"));
-            let near = Record::decode(&whole.key, &[&bytes[..cut], QUEUE_END].concat()).expect("a record");
-            assert!(near.queue.len() < 50 && whole.queue.starts_with(&near.queue));
         }
     }
 

@@ -31,7 +31,7 @@ pub use self::key::{Key, KeyError};
 pub use self::lazy::Lazy;
 pub use self::lock::{MAX_CLOCK_SKEW, OFFER, OFFERS, WAITER_TTL};
 pub use self::long_queue::Rest;
-pub(crate) use self::long_queue::{QUEUE_END, count_waiters, cut_position};
+pub(crate) use self::long_queue::WAITER_START;
 pub use self::mode::Mode;
 pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};

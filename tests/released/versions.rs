@@ -268,7 +268,7 @@ fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) 
 
 /// Waiters of the first version fill the record. Behind them, in the tail or the overflow queue, the versions alternate.
 fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
-    // A record in a database has the most room for waiters. Long notes fill the space before the tail of a file.
+    // A record in a database has the most room for waiters. Long notes fill the space before the tail that 0.2.0 writes to a file.
     const RECORD: usize = 64;
     const LATE: usize = 6;
     let note = "n".repeat(600);

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::directory::{Directory, Kind};
-use super::format::{self, Content, Extent, Page};
+use super::format::{self, Content, Page};
+use super::snapshot::Extent;
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::clock::BootInstant;
 use crate::model::Key;
@@ -90,8 +91,8 @@ impl FileBackend {
             return Ok(());
         }
         let metadata = file.metadata().map_err(error)?;
-        let Content::Page(page) = format::read(file, Extent::Whole).map_err(error)? else { return Ok(()) };
-        let snapshot = self.snapshot_from(key, file, None, Extent::Whole, &|_| Ok(Content::Page(page.clone())))?;
+        let Content::Page(page) = format::read(file).map_err(error)? else { return Ok(()) };
+        let snapshot = self.snapshot_from(key, file, None, Extent::Whole, Content::Page(page.clone()))?;
         let record = snapshot.record.clone().seen(&snapshot);
         if !record.is_free() || !self.directory.has_inode(key, metadata.ino()) {
             return Ok(());

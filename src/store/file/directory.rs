@@ -18,7 +18,7 @@ use nix::unistd::{Uid, UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 
-use super::format::{self, Content, Extent};
+use super::format::{self, Content};
 use crate::model::Key;
 use crate::store::{ErrorKind, StoreError};
 use crate::sys;
@@ -278,7 +278,7 @@ impl Directory {
     /// Returns the key in the content of a file.
     pub(super) fn key_in_file(&self, name: &str) -> Option<Key> {
         let file = self.open_by_name(name).ok()??;
-        match format::read(&file, Extent::Near) {
+        match format::read(&file) {
             Ok(Content::Page(page)) => page.key().filter(|key| self.file_name(key) == name),
             _ => None,
         }

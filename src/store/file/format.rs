@@ -2,8 +2,6 @@
 //!
 //! The file has two slots, which are written in turn. Each has a generation and a checksum. If a process is killed
 //! while it writes one slot, the other one is still valid.
-//!
-//! The last waiters of a long record are its [`Tail`]. Most changes only read and write what is before it.
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -12,25 +10,26 @@ use std::os::unix::fs::FileExt;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use super::tail::{TAIL_START, Tail};
-use crate::model::{Key, QUEUE_END};
-use crate::process;
+use crate::model::{Key, WAITER_START};
 
 /// The size of a slot in bytes. The file is sparse, so only written parts take space on the disk.
 pub(super) const SLOT_SIZE: u64 = 1 << 20;
 
 /// The first bytes of a slot, which tell dlock's files from others.
-pub(super) const MAGIC: [u8; 8] = *b"dlock\0\r\n";
+const MAGIC: [u8; 8] = *b"dlock\0\r\n";
 
 /// The size of a slot's header: magic, generation, boot id, clock base, length of the record, checksum.
-pub(super) const HEADER_SIZE: usize = 8 + 8 + 16 + 8 + 4 + 4;
+const HEADER_SIZE: usize = 8 + 8 + 16 + 8 + 4 + 4;
 
 /// The size of the largest record in bytes.
 #[expect(clippy::cast_possible_truncation, reason = "SLOT is a constant that fits any usize")]
-pub(super) const MAX_RECORD: usize = SLOT_SIZE as usize - HEADER_SIZE;
+const MAX_RECORD: usize = SLOT_SIZE as usize - HEADER_SIZE;
 
 /// The size from which on a record accepts no further waiters. The others still have room for a history with long notes.
 pub(super) const FULL_RECORD: usize = MAX_RECORD - (128 << 10);
+
+/// The position in a slot at which version 0.2.0 puts the tail of a long record: its last waiters.
+const TAIL_START: usize = 32 << 10;
 
 /// The content of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,17 +43,6 @@ pub(super) struct Page {
     pub(super) base: i64,
     /// The encoded record.
     pub(super) record: Vec<u8>,
-    /// The waiters that are not in `record`, because they were not read.
-    pub(super) tail: Option<Tail>,
-}
-
-/// Which part of a record to read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Extent {
-    /// All of it.
-    Whole,
-    /// The part before the tail, if there is one. After a crash of the machine this is the whole record.
-    Near,
 }
 
 impl Page {
@@ -63,9 +51,9 @@ impl Page {
         self.generation.is_multiple_of(2)
     }
 
-    /// Returns the header for a record of this length, without a checksum.
-    fn header(&self, length: usize) -> [u8; HEADER_SIZE] {
-        let length = u32::try_from(length).expect("a record is shorter than its slot");
+    /// Returns the header without a checksum.
+    fn header(&self) -> [u8; HEADER_SIZE] {
+        let length = u32::try_from(self.record.len()).expect("a record is shorter than its slot");
         let (generation, base) = (self.generation.to_le_bytes(), self.base.to_le_bytes());
         let parts: [&[u8]; 6] = [&MAGIC, &generation, &self.boot, &base, &length.to_le_bytes(), &[0; 4]];
         parts.concat().try_into().expect("the parts have the size of a header")
@@ -95,11 +83,11 @@ pub(super) enum Content {
 /// Reads the newest valid page.
 ///
 /// Without the mutex, another process may be writing one slot. Then the other slot is the newest valid one.
-pub(super) fn read(file: &File, extent: Extent) -> io::Result<Content> {
+pub(super) fn read(file: &File) -> io::Result<Content> {
     let mut starts = [Start::read(file, 0)?, Start::read(file, 1)?];
     starts.sort_by_key(|start| Reverse(start.as_ref().map(|start| start.generation)));
     for start in starts.into_iter().flatten() {
-        if let Some(page) = start.read_page(file, extent)? {
+        if let Some(page) = start.read_page(file)? {
             return Ok(Content::Page(page));
         }
     }
@@ -144,48 +132,29 @@ impl Start {
     }
 
     /// Reads the rest of the slot. Returns `None` if its content is not valid.
-    fn read_page(mut self, file: &File, extent: Extent) -> io::Result<Option<Page>> {
-        let mut tail = self.read_near(file)?;
-        if let Some(found) = tail {
-            let spaces = self.bytes.iter().rev().take_while(|byte| **byte == b' ').count();
-            self.bytes.truncate(self.bytes.len() - spaces);
-            if extent == Extent::Near && self.is_of_this_boot() {
-                self.bytes.extend(QUEUE_END);
-            } else {
-                let Some(waiters) = found.read(file, self.slot)? else { return Ok(None) };
-                self.bytes.extend(waiters);
-                tail = None;
-            }
-        } else if !self.read_up_to(file, self.length)? || self.checksum != checksum_of(&self.bytes).finalize() {
+    fn read_page(mut self, file: &File) -> io::Result<Option<Page>> {
+        let have = self.bytes.len().min(self.length);
+        self.bytes.resize(self.length, 0);
+        let read = read_at(file, &mut self.bytes[have..], self.slot * SLOT_SIZE + have as u64)?;
+        if have + read < self.length || self.checksum != checksum_of(&self.bytes) {
             return Ok(None);
         }
         let Self { generation, boot, base, bytes: mut record, .. } = self;
+        remove_padding(&mut record);
         record.drain(..HEADER_SIZE);
-        Ok(Some(Page { generation, boot, base, record, tail }))
+        Ok(Some(Page { generation, boot, base, record }))
     }
+}
 
-    /// Reads what is before the tail. Returns `None` if there is no tail, or if it does not belong to this record.
-    fn read_near(&mut self, file: &File) -> io::Result<Option<Tail>> {
-        let tail = Tail::find(file, self.slot, self.length)?;
-        if tail.is_none() || !self.read_up_to(file, TAIL_START)? {
-            return Ok(None);
-        }
-        Ok(tail.filter(|tail| self.checksum == tail.checksum_after(&self.bytes)))
-    }
-
-    /// Reads so many bytes of the slot. Returns whether the file is long enough.
-    fn read_up_to(&mut self, file: &File, length: usize) -> io::Result<bool> {
-        let have = self.bytes.len();
-        self.bytes.resize(length, 0);
-        if have >= length {
-            return Ok(true);
-        }
-        Ok(read_at(file, &mut self.bytes[have..], self.slot * SLOT_SIZE + have as u64)? == length - have)
-    }
-
-    /// Returns whether all that was written to the slot before this is there. A crash of the machine may have lost a part.
-    fn is_of_this_boot(&self) -> bool {
-        process::boot_id() == Some(self.boot)
+/// Removes the spaces that version 0.2.0 puts between two waiters, so that the second one begins at [`TAIL_START`].
+///
+/// That version also describes the tail in 16 bytes after the record. It ignores a description that does not match the
+/// checksum of the slot, so these bytes can stay when the slot is written again.
+fn remove_padding(slot: &mut Vec<u8>) {
+    if let Some((start, [b',', waiters @ ..])) = slot.split_at_checked(TAIL_START)
+        && waiters.starts_with(WAITER_START)
+    {
+        slot.drain(start.trim_ascii_end().len()..TAIL_START);
     }
 }
 
@@ -194,66 +163,13 @@ impl Start {
 /// # Errors
 /// Fails with [`io::ErrorKind::FileTooLarge`] if there are too many waiters.
 pub(super) fn write(file: &File, page: &Page) -> io::Result<()> {
-    let slot = page.generation % 2;
-    let near = &page.record[..page.record.len().saturating_sub(QUEUE_END.len())];
-    match page.tail {
-        Some(tail) if HEADER_SIZE + near.len() <= TAIL_START => {
-            if tail_of(file, slot)? != Some(tail) {
-                tail.write(file, slot, &read_tail(file, slot, tail)?)?;
-            }
-            write_near(file, page, near, tail)
-        }
-        Some(tail) => {
-            let record = [near, &read_tail(file, slot, tail)?].concat();
-            write(file, &Page { record, tail: None, ..*page })
-        }
-        None => write_whole(file, page),
-    }
-}
-
-fn write_whole(file: &File, page: &Page) -> io::Result<()> {
     if page.record.len() > MAX_RECORD {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    let Some((near, waiters, tail)) = Tail::cut_off(&page.record, page.generation) else {
-        return write_in_one_piece(file, page);
-    };
-    tail.write(file, page.generation % 2, waiters)?;
-    write_near(file, page, near, tail)
-}
-
-/// Writes a page as version e6c9f06 does.
-pub(super) fn write_in_one_piece(file: &File, page: &Page) -> io::Result<()> {
-    let mut bytes = [&page.header(page.record.len())[..], &page.record].concat();
-    let checksum = checksum_of(&bytes).finalize();
-    write_start(file, page, &mut bytes, checksum)
-}
-
-/// Writes what is before the tail.
-fn write_near(file: &File, page: &Page, near: &[u8], tail: Tail) -> io::Result<()> {
-    let mut bytes = [&page.header(TAIL_START - HEADER_SIZE + tail.length)[..], near].concat();
-    bytes.resize(TAIL_START, b' ');
-    let checksum = tail.checksum_after(&bytes);
-    write_start(file, page, &mut bytes, checksum)
-}
-
-fn write_start(file: &File, page: &Page, bytes: &mut [u8], checksum: u32) -> io::Result<()> {
+    let mut bytes = [&page.header()[..], &page.record].concat();
+    let checksum = checksum_of(&bytes);
     bytes[HEADER_SIZE - 4..HEADER_SIZE].copy_from_slice(&checksum.to_le_bytes());
-    file.write_all_at(bytes, page.generation % 2 * SLOT_SIZE)
-}
-
-/// Returns the tail that a slot has, if its content is valid.
-fn tail_of(file: &File, slot: u64) -> io::Result<Option<Tail>> {
-    match Start::read(file, slot)?.filter(Start::is_of_this_boot) {
-        Some(mut start) => start.read_near(file),
-        None => Ok(None),
-    }
-}
-
-/// Reads the waiters of a tail from the slot before `slot`.
-fn read_tail(file: &File, slot: u64, tail: Tail) -> io::Result<Vec<u8>> {
-    tail.read(file, 1 - slot)?
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its list of waiters is damaged"))
+    file.write_all_at(&bytes, page.generation % 2 * SLOT_SIZE)
 }
 
 /// Cuts off the second slot, so that copies of the file are small. `page` is in the first slot, and on the disk.
@@ -268,16 +184,16 @@ pub(super) fn cut(file: &File, page: &Page) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the checksum of the start of a slot, which covers everything but the checksum itself.
-pub(super) fn checksum_of(bytes: &[u8]) -> crc32fast::Hasher {
+/// Returns the checksum of a slot, which covers everything but the checksum itself.
+fn checksum_of(bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..HEADER_SIZE - 4]);
     hasher.update(&bytes[HEADER_SIZE..]);
-    hasher
+    hasher.finalize()
 }
 
 /// Reads until the buffer is full or the file ends. Returns the number of bytes.
-pub(super) fn read_at(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<usize> {
+fn read_at(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io::Result<usize> {
     let wanted = buffer.len();
     while !buffer.is_empty() {
         match file.read_at(buffer, offset) {
@@ -295,20 +211,20 @@ pub(super) fn read_at(file: &File, mut buffer: &mut [u8], mut offset: u64) -> io
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, Extent, HEADER_SIZE, Page, SLOT_SIZE, Start, cut, read, write};
+    use super::{Content, HEADER_SIZE, Page, SLOT_SIZE, Start, TAIL_START, cut, read, write};
     use std::os::unix::fs::FileExt;
 
     fn page(generation: u64, length: usize) -> Page {
-        Page { generation, boot: [7; 16], base: -5, record: vec![b'x'; length], tail: None }
+        Page { generation, boot: [7; 16], base: -5, record: vec![b'x'; length] }
     }
 
     #[test]
     fn the_newest_of_two_pages_is_read_whatever_its_length() {
         let file = tempfile::tempfile().expect("a file");
-        assert_eq!(read(&file, Extent::Whole).expect("read"), Content::Empty);
+        assert_eq!(read(&file).expect("read"), Content::Empty);
         for (generation, length) in [(1, 10), (2, 100_000), (3, 0), (4, 4096)] {
             write(&file, &page(generation, length)).expect("write");
-            assert_eq!(read(&file, Extent::Whole).expect("read"), Content::Page(page(generation, length)));
+            assert_eq!(read(&file).expect("read"), Content::Page(page(generation, length)));
         }
     }
 
@@ -319,7 +235,7 @@ mod tests {
         write(&file, &page(2, 5000)).expect("write");
         cut(&file, &page(2, 5000)).expect("cut");
         assert_eq!(file.metadata().expect("a file").len(), 5000 + HEADER_SIZE as u64);
-        assert_eq!(read(&file, Extent::Whole).expect("read"), Content::Page(page(2, 5000)));
+        assert_eq!(read(&file).expect("read"), Content::Page(page(2, 5000)));
     }
 
     #[test]
@@ -329,7 +245,7 @@ mod tests {
             write(&file, &page(2, 100)).expect("write");
             write(&file, &page(3, 100)).expect("write");
             file.write_all_at(&vec![0xff; HEADER_SIZE + 100 - cut], SLOT_SIZE + cut as u64).expect("damaged_input");
-            assert_eq!(read(&file, Extent::Whole).expect("read"), Content::Page(page(2, 100)), "{cut}");
+            assert_eq!(read(&file).expect("read"), Content::Page(page(2, 100)), "{cut}");
         }
     }
 
@@ -351,17 +267,32 @@ mod tests {
             let page = Page { generation: 2, record: whole(length).into_bytes(), ..page(2, 0) };
             assert_eq!((page.record.len(), write(&file, &page).is_ok()), (length, length <= largest), "{length}");
             let Some(other) = Start::read(&file, 1).expect("read") else { panic!("{length}") };
-            assert!(other.read_page(&file, Extent::Whole).expect("read").is_some(), "{length}");
-            let Content::Page(found) = read(&file, Extent::Whole).expect("read") else { panic!("{length}") };
+            assert!(other.read_page(&file).expect("read").is_some(), "{length}");
+            let Content::Page(found) = read(&file).expect("read") else { panic!("{length}") };
             assert!(length > largest || found == page, "{length}");
         }
+    }
+
+    #[test]
+    fn the_spaces_before_a_tail_of_0_2_0_are_not_part_of_the_record() {
+        let file = tempfile::tempfile().expect("a file");
+        let width = TAIL_START - HEADER_SIZE;
+        let read_back = |record: String| {
+            write(&file, &Page { record: record.into_bytes(), ..page(2, 0) }).expect("write");
+            let Content::Page(found) = read(&file).expect("read") else { panic!("no page") };
+            String::from_utf8(found.record).expect("UTF-8")
+        };
+        let (start, tail) = (r#"{"a":1,"queue":[{"lease":"a"}"#, r#",{"lease":"b"}]}"#);
+        assert_eq!(read_back(format!("{start:width$}{tail}")), format!("{start}{tail}"));
+        let spaces_in_a_note = format!(r#"{:width$},{{"}}"#, r#"{"note":""#);
+        assert_eq!(read_back(spaces_in_a_note.clone()), spaces_in_a_note);
     }
 
     #[test]
     fn a_foreign_file_is_damaged_and_not_empty() {
         let file = tempfile::tempfile().expect("a file");
         file.write_all_at(b"#!/bin/sh\n", 0).expect("write");
-        assert_eq!(read(&file, Extent::Whole).expect("read"), Content::Damaged);
+        assert_eq!(read(&file).expect("read"), Content::Damaged);
     }
 
     #[test]
@@ -373,7 +304,7 @@ mod tests {
         crate::damaged_input::check(&[&written], |input| {
             file.set_len(0).expect("it is ours");
             file.write_all_at(input, SLOT_SIZE).expect("it has room");
-            match read(&file, Extent::Whole).expect("it can be read") {
+            match read(&file).expect("it can be read") {
                 Content::Page(found) => assert_eq!((found.generation, found.record), (1, vec![b'x'; 30])),
                 Content::Empty | Content::Damaged => {}
             }

@@ -13,7 +13,6 @@ mod key_file;
 mod liveness;
 mod lock;
 mod snapshot;
-mod tail;
 mod wait;
 mod watch;
 
@@ -31,10 +30,10 @@ use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
 
 use self::directory::{Directory, Kind, io_error};
-use self::format::{Content, Extent, Page};
+use self::format::{Content, Page};
 use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
-use self::snapshot::{MAX_READS, Snapshot};
+use self::snapshot::{Extent, MAX_READS, Snapshot};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
@@ -126,8 +125,8 @@ impl FileBackend {
 
     /// Writes a record, and waits until it is on the disk if it has to survive a crash.
     fn write(&self, key: &Key, snapshot: &Snapshot<'_>, record: &Record, bytes: Vec<u8>) -> Result<(), StoreError> {
-        let Snapshot { file, boot, base, tail, .. } = *snapshot;
-        let page = Page { generation: snapshot.generation + 1, boot, base, record: bytes, tail };
+        let Snapshot { file, boot, base, .. } = *snapshot;
+        let page = Page { generation: snapshot.generation + 1, boot, base, record: bytes };
         let is_full = page.record.len() > format::FULL_RECORD && record.queue.len() > snapshot.record.queue.len();
         let written = if is_full { Err(io::ErrorKind::FileTooLarge.into()) } else { format::write(file, &page) };
         written.map_err(|error| {
@@ -188,12 +187,12 @@ impl RecordBackend for FileBackend {
                 .ok_or_else(|| StoreError::new(ErrorKind::Os, format_args!("cannot create the file of '{key}'")))?
         };
         let file = &locked.opened.file;
-        let read = |extent| format::read(file, extent).map_err(|error| self.key_error("read", key, &error));
-        let mut snapshot = self.snapshot_from(key, file, me, Extent::Near, &read)?;
+        let read = || format::read(file).map_err(|error| self.key_error("read", key, &error));
+        let mut snapshot = self.snapshot_from(key, file, me, Extent::Near, read()?)?;
         let mut record = snapshot.record.clone();
         let mut answer = change(&mut record, &snapshot);
         if snapshot.rest.is_needed_by(&record) {
-            snapshot = self.snapshot_from(key, file, me, Extent::Whole, &read)?;
+            snapshot = self.snapshot_from(key, file, me, Extent::Whole, read()?)?;
             record = snapshot.record.clone();
             answer = change(&mut record, &snapshot);
         }
@@ -245,7 +244,7 @@ impl RecordBackend for FileBackend {
         for name in self.directory.file_names()? {
             let Some(name) = name.to_str() else { continue };
             let path = self.directory.path().join(name);
-            let read = |file: File| format::read(&file, Extent::Near).map_err(|error| io_error("read", &path, &error));
+            let read = |file: File| format::read(&file).map_err(|error| io_error("read", &path, &error));
             let content = match self.directory.open_by_name(name).and_then(|file| file.map(read).transpose()) {
                 Ok(content) => content,
                 Err(error) => {

@@ -5,12 +5,11 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 
 use super::directory::Kind;
-use super::format::{self, Content, Extent, Page};
-use super::tail::Tail;
+use super::format::{self, Content, Page};
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
-use crate::model::{Clock, Key, LevelId, LevelState, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
+use crate::model::{Clock, Key, LevelId, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
 use crate::process;
 use crate::store::{ErrorKind, StoreError};
 
@@ -30,6 +29,15 @@ const PARTS: usize = 32;
 /// one after the other, so they always differ a little.
 const MAX_CLOCK_DIFFERENCE: u64 = 50_000;
 
+/// The part of a record that is parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Extent {
+    /// All of it.
+    Whole,
+    /// The holders and the first waiters.
+    Near,
+}
+
 /// A record as it was read, with its clock.
 pub(super) struct Snapshot<'a> {
     pub(super) file: &'a File,
@@ -40,10 +48,8 @@ pub(super) struct Snapshot<'a> {
     pub(super) generation: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) record: Record,
-    /// The waiters that are neither in `record` nor in `tail`, because the caller does not need them.
+    /// The waiters that are not in `record`, because the caller does not need them.
     pub(super) rest: Rest,
-    /// The waiters that were not read.
-    pub(super) tail: Option<Tail>,
     /// The waiters that are gone, if only a part of a long queue is checked.
     pub(super) absent: Option<HashSet<Ticket>>,
 }
@@ -139,23 +145,21 @@ impl FileBackend {
         file: &'a File,
         me: Option<LevelId>,
     ) -> Result<Snapshot<'a>, StoreError> {
-        let read = |extent| format::read(file, extent).map_err(|error| self.key_error("read", key, &error));
-        self.snapshot_from(key, file, me, Extent::Near, &|extent| {
-            // While others write, a slot may be incomplete. Or the two slots may be read before and after two changes, and
-            // then the newer one is outdated. Two equal reads in a row rule out both.
-            let mut content = read(extent)?;
-            for _ in 0..MAX_READS {
-                let again = read(extent)?;
-                if again == content && content != Content::Damaged {
-                    break;
-                }
-                content = again;
+        let read = || format::read(file).map_err(|error| self.key_error("read", key, &error));
+        // While others write, a slot may be incomplete. Or the two slots may be read before and after two changes, and
+        // then the newer one is outdated. Two equal reads in a row rule out both.
+        let mut content = read()?;
+        for _ in 0..MAX_READS {
+            let again = read()?;
+            if again == content && content != Content::Damaged {
+                break;
             }
-            Ok(content)
-        })
+            content = again;
+        }
+        self.snapshot_from(key, file, me, Extent::Near, content)
     }
 
-    /// Creates a snapshot from the content of a file, which `read` returns.
+    /// Creates a snapshot from the content of a file.
     ///
     /// With `me` and [`Extent::Near`], it has the part of the record that a change by this level usually depends on.
     pub(super) fn snapshot_from<'a>(
@@ -164,10 +168,10 @@ impl FileBackend {
         file: &'a File,
         me: Option<LevelId>,
         extent: Extent,
-        read: &dyn Fn(Extent) -> Result<Content, StoreError>,
+        content: Content,
     ) -> Result<Snapshot<'a>, StoreError> {
         let near_to = me.filter(|_| extent == Extent::Near);
-        let page = match read(if near_to.is_some() { Extent::Near } else { Extent::Whole })? {
+        let page = match content {
             Content::Page(page) => Some(page),
             Content::Empty => None,
             Content::Damaged => {
@@ -176,19 +180,11 @@ impl FileBackend {
             }
         };
         let (record, rest) = match (&page, near_to) {
-            (Some(page), Some(me)) => {
-                let further = page.tail.map_or(0, |tail| usize::try_from(tail.count).unwrap_or(usize::MAX));
-                Record::decode_for(key, &page.record, me, further)
-            }
+            (Some(page), Some(me)) => Record::decode_for(key, &page.record, me, 0),
             (Some(page), None) => Record::decode(key, &page.record).map(|record| (record, Rest::default())),
             (None, _) => Ok((Record::new(key.clone()), Rest::default())),
         }
         .map_err(|error| self.record_error(key, &error))?;
-        let tail = page.as_ref().and_then(|page| page.tail);
-        if tail.is_some() && near_to.is_some_and(|me| record.standing(me) == LevelState::Gone) {
-            // The level may be one of the last waiters.
-            return self.snapshot_from(key, file, me, extent, &|_| read(Extent::Whole));
-        }
         // While leases have a TTL, the key's clock follows `CLOCK_BOOTTIME`, so that setting the wall clock does not
         // affect them.
         let wall_time = wall_clock();
@@ -212,13 +208,13 @@ impl FileBackend {
             (record, base)
         } else if near_to.is_some() {
             // The times of all waiters have to move.
-            return self.snapshot_from(key, file, me, Extent::Whole, read);
+            return self.snapshot_from(key, file, me, Extent::Whole, page.map_or(Content::Empty, Content::Page));
         } else {
             (record.moved(step), by_wall_clock)
         };
         let now = at(base);
         let (generation, bytes) = page.map_or((0, Vec::new()), |page| (page.generation, page.record));
-        let snapshot = Snapshot { file, now, boot, base, generation, bytes, record, rest, tail, absent: None };
+        let snapshot = Snapshot { file, now, boot, base, generation, bytes, record, rest, absent: None };
         Ok(if let Some(me) = me { snapshot.check_near(me) } else { snapshot })
     }
 
@@ -265,7 +261,7 @@ pub(super) mod tests {
 
     use super::{FileBackend, micros, wall_clock};
     use crate::model::{AcquireRequest, EventKind, Key, LeaseId, Mode, OwnerInfo, Timestamp, WaitMode};
-    use crate::store::file::format::{self, Content, Extent, Page};
+    use crate::store::file::format::{self, Content, Page};
     use crate::store::{RecordBackend, StoreError};
 
     /// Returns an exclusive request that does not wait.
@@ -324,9 +320,7 @@ pub(super) mod tests {
         backend.transact(&key, Some(lease), None, |record, clock| record.acquire(clock, &ask)).expect("it is free");
         let file = backend.directory.open_file(&key, false).expect("it is ours").expect("it is there");
         for set in [micros(set), -micros(set)] {
-            let Content::Page(page) = format::read(&file, Extent::Whole).expect("it can be read") else {
-                panic!("no page")
-            };
+            let Content::Page(page) = format::read(&file).expect("it can be read") else { panic!("no page") };
             let mut record = crate::model::Record::decode(&key, &page.record).expect("a record").moved(set);
             record.fence.0 += 1;
             let changed =
