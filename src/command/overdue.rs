@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::view::job_state::{self, LastAttempt};
-use super::view::json::{SCHEMA, millis};
+use super::view::job_state::LastAttempt;
+use super::view::json::{SCHEMA, millis, schedule_json};
 use super::view::key_filter::KeyFilter;
 use super::view::{messages, paused_keys};
 use crate::cli;
@@ -62,7 +62,7 @@ pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<Exi
 
 fn job_json(job: &Record, now: Timestamp) -> Value {
     let late = job.due(now).map(|due| millis(now.since(due)));
-    json!({ "key": job.key.as_str(), "late_ms": late, "schedule": job_state::json(job, now) })
+    json!({ "key": job.key.as_str(), "late_ms": late, "schedule": schedule_json(job, now) })
 }
 
 fn table(jobs: &[&Record], now: Timestamp) -> Table {

@@ -13,7 +13,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::origin::{Origin, Setting};
-use super::{absolute, config, duration, pipe, run_options, secret_file};
+use super::spelling::nearest;
+use super::{absolute, config, duration, pipe, secret_file};
 use crate::exit::ExitError;
 use crate::message_code::{log_info, log_warn};
 use crate::store::StoreUrl;
@@ -204,13 +205,6 @@ pub(super) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str> + Clone)
     }
 }
 
-/// Returns the known word that `word` may be a misspelling of.
-pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let distance = |known: &&str| strsim::osa_distance(word, known);
-    // If more than a third of the letters differ, it is another word.
-    known.min_by_key(distance).filter(|known| distance(known) <= (word.chars().count() / 3).max(1))
-}
-
 /// A config file that is being parsed. Errors repeat text of the file only where it cannot be a password.
 struct Reader<'a> {
     path: &'a Path,
@@ -241,7 +235,7 @@ impl Reader<'_> {
         for (key, value) in table.get_ref() {
             match key.get_ref().as_ref() {
                 "store" => file.store = Some(self.line(key, self.string(key, value)?)),
-                "ttl" => file.ttl = Some(self.duration(key, value, run_options::parse_ttl)?),
+                "ttl" => file.ttl = Some(self.duration(key, value, duration::parse_ttl)?),
                 "kill_after" => file.kill_after = Some(self.duration(key, value, duration::positive)?),
                 "store_timeout" => file.store_timeout = Some(self.duration(key, value, duration::positive)?),
                 "time_zone" => file.time_zone = Some(self.string(key, value)?),

@@ -8,6 +8,12 @@ use crate::message_code::log_warn;
 /// The longest duration that is accepted.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
+/// The shortest ttl. A heartbeat interval must be longer than the pauses of a loaded machine.
+const MIN_TTL: Duration = Duration::from_millis(500);
+
+/// The longest time of `--once-per`. Redis keeps free keys for so long.
+const MAX_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
 /// Parses a duration: either the format of humantime, or a plain number of seconds.
 ///
 /// # Errors
@@ -73,6 +79,22 @@ fn ambiguity(text: &str, duration: Duration) -> Option<String> {
 pub(super) fn positive(name: &str, text: &str) -> Result<Duration, String> {
     let duration = parse(name, text)?;
     if duration.is_zero() { Err(format!("{name} must be more than 0")) } else { Ok(duration) }
+}
+
+/// Parses a ttl and checks its minimum.
+pub(super) fn parse_ttl(name: &str, text: &str) -> Result<Duration, String> {
+    let ttl = positive(name, text)?;
+    if ttl < MIN_TTL { Err(format!("{name} must be at least 500ms")) } else { Ok(ttl) }
+}
+
+/// Parses the time of `--once-per`.
+pub(super) fn parse_period(name: &str, text: &str) -> Result<Duration, String> {
+    let period = positive(name, text)?;
+    if period > MAX_PERIOD {
+        Err(format!("{name} must be at most 30d, because stores forget free keys after that time"))
+    } else {
+        Ok(period)
+    }
 }
 
 #[cfg(test)]

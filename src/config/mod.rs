@@ -15,6 +15,7 @@ mod pinned_store;
 mod pipe;
 mod run_options;
 mod secret_file;
+mod spelling;
 mod store;
 mod time_zone;
 mod user_name;
@@ -27,7 +28,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use self::calendar::Calendar;
-pub use self::config_file::nearest;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub use self::guard::GuardPlan;
@@ -36,6 +36,7 @@ pub use self::origin::{Origin, Setting};
 pub use self::overlooked::overlooked;
 use self::pinned_store::Files;
 pub use self::run_options::{AcquireOptions, RunPlan, info, operator, pause_duration};
+pub use self::spelling::nearest;
 pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::time_zone::Zone;
 use crate::cli::{self, LogFormat};
@@ -166,7 +167,7 @@ impl Settings {
     /// # Errors
     /// An [`ExitError`] with code 64 if `arg` is invalid.
     pub fn ttl(&self, arg: Option<&str>) -> Result<Setting<Duration>, ExitError> {
-        let setting = flag("--ttl", arg, run_options::parse_ttl)?.or_else(|| self.ttl.clone());
+        let setting = flag("--ttl", arg, duration::parse_ttl)?.or_else(|| self.ttl.clone());
         Ok(setting.unwrap_or_else(|| Setting::default(Duration::from_secs(30))))
     }
 

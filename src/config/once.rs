@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::calendar::{Calendar, Expression, PERIODS};
-use super::config_file::nearest;
-use super::run_options::parse_period;
+use super::duration::parse_period;
+use super::spelling::nearest;
 use super::time_zone::Zone;
 use super::{Origin, Setting, Settings};
 use crate::cli;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::unistd::{geteuid, gethostname};
 
-use super::duration::{parse_duration, positive};
+use super::duration::{parse_duration, parse_period, positive};
 use super::user_name::user_name;
 use super::{Settings, flag, key, once};
 use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
@@ -19,12 +19,6 @@ use crate::message_code::log_warn;
 use crate::model::{Fence, Key, Mode, OwnerInfo};
 use crate::output;
 use crate::process::ProcessIdentity;
-
-/// The shortest ttl. A heartbeat interval must be longer than the pauses of a loaded machine.
-const MIN_TTL: Duration = Duration::from_millis(500);
-
-/// The longest time of `--once-per`. Redis keeps free keys for so long.
-const MAX_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The longest note in bytes. The notes of all waiters are stored in one record.
 const MAX_NOTE: usize = 1000;
@@ -173,16 +167,6 @@ fn other_keys(first: &Key, also: &[OsString]) -> Result<Vec<Key>, ExitError> {
     Ok(keys)
 }
 
-/// Parses the time of `--once-per`.
-pub(super) fn parse_period(name: &str, text: &str) -> Result<Duration, String> {
-    let period = positive(name, text)?;
-    if period > MAX_PERIOD {
-        Err(format!("{name} must be at most 30d, because stores forget free keys after that time"))
-    } else {
-        Ok(period)
-    }
-}
-
 /// Parses a note for others. It loses the passwords in its URLs, and what is too long.
 fn parse_note(text: Option<String>) -> Option<String> {
     let mut note = output::redact(&text.filter(|note| !note.is_empty())?);
@@ -201,12 +185,6 @@ fn parse_note(text: Option<String>) -> Option<String> {
 pub fn pause_duration(text: &str) -> Result<Duration, ExitError> {
     let duration = flag("--for", Some(text), parse_period)?;
     Ok(duration.map(|duration| duration.value).unwrap_or_default())
-}
-
-/// Parses a ttl and checks its minimum.
-pub(super) fn parse_ttl(name: &str, text: &str) -> Result<Duration, String> {
-    let ttl = positive(name, text)?;
-    if ttl < MIN_TTL { Err(format!("{name} must be at least 500ms")) } else { Ok(ttl) }
 }
 
 /// Returns who unlocks or pauses a key, with a note on the reason.

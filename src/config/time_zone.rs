@@ -4,7 +4,7 @@ use std::env;
 
 use jiff::tz::{self, TimeZone};
 
-use super::config_file::nearest;
+use super::spelling::nearest;
 use super::{Origin, Setting, config};
 use crate::exit::ExitError;
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::owner::OwnerInfo;
-use super::record::Unknown;
+use super::unknown::Unknown;
 use super::{Fence, Timestamp};
 
 /// How a command ended, as reported by its holder.

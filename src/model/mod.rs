@@ -17,10 +17,12 @@ mod participants;
 mod pause;
 mod record;
 mod refusal;
+mod refused_run;
 mod request;
 mod schedule;
 mod success;
 mod timestamp;
+mod unknown;
 
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
@@ -37,7 +39,7 @@ pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
 pub use self::record::{Counters, LAYOUT, MAX_EVENTS, MAX_INTERVENTIONS, Record, RecordError, Ticket};
-pub use self::refusal::RefusedRun;
+pub use self::refused_run::RefusedRun;
 pub use self::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     Unlocked, WaitMode,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::Unknown;
+use super::unknown::Unknown;
 
 /// The process and the user that hold a key or wait for it, as information for people.
 ///

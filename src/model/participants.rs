@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::history::{CommandExit, Event, EventKind};
 use super::owner::OwnerInfo;
-use super::record::{Ticket, Unknown};
+use super::record::Ticket;
+use super::unknown::Unknown;
 use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
 
 /// A lease that holds a key.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use super::history::{Event, EventKind};
 use super::owner::OwnerInfo;
 use super::participants::Holder;
-use super::record::{Record, Unknown};
+use super::record::Record;
+use super::unknown::Unknown;
 use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
 
 /// A request to grant no key that matches a pattern.

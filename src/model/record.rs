@@ -10,12 +10,12 @@
 //!   layout does to older versions.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use super::event_log::EventLog;
 use super::history::Event;
 use super::owner::OwnerInfo;
-use super::refusal::RefusedRun;
+use super::refused_run::RefusedRun;
+use super::unknown::Unknown;
 use super::{Fence, Forgotten, Holder, Key, LeaseId, LevelId, LevelState, Schedule, Timestamp, Waiter};
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
@@ -31,9 +31,6 @@ pub const MAX_INTERVENTIONS: usize = 8;
 ///
 /// Tickets rise and are never used twice, so a store can assign a liveness signal to a ticket.
 pub type Ticket = u64;
-
-/// Fields that a newer version of dlock wrote. This version stores them again unchanged.
-pub(super) type Unknown = Map<String, Value>;
 
 /// Everything that a store keeps for one key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

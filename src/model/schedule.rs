@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::history::{CommandExit, Event, EventKind};
 use super::participants::Holder;
-use super::record::{Record, Unknown};
+use super::record::Record;
+use super::unknown::Unknown;
 use super::{OwnerInfo, RefusedRun, Timestamp};
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.

@@ -5,13 +5,14 @@ use std::time::Duration;
 use super::acquire;
 use super::report::{Reason, RunReport};
 use super::schedule::ScheduledJob;
+use super::verdict::Verdict;
 use crate::cli;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Once, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::message_code::{MessageCode, log_info};
-use crate::model::{CommandExit, Event, Occurrence, Record};
+use crate::model::{CommandExit, Occurrence, Record};
 use crate::store::{Store, StoreError};
 
 /// The job of a key, which has to succeed once in a period or for each scheduled time.
@@ -26,16 +27,6 @@ pub(in crate::command) struct Job {
 enum Rule {
     Within(Duration),
     Scheduled(Box<ScheduledJob>),
-}
-
-/// The result of a check.
-pub(super) enum Verdict {
-    /// The command has to run.
-    Due,
-    /// The job is done.
-    Done { success: Box<Event>, message: String },
-    /// The run ends with this error.
-    Failed(ExitError),
 }
 
 impl Job {

@@ -8,4 +8,5 @@ pub(super) mod report;
 pub(super) mod run_command;
 mod schedule;
 pub(super) mod script_lease;
+mod verdict;
 pub(super) mod wait_progress;

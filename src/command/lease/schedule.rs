@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use super::acquire;
-use super::job::Verdict;
+use super::verdict::Verdict;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Calendar};
 use crate::exit::{Code, ExitError};

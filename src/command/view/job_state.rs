@@ -1,8 +1,5 @@
 //! Describes jobs with a schedule, for `dlock status` and `dlock overdue`.
 
-use serde_json::{Value, json};
-
-use super::json::{add, info, time};
 use super::messages;
 use crate::model::{Attempt, CommandExit, EventKind, OwnerInfo, Record, Timestamp};
 use crate::output::{Column, Table};
@@ -22,10 +19,10 @@ pub(in crate::command) struct LastAttempt<'a> {
     pub(in crate::command) at: Timestamp,
     pub(in crate::command) info: &'a OwnerInfo,
     /// How the run ended, as a word for programs.
-    result: &'a str,
+    pub(super) result: &'a str,
     /// The same for people.
     pub(in crate::command) words: String,
-    ending: Option<&'a CommandExit>,
+    pub(super) ending: Option<&'a CommandExit>,
 }
 
 impl<'a> LastAttempt<'a> {
@@ -47,13 +44,6 @@ impl<'a> LastAttempt<'a> {
             }
         })
     }
-
-    fn json(&self) -> Value {
-        let (exit, signal) = self.ending.map(|ending| (ending.exit, ending.signal)).unwrap_or_default();
-        let mut object = json!({ "at": time(self.at), "result": self.result, "exit": exit, "signal": signal });
-        add(&mut object, &info(self.info));
-        object
-    }
 }
 
 /// Returns how a command has failed.
@@ -64,23 +54,6 @@ fn failure(ending: &CommandExit) -> String {
         (None, Some(number)) => format!("signal {number}"),
         (None, None) => "killed".into(),
     }
-}
-
-/// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
-pub(in crate::command) fn json(record: &Record, now: Timestamp) -> Option<Value> {
-    let schedule = record.schedule.as_ref()?;
-    let success = record.valid_success(now).map(|(success, done)| {
-        let mut object = json!({ "scheduled": time(done.time), "at": time(success.at) });
-        add(&mut object, &info(&success.info));
-        object
-    });
-    Some(json!({
-        "expression": schedule.expression,
-        "time_zone": schedule.zone,
-        "next": record.due(now).map(time),
-        "last_success": success,
-        "last_attempt": LastAttempt::of(record).map(|attempt| attempt.json()),
-    }))
 }
 
 /// Returns the table of the keys that have a schedule, or `None` if there is no such key.

@@ -1,10 +1,11 @@
 //! Formats records as JSON. Times are in RFC 3339, durations in milliseconds.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::job_state;
+use super::job_state::LastAttempt;
+use super::messages::system_time;
 use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Timestamp, Waiter};
 
 /// The version of the JSON format. Names in it never change.
@@ -20,9 +21,33 @@ pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
         "holders": holders,
         "queue": queue,
     });
-    if let Some(schedule) = job_state::json(record, now) {
+    if let Some(schedule) = schedule_json(record, now) {
         object["schedule"] = schedule;
     }
+    object
+}
+
+/// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
+pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Option<Value> {
+    let schedule = record.schedule.as_ref()?;
+    let success = record.valid_success(now).map(|(success, done)| {
+        let mut object = json!({ "scheduled": time(done.time), "at": time(success.at) });
+        add(&mut object, &info(&success.info));
+        object
+    });
+    Some(json!({
+        "expression": schedule.expression,
+        "time_zone": schedule.zone,
+        "next": record.due(now).map(time),
+        "last_success": success,
+        "last_attempt": LastAttempt::of(record).as_ref().map(attempt_json),
+    }))
+}
+
+fn attempt_json(attempt: &LastAttempt) -> Value {
+    let (exit, signal) = attempt.ending.map(|ending| (ending.exit, ending.signal)).unwrap_or_default();
+    let mut object = json!({ "at": time(attempt.at), "result": attempt.result, "exit": exit, "signal": signal });
+    add(&mut object, &info(attempt.info));
     object
 }
 
@@ -132,13 +157,6 @@ pub(in crate::command) fn mode(mode: Mode) -> &'static str {
 /// Formats a timestamp as RFC 3339 in UTC.
 pub(in crate::command) fn time(stamp: Timestamp) -> String {
     rfc3339(system_time(stamp))
-}
-
-/// Converts a timestamp. A time that RFC 3339 cannot express becomes the last one that it can.
-pub(in crate::command) fn system_time(stamp: Timestamp) -> SystemTime {
-    // The last second of the year 9999.
-    let latest = Duration::from_secs(253_402_300_799);
-    UNIX_EPOCH + Duration::from_micros(stamp.micros()).min(latest)
 }
 
 pub(in crate::command) fn rfc3339(time: SystemTime) -> String {

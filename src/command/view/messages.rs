@@ -1,8 +1,7 @@
 //! Describes holders, waiters and durations in messages.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::json::system_time;
 use crate::config::{Origin, Settings};
 use crate::message_code::{MessageCode, log_error};
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Timestamp};
@@ -18,6 +17,13 @@ pub(in crate::command) fn span(span: Duration) -> String {
         Duration::from_secs(span.as_secs())
     };
     humantime::format_duration(rounded).to_string()
+}
+
+/// Converts a timestamp. A time that RFC 3339 cannot express becomes the last one that it can.
+pub(super) fn system_time(stamp: Timestamp) -> SystemTime {
+    // The last second of the year 9999.
+    let latest = Duration::from_secs(253_402_300_799);
+    UNIX_EPOCH + Duration::from_micros(stamp.micros()).min(latest)
 }
 
 /// Formats a time for people: in local time, with its offset from UTC, say `2026-12-17 18:59:56+01`.

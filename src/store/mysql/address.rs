@@ -5,6 +5,7 @@ use std::fmt;
 use rustls::ClientConfig;
 
 use super::wire::security::Security;
+use super::wire::ssl_mode::SslMode;
 use crate::secret::Secret;
 use crate::store::net::masking::without;
 use crate::store::net::socket::Endpoint;
@@ -29,19 +30,6 @@ pub(super) struct Access {
     pub(super) user: String,
     pub(super) password: Secret,
     pub(super) database: String,
-}
-
-/// How TLS is used (`ssl-mode`), from the weakest mode to the strongest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SslMode {
-    Disabled,
-    /// With TLS if the server has it.
-    Preferred,
-    Required,
-    /// The certificate must be from a trusted authority.
-    VerifyCa,
-    /// It must also name the host.
-    VerifyIdentity,
 }
 
 impl Address {

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::address::SslMode;
+use super::wire::ssl_mode::SslMode;
 use crate::store::net::drivers::{is_harmless, spelling, switch};
 use crate::store::net::location::Value;
 

@@ -5,7 +5,6 @@
 //!
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
-use super::wire::session::READ_ONLY;
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
 use crate::store::engine::overflow::{self, BATCH_SIZE};
 use crate::store::net::into_text;
@@ -13,6 +12,9 @@ use crate::store::sql::table::Table;
 
 /// The server's clock in microseconds since the Unix epoch, when a statement begins. No time zone has an effect on it.
 pub(super) const CLOCK: &str = "CAST(@@timestamp * 1000000 AS UNSIGNED)";
+
+/// Reads two columns that are both off if the server takes writes. The readers of Aurora have only the second one on.
+pub(super) const READ_ONLY: &str = "@@global.read_only, @@global.innodb_read_only";
 
 /// How long the server waits for the next statement of a transaction, in seconds. Then it ends the session, and a frozen
 /// client blocks others no longer.

@@ -126,8 +126,9 @@ fn default_servers(options: &Options, environment: Environment) -> Result<Vec<En
 mod tests {
     use std::path::Path;
 
-    use super::super::address::{Address, SslMode};
+    use super::super::address::Address;
     use super::super::option_file::Options;
+    use super::super::wire::ssl_mode::SslMode;
     use crate::store::net::socket::Endpoint;
 
     fn within(text: &str, environment: &[(&str, &str)]) -> Result<Address, String> {

@@ -5,14 +5,13 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, InconsistentKeys, SupportedProtocolVersion};
 
 use super::pem;
 use super::stream::{DeadlineSocket, Stream};
-use super::verifier::Verifier;
+use super::verifier::{Trusted, Verifier, provider};
 use super::x509::Certificate;
 use crate::store::ErrorKind;
 
@@ -93,7 +92,7 @@ impl TlsConfig {
 /// # Errors
 /// A message that says why they cannot be used.
 pub(in crate::store) fn read(tls: &Tls) -> Result<ClientConfig, String> {
-    let trusted = super::verifier::Trusted::read(tls.ca.as_slice(), Vec::new())?;
+    let trusted = Trusted::read(tls.ca.as_slice(), Vec::new())?;
     config(Verifier::new(Some(trusted), true), rustls::DEFAULT_VERSIONS, tls)
 }
 
@@ -135,11 +134,6 @@ fn certified_key(
         return Err(InconsistentKeys::KeyMismatch.into());
     }
     Ok(CertifiedKey::new(chain, key))
-}
-
-/// Returns the implementation of the cryptography.
-pub(in crate::store) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Completes the TLS handshake.

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme};
 
+use super::pem;
 use super::x509::{Certificate, NAME_CONSTRAINTS, SUBJECT_ALT_NAME};
-use super::{pem, tls};
 
 /// A verifier for the certificate of a server.
 ///
@@ -64,7 +65,7 @@ impl Trusted {
             return Err(format!("this system has no trusted certificate authorities; {remedy}"));
         }
         let accepts_common_name = !files.is_empty() && !certificates.iter().any(limits_names);
-        let mut builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider());
+        let mut builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
         if !revocations.is_empty() {
             // Even the certificate of an authority must be checked against the lists.
             certificates.clear();
@@ -121,7 +122,7 @@ fn check_name(der: &CertificateDer, name: &ServerName, accepts_common_name: bool
 
 impl Verifier {
     pub(in crate::store) fn new(trusted: Option<Trusted>, checks_name: bool) -> Self {
-        Self { trusted, checks_name, algorithms: tls::provider().signature_verification_algorithms }
+        Self { trusted, checks_name, algorithms: provider().signature_verification_algorithms }
     }
 }
 
@@ -183,4 +184,9 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Returns the implementation of the cryptography.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -2,8 +2,8 @@
 //!
 //! The sources are the manuals of pgJDBC, Prisma, node-postgres, asyncpg, pgx, `SQLx` and Rails.
 
-use super::address::parse_table;
-use super::parameters::{Environment, USED, names};
+use super::schema::parse_table;
+use super::wire::libpq::{Environment, USED, names};
 use crate::store::net::drivers::{is_harmless, spelling};
 
 /// The values of `sslmode`, from the weakest to the strongest.

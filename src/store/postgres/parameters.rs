@@ -1,75 +1,19 @@
 //! Connection parameters under the names that libpq gives them. The URL comes first, then a service file, then the
 //! environment.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use nix::unistd::{User, geteuid};
-
+use super::wire::libpq::{Environment, USED};
 use super::{drivers, service};
 use crate::secret::Secret;
 use crate::store::net::url::{self, absolute, decode};
 use crate::url_scheme::without_java_prefix;
-
-/// The parameters that dlock uses, and the environment variables that stand for them.
-pub(super) const USED: [(&str, &str); 27] = [
-    ("host", "PGHOST"),
-    ("hostaddr", "PGHOSTADDR"),
-    ("port", "PGPORT"),
-    ("dbname", "PGDATABASE"),
-    ("user", "PGUSER"),
-    ("password", "PGPASSWORD"),
-    ("passfile", "PGPASSFILE"),
-    ("service", "PGSERVICE"),
-    ("sslmode", "PGSSLMODE"),
-    ("sslnegotiation", "PGSSLNEGOTIATION"),
-    ("sslrootcert", "PGSSLROOTCERT"),
-    ("sslcrl", "PGSSLCRL"),
-    ("sslcrldir", "PGSSLCRLDIR"),
-    ("sslcert", "PGSSLCERT"),
-    ("sslkey", "PGSSLKEY"),
-    ("sslcertmode", "PGSSLCERTMODE"),
-    ("sslsni", "PGSSLSNI"),
-    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
-    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
-    ("gssencmode", "PGGSSENCMODE"),
-    ("requirepeer", "PGREQUIREPEER"),
-    ("require_auth", "PGREQUIREAUTH"),
-    ("channel_binding", "PGCHANNELBINDING"),
-    ("options", "PGOPTIONS"),
-    ("application_name", "PGAPPNAME"),
-    ("target_session_attrs", "PGTARGETSESSIONATTRS"),
-    ("prefix", ""),
-];
-
-/// Parameters of libpq that have no effect here.
-///
-/// dlock limits its waits and watches its connections itself, and it does not use GSSAPI.
-const IGNORED: [&str; 13] = [
-    "connect_timeout",
-    "keepalives",
-    "keepalives_idle",
-    "keepalives_interval",
-    "keepalives_count",
-    "tcp_user_timeout",
-    "fallback_application_name",
-    "client_encoding",
-    "load_balance_hosts",
-    "sslcompression",
-    "krbsrvname",
-    "gsslib",
-    "gssdelegation",
-];
 
 /// Parameters that are paths.
 const PATHS: [&str; 6] = ["passfile", "sslrootcert", "sslcrl", "sslcrldir", "sslcert", "sslkey"];
 
 /// Parameters whose values need not be UTF-8.
 const BYTES: [&str; 2] = ["password", "application_name"];
-
-/// A function that returns the value of an environment variable, which may be empty.
-pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<Vec<u8>>;
 
 /// The parameters of a store that have not been taken yet.
 pub(super) struct Parameters {
@@ -204,22 +148,6 @@ impl Parameters {
             parameter.variable.map(|variable| format!(", but {variable} is set to another value")).unwrap_or_default();
         Err(format!("'{name}' must be {} or {last}{variable}", others.join(", ")))
     }
-}
-
-/// Returns the home directory as libpq finds it.
-pub(super) fn home(environment: Environment) -> Option<PathBuf> {
-    let named = environment("HOME").filter(|home| !home.is_empty()).map(path);
-    named.or_else(|| Some(User::from_uid(geteuid()).ok()??.dir))
-}
-
-/// Returns the path that has these bytes.
-pub(super) fn path(bytes: Vec<u8>) -> PathBuf {
-    OsString::from_vec(bytes).into()
-}
-
-/// Returns the names of all parameters that libpq or dlock has.
-pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    USED.into_iter().map(|(name, _)| name).chain(IGNORED)
 }
 
 /// Reads the parameters behind the `?`.

@@ -178,3 +178,30 @@ pub(super) fn script(table: &Table, user: &str) -> String {
         creation(table)
     )
 }
+
+/// Parses the prefix of the table names, which may begin with a schema.
+pub(super) fn parse_table(prefix: &str) -> Result<Table, String> {
+    let is_name = |part: &str| {
+        let mut bytes = part.bytes();
+        bytes.next().is_some_and(|first| first.is_ascii_lowercase() || first == b'_')
+            && bytes.all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_')
+            && part.len() <= 40
+    };
+    let rule = "TABLE or SCHEMA.TABLE, each with at most 40 lowercase letters, digits and '_', and no digit first";
+    Table::parse(prefix, '"', is_name, rule)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_table;
+
+    #[test]
+    fn a_prefix_is_a_plain_name() {
+        assert_eq!(parse_table("a.b_1").map(|table| (table.records(), table.liveness())), {
+            Ok(("\"a\".\"b_1\"".into(), "\"a\".\"b_1_life\"".into()))
+        });
+        for bad in ["", "a.b.c", "a.", "1a", "a\"b", "A", "a-b", &"a".repeat(41)] {
+            assert!(parse_table(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::parameters::{Environment, home, names, path};
+use super::wire::libpq::{Environment, home, names, path};
 use crate::message_code::log_warn;
 use crate::sys;
 use crate::user_file;

@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
-use super::address::{Access, Address, parse_table};
-use super::parameters::{Environment, Parameters, home};
+use super::address::{Access, Address};
+use super::parameters::Parameters;
+use super::schema::parse_table;
 use super::wire::hosts::servers;
+use super::wire::libpq::{Environment, home};
 use super::wire::security::{Mode, Security};
 use crate::secret::Secret;
 use crate::store::net::url::{login_name, written};

@@ -10,9 +10,9 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use super::address::Endpoint;
-use super::error::{RequestError, ServerError};
+use super::error::{RequestError, ServerError, is_down};
 use super::pool::RequestOptions;
-use super::router::Request;
+use super::request::Request;
 use super::slot::SLOTS;
 use super::{lock, reply};
 use crate::clock::BootInstant;
@@ -80,14 +80,6 @@ impl Redirection {
             _ => None,
         }
     }
-}
-
-/// Returns whether an error says that the node is cut off from the cluster and serves only reads
-/// (`cluster-allow-reads-when-down`).
-///
-/// The lock script meets this error while it is running, and without an error code.
-pub(super) fn is_down(message: &str) -> bool {
-    message.contains("while the cluster is down")
 }
 
 impl ClusterMap {

@@ -1,7 +1,6 @@
 //! Errors of requests, and what they mean for a lock.
 
 use super::address::{Address, Endpoint, Servers};
-use super::cluster::is_down;
 use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::{ErrorKind, Membership};
@@ -213,4 +212,12 @@ fn message_of(code: &str, message: &str) -> String {
     // The server may repeat the arguments of the command, which may be secret.
     let message = message.split(", with args beginning with").next().unwrap_or_default();
     shown(&format!("{code} {message}"))
+}
+
+/// Returns whether an error says that the node is cut off from the cluster and serves only reads
+/// (`cluster-allow-reads-when-down`).
+///
+/// The lock script meets this error while it is running, and without an error code.
+pub(super) fn is_down(message: &str) -> bool {
+    message.contains("while the cluster is down")
 }

@@ -11,7 +11,7 @@ use super::cluster::Range;
 use super::error::RequestError;
 use super::fan_out::fan_out;
 use super::reply::{self, Reply};
-use super::router::Request;
+use super::request::Request;
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
 use crate::store::{ErrorKind, Inspected, Listing, Scope, Store as _, StoreError};

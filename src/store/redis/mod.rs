@@ -15,6 +15,7 @@ mod list;
 mod membership;
 mod pool;
 mod reply;
+mod request;
 mod router;
 mod script;
 mod sentinel;
@@ -42,7 +43,8 @@ use address::Endpoint;
 use arguments::{micros, sign_of_life_ttl};
 use pool::RequestOptions;
 use reply::Reply;
-use router::{Request, Router};
+use request::Request;
+use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
 use wait::QueuePosition;
 

@@ -7,6 +7,7 @@ use super::cluster::{self, ClusterMap, MIN_ATTEMPT, Range, Redirection};
 use super::error::RequestError;
 use super::fan_out::fan_out;
 use super::pool::{Pool, RequestOptions, is_refusal};
+use super::request::Request;
 use super::sentinel::MasterResolver;
 use crate::clock::BootInstant;
 
@@ -20,16 +21,6 @@ enum Topology {
     One(Endpoint),
     Sentinel(MasterResolver),
     Cluster(ClusterMap),
-}
-
-/// A command for a key in a slot.
-///
-/// While a slot moves to another node, a command must not use several names. Then `record_only` is sent instead, if
-/// there is one.
-pub(super) struct Request {
-    pub(super) slot: u16,
-    pub(super) command: Cmd,
-    pub(super) record_only: Option<Cmd>,
 }
 
 impl Router {

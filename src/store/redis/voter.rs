@@ -6,7 +6,7 @@ use redis::{Value, cmd};
 
 use super::error::RequestError;
 use super::reply::{self, Reply};
-use super::router::Request;
+use super::request::Request;
 use super::{RedisStore, lock};
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Key, LevelId, Released};

@@ -11,7 +11,7 @@ use super::cluster::{Redirection, disagreement};
 use super::error::RequestError;
 use super::pool::is_refusal;
 use super::reply::{self, QueuedReply};
-use super::router::Request;
+use super::request::Request;
 use super::{RedisStore, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LeaseId, LevelId, Timestamp};

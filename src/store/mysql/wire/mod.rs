@@ -6,3 +6,4 @@ pub(super) mod login_method;
 pub(super) mod packet;
 pub(super) mod security;
 pub(super) mod session;
+pub(super) mod ssl_mode;

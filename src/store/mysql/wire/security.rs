@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 
-use crate::store::mysql::address::SslMode;
+use super::ssl_mode::SslMode;
 use crate::store::mysql::drivers::Parameters;
 use crate::store::mysql::option_file::{FOLLOWED, Options};
 use crate::store::net::drivers::spelling;

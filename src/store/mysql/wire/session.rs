@@ -5,6 +5,7 @@
 use super::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
+use crate::store::mysql::schema::READ_ONLY;
 
 /// The settings that all supported servers have.
 const SETTINGS: [&str; 3] = [
@@ -13,9 +14,6 @@ const SETTINGS: [&str; 3] = [
      sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0",
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE",
 ];
-
-/// Reads two columns that are both off if the server takes writes. The readers of Aurora have only the second one on.
-pub(in crate::store) const READ_ONLY: &str = "@@global.read_only, @@global.innodb_read_only";
 
 /// Makes a member of Group Replication apply all that others have committed before it answers. It has no effect on other
 /// servers of MySQL, and MariaDB skips the comment.

@@ -16,8 +16,35 @@ use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
 use crate::user_file;
 
+impl Connection {
+    /// Connects to the first of the `servers` that accepts the credentials, starting with the one at index `first`.
+    pub(in crate::store) fn open(
+        servers: &[KnownServer],
+        first: usize,
+        address: &Address,
+        config: &TlsConfig,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let mut error = None;
+        let count = servers.len();
+        for (at, server) in servers.iter().cycle().skip(first % count).take(count).enumerate() {
+            // The servers share the time, so that a silent one leaves time for the others.
+            let share = until.left() / u32::try_from(count - at).unwrap_or(u32::MAX);
+            match connect(server, address, config, BootInstant::now().after(share)) {
+                Ok(connection) => return Ok(connection),
+                // A refused login says more than the absence of another server, but only at a server of the URL.
+                Err(failure) if error.is_none() || failure.is_refusal() && server.cluster.is_none() => {
+                    error = Some(failure.at_server(&server.endpoint));
+                }
+                Err(_) => {}
+            }
+        }
+        Err(error.unwrap_or(RequestError::Timeout).unchanged())
+    }
+}
+
 /// Connects to a server, and logs in.
-pub(in crate::store) fn connect(
+fn connect(
     KnownServer { endpoint: server, cluster }: &KnownServer,
     address: &Address,
     config: &TlsConfig,

@@ -7,15 +7,12 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::auth;
 pub(in crate::store) use super::server_info::{KnownServer, ServerInfo};
 use crate::clock::BootInstant;
-use crate::store::nats::address::Address;
 use crate::store::nats::error::{RequestError, ServerError, is_missing_permission};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, Stream};
-use crate::store::net::tls::TlsConfig;
 
 /// The maximum length of a protocol line, in bytes. The INFO message names all servers of a cluster.
 const MAX_LINE: usize = 1 << 20;
@@ -72,31 +69,6 @@ pub(in crate::store) fn plain(subject: String, payload: impl Into<Vec<u8>>) -> R
 }
 
 impl Connection {
-    /// Connects to the first of the `servers` that accepts the credentials, starting with the one at index `first`.
-    pub(in crate::store) fn open(
-        servers: &[KnownServer],
-        first: usize,
-        address: &Address,
-        config: &TlsConfig,
-        until: BootInstant,
-    ) -> Result<Self, RequestError> {
-        let mut error = None;
-        let count = servers.len();
-        for (at, server) in servers.iter().cycle().skip(first % count).take(count).enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let share = until.left() / u32::try_from(count - at).unwrap_or(u32::MAX);
-            match auth::connect(server, address, config, BootInstant::now().after(share)) {
-                Ok(connection) => return Ok(connection),
-                // A refused login says more than the absence of another server, but only at a server of the URL.
-                Err(failure) if error.is_none() || failure.is_refusal() && server.cluster.is_none() => {
-                    error = Some(failure.at_server(&server.endpoint));
-                }
-                Err(_) => {}
-            }
-        }
-        Err(error.unwrap_or(RequestError::Timeout).unchanged())
-    }
-
     /// Returns a connection over this stream, before the login.
     pub(in crate::store) fn over(server: &Endpoint, stream: Stream, inbox: String) -> Self {
         Self {

@@ -1,6 +1,6 @@
 //! The protocol of NATS and the login. Nothing here knows about locks.
 
-pub(super) mod auth;
+mod auth;
 pub(super) mod connection;
 pub(super) mod nkey;
 pub(super) mod server_info;

@@ -15,7 +15,7 @@ use postgres_protocol::message::backend::{AuthenticationSaslBody, ErrorResponseB
 use postgres_protocol::message::frontend;
 
 use super::backlog::Backlog;
-use super::connection::Connection;
+use super::connection::{Connection, plain};
 use super::hosts::Server;
 use super::security::{Binding, Method, Mode};
 use super::tls::{PROTOCOL, end_point};
@@ -27,10 +27,50 @@ use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
 use crate::store::postgres::address::Address;
-use crate::store::postgres::error::{RequestError, SqlError, Stage};
+use crate::store::postgres::error::{RequestError, ServerError, SqlError, Stage};
+
+impl Connection {
+    /// Connects to the first server that accepts the login and can grant locks.
+    pub(in crate::store) fn open(
+        credentials: &Credentials<Address>,
+        backlog: &Backlog,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let address = &credentials.access;
+        let mut best_error = None;
+        for (at, server) in address.hosts.iter().enumerate() {
+            // The servers share the time, so that a silent one leaves time for the others.
+            let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
+            let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
+            match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
+                Ok(connection) => return Ok(connection),
+                // A refused login says more than a standby or the absence of another server.
+                Err(failure) if best_error.is_none() || !failure.code().is_empty() => best_error = Some(failure),
+                Err(_) => {}
+            }
+        }
+        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+    }
+
+    fn open_at(
+        server: &Server,
+        credentials: &Credentials<Address>,
+        backlog: &Backlog,
+        until: BootInstant,
+    ) -> Result<Self, RequestError> {
+        let mut connection = connect(server, credentials, backlog, until)?;
+        if credentials.access.primary {
+            let standby = connection.execute(&[plain("SELECT pg_is_in_recovery()")], until)?;
+            if standby.first().and_then(|result| result.value(0)) == Some("t") {
+                return Err(RequestError::Server(ServerError::Standby));
+            }
+        }
+        Ok(connection)
+    }
+}
 
 /// Connects to a server and logs in. Tries with and without TLS as `sslmode` allows.
-pub(in crate::store) fn connect(
+fn connect(
     server: &Server,
     credentials: &Credentials<Address>,
     backlog: &Backlog,

@@ -13,17 +13,12 @@ use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 
-use super::auth;
-use super::backlog::Backlog;
-use super::hosts::Server;
 use crate::clock::BootInstant;
-use crate::store::net::credentials::Credentials;
 use crate::store::net::into_text;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::Stream;
-use crate::store::postgres::address::Address;
-use crate::store::postgres::error::{RequestError, ServerError, SqlError};
+use crate::store::postgres::error::{RequestError, SqlError};
 
 /// The maximum size of one message, in bytes. A record with 10,000 waiters has some 4 MiB.
 const MAX_MESSAGE: usize = 64 << 20;
@@ -102,44 +97,6 @@ pub(in crate::store) fn with<const N: usize>(text: &str, values: [String; N]) ->
 }
 
 impl Connection {
-    /// Connects to the first server that accepts the login and can grant locks.
-    pub(in crate::store) fn open(
-        credentials: &Credentials<Address>,
-        backlog: &Backlog,
-        until: BootInstant,
-    ) -> Result<Self, RequestError> {
-        let address = &credentials.access;
-        let mut best_error = None;
-        for (at, server) in address.hosts.iter().enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
-            let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
-            match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
-                Ok(connection) => return Ok(connection),
-                // A refused login says more than a standby or the absence of another server.
-                Err(failure) if best_error.is_none() || !failure.code().is_empty() => best_error = Some(failure),
-                Err(_) => {}
-            }
-        }
-        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
-    }
-
-    fn open_at(
-        server: &Server,
-        credentials: &Credentials<Address>,
-        backlog: &Backlog,
-        until: BootInstant,
-    ) -> Result<Self, RequestError> {
-        let mut connection = auth::connect(server, credentials, backlog, until)?;
-        if credentials.access.primary {
-            let standby = connection.execute(&[plain("SELECT pg_is_in_recovery()")], until)?;
-            if standby.first().and_then(|result| result.value(0)) == Some("t") {
-                return Err(RequestError::Server(ServerError::Standby));
-            }
-        }
-        Ok(connection)
-    }
-
     /// Returns a connection over this stream, before the login.
     pub(in crate::store) fn over(server: &Endpoint, stream: Stream) -> Self {
         Self {

@@ -1,8 +1,9 @@
 //! The protocol of PostgreSQL and the login. Nothing here knows about locks.
 
-pub(super) mod auth;
+mod auth;
 pub(super) mod backlog;
 pub(super) mod connection;
 pub(super) mod hosts;
+pub(super) mod libpq;
 pub(super) mod security;
 pub(super) mod tls;

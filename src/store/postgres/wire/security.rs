@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 
+use super::libpq::{Environment, home};
 use crate::store::net::tls::Tls;
-use crate::store::postgres::parameters::{Environment, Parameters, home};
+use crate::store::postgres::parameters::Parameters;
 
 /// The security settings of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
