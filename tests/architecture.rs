@@ -155,6 +155,16 @@ fn every_folder_is_known() {
 }
 
 #[test]
+fn few_files_lie_outside_the_folders() {
+    let sources = sources();
+    for (folder, limit) in [("", 6), ("store", 4)] {
+        let paths = sources.iter().map(|source| Path::new(&source.path));
+        let loose: Vec<&Path> = paths.filter(|path| path.parent() == Some(Path::new(folder))).collect();
+        assert!((1..=limit).contains(&loose.len()), "src/{folder} has room for {limit} files, and has {loose:?}");
+    }
+}
+
+#[test]
 fn backends_do_not_know_each_other() {
     for source in sources() {
         let Some((_, own)) = BACKENDS.iter().find(|(name, _)| source.path.starts_with(&format!("store/{name}/")))
