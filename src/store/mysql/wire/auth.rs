@@ -15,12 +15,32 @@ use crate::store::net::tls::{self, TlsConfig};
 /// The version of the protocol that all supported servers speak.
 const PROTOCOL_VERSION: u8 = 10;
 
-/// The features of the protocol that dlock uses: long passwords, affected rows are those found, a database, protocol 4.1, transactions,
-/// 20-byte challenges, several statements and results, login methods, attributes, and long answers to a challenge.
-const FEATURES: u32 =
-    1 | 1 << 1 | 1 << 3 | 1 << 9 | 1 << 13 | 1 << 15 | 1 << 16 | 1 << 17 | 1 << 19 | ATTRIBUTES | 1 << 21;
-const ATTRIBUTES: u32 = 1 << 20;
-const TLS: u32 = 1 << 11;
+// The flags that dlock uses (MySQL, "Capabilities Flags").
+const CLIENT_LONG_PASSWORD: u32 = 1;
+const CLIENT_FOUND_ROWS: u32 = 1 << 1;
+const CLIENT_CONNECT_WITH_DB: u32 = 1 << 3;
+const CLIENT_PROTOCOL_41: u32 = 1 << 9;
+const CLIENT_SSL: u32 = 1 << 11;
+const CLIENT_TRANSACTIONS: u32 = 1 << 13;
+/// MySQL 8 calls it `CLIENT_RESERVED2`.
+const CLIENT_SECURE_CONNECTION: u32 = 1 << 15;
+const CLIENT_MULTI_STATEMENTS: u32 = 1 << 16;
+const CLIENT_MULTI_RESULTS: u32 = 1 << 17;
+const CLIENT_PLUGIN_AUTH: u32 = 1 << 19;
+const CLIENT_CONNECT_ATTRS: u32 = 1 << 20;
+const CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA: u32 = 1 << 21;
+
+/// The capabilities that dlock asks every server for.
+const CAPABILITIES: u32 = CLIENT_LONG_PASSWORD
+    | CLIENT_FOUND_ROWS
+    | CLIENT_CONNECT_WITH_DB
+    | CLIENT_PROTOCOL_41
+    | CLIENT_TRANSACTIONS
+    | CLIENT_SECURE_CONNECTION
+    | CLIENT_MULTI_STATEMENTS
+    | CLIENT_MULTI_RESULTS
+    | CLIENT_PLUGIN_AUTH
+    | CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA;
 
 /// The longest packet that the server may send.
 const MAX_PACKET: u32 = 1 << 30;
@@ -34,7 +54,7 @@ const METHOD_DATA: u8 = 1;
 
 /// What the server says first.
 struct Greeting {
-    features: u32,
+    capabilities: u32,
     challenge: Vec<u8>,
     method: String,
 }
@@ -53,11 +73,11 @@ pub(in crate::store) fn connect(
         // A connection over a socket does not leave this machine.
         (Endpoint::Unix(_), _) => Channel::UnixSocket,
         (_, SslMode::Disabled) => Channel::Plain,
-        (_, SslMode::Preferred) if greeting.features & TLS == 0 => Channel::Plain,
-        _ if greeting.features & TLS == 0 => return Err(RequestError::NoTls),
+        (_, SslMode::Preferred) if greeting.capabilities & CLIENT_SSL == 0 => Channel::Plain,
+        _ if greeting.capabilities & CLIENT_SSL == 0 => return Err(RequestError::NoTls),
         (Endpoint::Tcp(host, _), mode) => {
             let session = config.session(host, || address.tls_config()).map_err(RequestError::Config)?;
-            connection.write_packet(&head(greeting.shared_features() | TLS), until)?;
+            connection.write_packet(&head(greeting.shared_capabilities() | CLIENT_SSL), until)?;
             connection = start_tls(connection, session)?;
             if matches!(mode, SslMode::VerifyCa | SslMode::VerifyIdentity) {
                 Channel::Verified
@@ -72,9 +92,9 @@ pub(in crate::store) fn connect(
 }
 
 impl Greeting {
-    /// Returns the features that dlock asks this server for, besides TLS.
-    const fn shared_features(&self) -> u32 {
-        FEATURES & (self.features | !ATTRIBUTES)
+    /// Returns the capabilities that dlock asks this server for, besides TLS.
+    const fn shared_capabilities(&self) -> u32 {
+        CAPABILITIES | (self.capabilities & CLIENT_CONNECT_ATTRS)
     }
 }
 
@@ -93,17 +113,17 @@ fn read_greeting(connection: &mut Connection, until: BootInstant) -> Result<Gree
     fields.take(1)?;
     let low = fields.number(2)?;
     fields.take(3)?;
-    let features = u32::try_from(fields.number(2)? << 16 | low).map_err(|_| RequestError::Protocol)?;
+    let capabilities = u32::try_from(fields.number(2)? << 16 | low).map_err(|_| RequestError::Protocol)?;
     // The length of the challenge, and reserved bytes.
     fields.take(11)?;
     challenge.extend(fields.take(12)?);
     fields.take(1)?;
-    Ok(Greeting { features, challenge, method: String::from_utf8_lossy(fields.until_zero()).into_owned() })
+    Ok(Greeting { capabilities, challenge, method: String::from_utf8_lossy(fields.until_zero()).into_owned() })
 }
 
 /// Returns the first part of the answer to the greeting, which is all that a server gets before TLS.
-fn head(features: u32) -> Vec<u8> {
-    [&features.to_le_bytes()[..], &MAX_PACKET.to_le_bytes(), &[CHARACTERS], &[0; 23]].concat()
+fn head(capabilities: u32) -> Vec<u8> {
+    [&capabilities.to_le_bytes()[..], &MAX_PACKET.to_le_bytes(), &[CHARACTERS], &[0; 23]].concat()
 }
 
 /// Replaces the plain stream of a connection by one with TLS.
@@ -126,12 +146,12 @@ fn log_in(
     until: BootInstant,
 ) -> Result<(), RequestError> {
     let has_tls = matches!(channel, Channel::Encrypted | Channel::Verified);
-    let features = greeting.shared_features() | if has_tls { TLS } else { 0 };
+    let capabilities = greeting.shared_capabilities() | if has_tls { CLIENT_SSL } else { 0 };
     // If the server wants another method for this user, it says so.
     let method = if greeting.method == Method::CachingSha2.name() { Method::CachingSha2 } else { Method::Native };
     let mut login =
         Login { method, channel, password: access.password.expose().as_bytes(), challenge: greeting.challenge };
-    connection.write_packet(&login_request(access, &login, features)?, until)?;
+    connection.write_packet(&login_request(access, &login, capabilities)?, until)?;
     loop {
         let packet = connection.read_packet(until)?;
         let (kind, rest) = packet.split_first().ok_or(RequestError::Protocol)?;
@@ -163,8 +183,8 @@ fn log_in(
 }
 
 /// Returns the answer to the greeting.
-fn login_request(access: &Access, login: &Login, features: u32) -> Result<Vec<u8>, RequestError> {
-    let mut request = head(features);
+fn login_request(access: &Access, login: &Login, capabilities: u32) -> Result<Vec<u8>, RequestError> {
+    let mut request = head(capabilities);
     request.extend(access.user.as_bytes());
     request.push(0);
     push_with_length(&mut request, &login.first_answer()?);
@@ -172,7 +192,7 @@ fn login_request(access: &Access, login: &Login, features: u32) -> Result<Vec<u8
         request.extend(text.as_bytes());
         request.push(0);
     }
-    if features & ATTRIBUTES != 0 {
+    if capabilities & CLIENT_CONNECT_ATTRS != 0 {
         // `performance_schema.session_connect_attrs` shows it.
         let mut attributes = Vec::new();
         for text in ["program_name", "dlock"] {

@@ -24,13 +24,13 @@ const LAST_WORDS: Duration = Duration::from_millis(50);
 /// The channel of the sessions that keep a presence. A holder watches its lease over another one.
 pub(in crate::store) const PRESENCE: &str = "presence";
 
-/// The commands `COM_QUIT` and `COM_QUERY`.
-const QUIT: u8 = 1;
-const QUERY: u8 = 3;
+// The commands that dlock sends.
+const COM_QUIT: u8 = 1;
+const COM_QUERY: u8 = 3;
 
-/// The flags of `SERVER_STATUS_flags_enum`.
-const IN_TRANSACTION: u64 = 1;
-const MORE_RESULTS: u64 = 8;
+// The flags of `SERVER_STATUS_flags_enum`.
+const SERVER_STATUS_IN_TRANS: u64 = 1;
+const SERVER_MORE_RESULTS_EXISTS: u64 = 8;
 
 /// The first byte of a packet without a result set, and of one that ends a list.
 pub(in crate::store) const OK: u8 = 0;
@@ -131,14 +131,14 @@ impl Connection {
         // An error does not report whether a transaction is open, but every result before it does.
         let mut state = std::mem::replace(&mut self.state, State::Unusable);
         self.sequence = 0;
-        self.write_packet(&[&[QUERY], statements.join("; ").as_bytes()].concat(), until)?;
+        self.write_packet(&[&[COM_QUERY], statements.join("; ").as_bytes()].concat(), until)?;
         let mut results = Vec::with_capacity(statements.len());
         loop {
             match self.read_result(until) {
                 Ok((result, status)) => {
                     results.push(result);
-                    state = if status & IN_TRANSACTION == 0 { State::Idle } else { State::InTransaction };
-                    if status & MORE_RESULTS == 0 {
+                    state = if status & SERVER_STATUS_IN_TRANS == 0 { State::Idle } else { State::InTransaction };
+                    if status & SERVER_MORE_RESULTS_EXISTS == 0 {
                         self.state = state;
                         return Ok((results, None));
                     }
@@ -263,7 +263,7 @@ impl Drop for Connection {
         if self.state != State::Unusable {
             self.sequence = 0;
             // A full socket or a closed one leaves no way to do so.
-            let _ = self.write_packet(&[QUIT], BootInstant::now().after(LAST_WORDS));
+            let _ = self.write_packet(&[COM_QUIT], BootInstant::now().after(LAST_WORDS));
         }
     }
 }
