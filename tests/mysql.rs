@@ -49,7 +49,7 @@ fn agrees_with_the_model(store: &Store, url: &str, cases: u32) {
     let table = RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
     store.run(&["setup"]).is(0, "", "");
     let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
-    agree(&table, &|now| table.register().set_clock(Some(now)), &forget, cases);
+    agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
 }
 
 #[test]

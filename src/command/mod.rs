@@ -154,10 +154,10 @@ impl From<ErrorKind> for Code {
 
 impl From<StoreError> for ExitError {
     fn from(mut error: StoreError) -> Self {
-        if error.trouble == ErrorKind::Unreachable {
+        if error.kind() == ErrorKind::Unreachable {
             error.words.push_str("; check the store with 'dlock doctor'");
         }
-        Self { code: error.trouble.into(), error: error.into() }
+        Self { code: error.kind().into(), error: error.into() }
     }
 }
 

@@ -273,7 +273,7 @@ fn wait_for_key(
         |since: BootInstant, is_busy: bool| since.after(store_timeout * if is_busy { BUSY_FACTOR } else { 1 }).left();
     // A store that has queued this process and now refuses it may have new credentials, which reach this host later.
     let may_pass =
-        |error: &StoreError, was_queued| error.is_temporary() || error.trouble == ErrorKind::Refused && was_queued;
+        |error: &StoreError, was_queued| error.is_temporary() || error.kind() == ErrorKind::Refused && was_queued;
     loop {
         if unreachable_since.is_none() {
             let asleep_since = BootInstant::now();
@@ -330,12 +330,12 @@ fn wait_for_key(
             Err(error) if may_pass(&error, was_queued) => {
                 state.queued = false;
                 drop(state);
-                if error.trouble == ErrorKind::Contended {
+                if error.kind() == ErrorKind::Contended {
                     // The store answers, so the time for an unreachable store starts again.
                     unreachable_since = Some(BootInstant::now());
                     continue;
                 }
-                if error.trouble == ErrorKind::Crowded && requester.request.patience != WaitMode::None {
+                if error.kind() == ErrorKind::Crowded && requester.request.patience != WaitMode::None {
                     let since: BootInstant = *crowded_since.get_or_insert_with(BootInstant::now);
                     let until = since.after(store_timeout * CROWDED_FACTOR);
                     if !limits.wait.unwrap_or(until).left().is_zero() {
@@ -348,9 +348,9 @@ fn wait_for_key(
                     }
                 }
                 let since = *unreachable_since.get_or_insert_with(BootInstant::now);
-                let is_busy = crowded_since.is_some() && error.trouble != ErrorKind::Crowded;
+                let is_busy = crowded_since.is_some() && error.kind() != ErrorKind::Crowded;
                 let time = left(since, is_busy);
-                let earlier_error = earlier_error.filter(|earlier| earlier.trouble == error.trouble);
+                let earlier_error = earlier_error.filter(|earlier| earlier.kind() == error.kind());
                 let error = last_error.insert(earlier_error.unwrap_or(error));
                 if time < MIN_TIMEOUT {
                     thread::sleep(time);

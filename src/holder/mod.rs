@@ -119,8 +119,8 @@ pub fn retry<T>(timeout: Duration, mut operation: impl FnMut() -> Result<T, Stor
     let mut logged = false;
     loop {
         match operation() {
-            Err(error) if error.trouble == ErrorKind::Contended => until = BootInstant::now().after(timeout),
-            Err(error) if matches!(error.trouble, ErrorKind::Unreachable | ErrorKind::Crowded) => {
+            Err(error) if error.kind() == ErrorKind::Contended => until = BootInstant::now().after(timeout),
+            Err(error) if matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Crowded) => {
                 if until.left().is_zero() {
                     return Err(timed_out(&error, timeout));
                 }
@@ -296,17 +296,17 @@ fn release_within(
             if is_slow {
                 attempt_timeout *= 2;
             }
-            if is_slow || error.trouble == ErrorKind::Crowded {
+            if is_slow || error.kind() == ErrorKind::Crowded {
                 until = until.max(started.after(busy_timeout));
             }
         }
         match result {
-            Err(error) if error.trouble == ErrorKind::Contended => {
+            Err(error) if error.kind() == ErrorKind::Contended => {
                 maybe_released |= error.maybe_done;
                 until = BootInstant::now().after(timeout);
             }
             Err(error)
-                if matches!(error.trouble, ErrorKind::Unreachable | ErrorKind::Crowded)
+                if matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Crowded)
                     && until.left() > MAX_BACKOFF =>
             {
                 maybe_released |= error.maybe_done;

@@ -13,7 +13,7 @@ fn a_bucket_agrees_with_the_model(store: &Store, cases: u32) {
     let purge = format!("STREAM.PURGE.{}", store.bucket().stream());
     let forget =
         || wait_for("the bucket to be empty", || store.bucket().client().api(&purge, &json!({}))["success"] == true);
-    agree(&bucket, &|now| bucket.register().set_clock(Some(now)), &forget, cases);
+    agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &forget, cases);
 }
 
 #[test]

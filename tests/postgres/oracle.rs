@@ -11,7 +11,7 @@ fn a_table_agrees_with_the_model(store: &Store, cases: u32) {
     let table = RecordStore::new(PostgresBackend::new(&address, true, WITHIN));
     store.run(&["setup"]).is(0, "", "");
     let forget = || drop(store.sql("DELETE FROM TABLE; DELETE FROM TABLE_life"));
-    agree(&table, &|now| table.register().set_clock(Some(now)), &forget, cases);
+    agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
 }
 
 #[test]

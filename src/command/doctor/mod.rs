@@ -90,7 +90,7 @@ pub(super) fn doctor(doctor: &cli::Doctor, settings: &Settings) -> Result<ExitSt
     };
     super::print(&text)?;
     Ok(match report.error {
-        Some(error) => Code::from(error.trouble).into(),
+        Some(error) => Code::from(error.kind()).into(),
         None if report.count(Severity::Warning) > 0 => ExitStatus::Code(1),
         None => ExitStatus::OK,
     })
@@ -246,7 +246,7 @@ impl Report {
             })
         };
         let is_reachable =
-            self.error.as_ref().is_none_or(|error| !error.is_temporary() && error.trouble != ErrorKind::Stuck);
+            self.error.as_ref().is_none_or(|error| !error.is_temporary() && error.kind() != ErrorKind::Stuck);
         json!({
             "schema": SCHEMA,
             "store": self.store,

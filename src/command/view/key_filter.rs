@@ -82,7 +82,7 @@ impl KeyFilter {
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
                 (Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn!(UnreadableRecord, "{error}");
-                    found.unreadable.insert(key.clone(), error.trouble);
+                    found.unreadable.insert(key.clone(), error.kind());
                 }
             }
         }

@@ -35,26 +35,38 @@ pub enum ErrorKind {
 /// The error of a store that did not do what it was asked for.
 #[derive(Clone, Debug)]
 pub struct StoreError {
-    /// The kind of error.
+    /// The kind of error; see [`Self::kind`].
     pub trouble: ErrorKind,
     /// Whether the store may have done what it was asked for, although there was no answer.
     pub maybe_done: bool,
     /// Whether a server refused the credentials or a permission, even if that is not why the request failed.
     pub refused: bool,
-    /// The message. It ends with the cause.
+    /// The message; see [`Self::message`].
     pub words: String,
 }
 
 impl StoreError {
     /// Creates an error with a message. The store may have done what it was asked for.
-    pub fn new(trouble: ErrorKind, words: impl fmt::Display) -> Self {
-        Self { trouble, maybe_done: true, refused: trouble == ErrorKind::Refused, words: words.to_string() }
+    pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
+        Self { trouble: kind, maybe_done: true, refused: kind == ErrorKind::Refused, words: message.to_string() }
+    }
+
+    /// Returns the kind of error.
+    #[must_use]
+    pub const fn kind(&self) -> ErrorKind {
+        self.trouble
+    }
+
+    /// Returns the message. It ends with the cause.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.words
     }
 
     /// Returns whether a retry may help.
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
-        matches!(self.trouble, ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded)
+        matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded)
     }
 
     /// Returns the same error, with the knowledge that the store has done nothing.
@@ -66,7 +78,7 @@ impl StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.words)
+        f.write_str(self.message())
     }
 }
 
@@ -74,8 +86,8 @@ impl std::error::Error for StoreError {}
 
 /// Returns a server's message on one line, cut to a readable length.
 #[cfg(feature = "remote")]
-pub(in crate::store) fn shown(words: &str) -> String {
-    let clean = words.chars().map(|c| if c.is_control() { ' ' } else { c });
+pub(in crate::store) fn shown(message: &str) -> String {
+    let clean = message.chars().map(|c| if c.is_control() { ' ' } else { c });
     clean.take(MAX_MESSAGE).collect::<String>().trim_end().to_owned()
 }
 

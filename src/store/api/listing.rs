@@ -24,7 +24,7 @@ pub struct Listing {
 impl Listing {
     /// Adds the error of a part that did not answer.
     pub fn miss(&mut self, error: StoreError) {
-        if self.unseen.iter().all(|known| known.words != error.words) {
+        if self.unseen.iter().all(|known| known.message() != error.message()) {
             self.unseen.push(error);
         }
     }
@@ -39,7 +39,7 @@ pub(in crate::store) fn read_each(
     read: impl Fn(&Key) -> Result<Option<Record>, StoreError>,
 ) -> Result<Vec<Inspected>, StoreError> {
     let read = |key| match read(key) {
-        Err(error) if !matches!(error.trouble, ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
+        Err(error) if !matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
         inspected => Ok(inspected),
     };
     keys.iter().map(read).collect()

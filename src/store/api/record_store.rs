@@ -31,6 +31,11 @@ impl<R: RecordBackend> RecordStore<R> {
     }
 
     /// Returns the backend.
+    pub const fn backend(&self) -> &R {
+        &self.0
+    }
+
+    /// Returns the backend, like [`Self::backend`].
     pub const fn register(&self) -> &R {
         &self.0
     }

@@ -217,7 +217,7 @@ fn check_access(directory: &Directory, fd: &OwnedFd, diagnosis: &mut Diagnosis) 
             Ok(()) => {}
             // Another process has just deleted the file.
             Err(_) if !path.exists() && !path.is_symlink() => {}
-            Err(error) => errors.push(error.words),
+            Err(error) => errors.push(error.to_string()),
         }
     }
     errors.sort();

@@ -100,7 +100,7 @@ impl ClassifyError for ServerError {
                 let replicas = if wanted == 1 { "replica" } else { "replicas" };
                 (ErrorKind::Unreachable, format!("only {has} of {wanted} {replicas} acknowledged its last write"))
             }
-            Self::OtherNodeList(membership) => membership.trouble(),
+            Self::OtherNodeList(membership) => membership.kind_and_message(),
             Self::NoServer(message) => (ErrorKind::Unreachable, message),
         }
     }

@@ -73,7 +73,7 @@ impl RedisStore {
         match Reply::read(reply).and_then(|reply| reply.record(key)) {
             Ok(record) => Ok(Ok(self.current(record))),
             Err(failure) => match self.store_error(failure.at_server(server)) {
-                error if error.trouble == ErrorKind::Unfit => Ok(Err(error)),
+                error if error.kind() == ErrorKind::Unfit => Ok(Err(error)),
                 error => Err(error),
             },
         }

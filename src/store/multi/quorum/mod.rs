@@ -159,12 +159,12 @@ impl Quorum {
     fn majority_error(&self, mut errors: Vec<(usize, StoreError)>) -> StoreError {
         errors.sort_by_key(|(index, _)| *index);
         let others = self.nodes.len() - self.majority();
-        let is_lasting = |(_, error): &&(usize, StoreError)| error.trouble != ErrorKind::Unreachable;
+        let is_lasting = |(_, error): &&(usize, StoreError)| error.kind() != ErrorKind::Unreachable;
         let kind = match errors.iter().find(is_lasting) {
-            Some((_, error)) if errors.iter().filter(is_lasting).count() > others => error.trouble,
+            Some((_, error)) if errors.iter().filter(is_lasting).count() > others => error.kind(),
             _ => ErrorKind::Unreachable,
         };
-        let messages: Vec<&str> = errors.iter().map(|(_, error)| &*error.words).collect();
+        let messages: Vec<&str> = errors.iter().map(|(_, error)| error.message()).collect();
         let messages = if messages.is_empty() { "its nodes do not answer".into() } else { messages.join("; ") };
         let mut error = StoreError::new(kind, format_args!("redis quorum: {messages}"));
         // With new credentials, this node and those that answered may be a majority.

@@ -210,7 +210,7 @@ impl Membership {
 
     /// Returns the finding of `dlock doctor` for a node with this name.
     pub(super) fn finding(&self, name: &str) -> Finding {
-        let (_, message) = self.trouble();
+        let (_, message) = self.kind_and_message();
         if self.is_blank() {
             return Finding::note(
                 FindingId::NotInRing,
@@ -231,12 +231,12 @@ impl Membership {
 
     /// Returns the error for a request to this node.
     pub(super) fn error(&self, node: &dyn Node) -> StoreError {
-        let (trouble, message) = self.trouble();
-        StoreError::new(trouble, format_args!("{}: {message}", node.describe())).before_anything()
+        let (kind, message) = self.kind_and_message();
+        StoreError::new(kind, format_args!("{}: {message}", node.describe())).before_anything()
     }
 
     /// Returns why the node cannot be used with the list of this client.
-    pub(in crate::store) fn trouble(&self) -> (ErrorKind, String) {
+    pub(in crate::store) fn kind_and_message(&self) -> (ErrorKind, String) {
         if let Some(list) = self.left_for() {
             let message = format!(
                 "it was removed from its ring, whose nodes are now '{list}'; name these, or run 'dlock setup' to add \

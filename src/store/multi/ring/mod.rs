@@ -114,7 +114,7 @@ impl Ring {
     ) -> Result<T, StoreError> {
         let until = BootInstant::now().after(within);
         match request(node, within) {
-            Err(error) if error.trouble == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
+            Err(error) if error.kind() == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
                 self.install_first(until.left()).map_err(StoreError::before_anything)?;
                 request(node, until.left())
             }
@@ -126,7 +126,7 @@ impl Ring {
     ///
     /// This happens if the first run on a new ring is killed.
     fn is_abandoned(&self, node: &dyn Node, error: &StoreError) -> bool {
-        error.trouble == ErrorKind::Unreachable
+        error.kind() == ErrorKind::Unreachable
             && !error.maybe_done
             && node.step(Step::Look).is_ok_and(|reply| reconfigure::is_abandoned(&reply, &self.list))
     }
@@ -141,10 +141,9 @@ impl Ring {
     /// Fails if another node belongs to a different list.
     fn or_if_blank<T>(&self, answer: Result<T, StoreError>, default: impl FnOnce() -> T) -> Result<T, StoreError> {
         match answer {
-            Err(error) if error.trouble == ErrorKind::Unprepared => {
+            Err(error) if error.kind() == ErrorKind::Unprepared => {
                 for result in self.ask_all(|node| self.check_readable(node))? {
-                    result
-                        .or_else(|error| if error.trouble == ErrorKind::Unreachable { Ok(()) } else { Err(error) })?;
+                    result.or_else(|error| if error.kind() == ErrorKind::Unreachable { Ok(()) } else { Err(error) })?;
                 }
                 Ok(default())
             }
@@ -342,7 +341,7 @@ impl Store for Ring {
                     listing.keys.extend(part.keys);
                     part.unseen.into_iter().for_each(|error| listing.miss(error));
                 }
-                Err(error) if error.trouble == ErrorKind::Unreachable => listing.miss(error),
+                Err(error) if error.kind() == ErrorKind::Unreachable => listing.miss(error),
                 Err(error) => return Err(error),
             }
         }

@@ -65,7 +65,9 @@ impl RedisStore {
             let (diagnosis, info) = match seen {
                 Ok(seen) => seen,
                 Err(failure) => {
-                    found.findings.push(does_not_answer(&self.store_error(failure.at_server(&master.endpoint)).words));
+                    found
+                        .findings
+                        .push(does_not_answer(self.store_error(failure.at_server(&master.endpoint)).message()));
                     continue;
                 }
             };
@@ -96,7 +98,7 @@ impl RedisStore {
     /// Returns the text of an error that says that the user may not run the command.
     fn refusal(&self, reply: &Value) -> Option<String> {
         let Value::ServerError(error) = reply else { return None };
-        let is_refused = self.store_error(RequestError::from(error.clone())).trouble == ErrorKind::Refused;
+        let is_refused = self.store_error(RequestError::from(error.clone())).kind() == ErrorKind::Refused;
         is_refused.then(|| self.address.without_password(&server_message(error)))
     }
 }
