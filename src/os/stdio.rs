@@ -23,7 +23,7 @@ pub struct StdioWatch {
 }
 
 impl StdioWatch {
-    /// Looks at the streams as they are now.
+    /// Examines the streams as they are now.
     #[must_use]
     pub fn new() -> Self {
         let streams = (io::stdin(), io::stdout(), io::stderr());

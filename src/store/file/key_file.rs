@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::lock::{self, DOOR, MUTEX};
+use super::lock::{self, MUTEX, TURNSTILE};
 
 /// An open file description of a key's file.
 #[derive(Debug)]
@@ -63,9 +63,9 @@ impl LockedFile {
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        // A newcomer that had to wait has the door, too.
+        // A newcomer that had to wait has the turnstile, too.
         if self.has_mutex
-            && let Err(error) = lock::unlock(&self.opened.file, &(MUTEX.start..DOOR.end))
+            && let Err(error) = lock::unlock(&self.opened.file, &(MUTEX.start..TURNSTILE.end))
         {
             log::debug!("the mutex of a key's file stays locked until the file is closed: {error}");
         }
@@ -77,7 +77,7 @@ impl Drop for LockedFile {
 mod tests {
     use std::sync::Arc;
 
-    use super::{DOOR, KeyFile, LockedFile, MUTEX, lock};
+    use super::{KeyFile, LockedFile, MUTEX, TURNSTILE, lock};
 
     #[test]
     fn the_mutex_excludes_users_of_the_same_description_and_of_others() {
@@ -99,7 +99,7 @@ mod tests {
         let file = tempfile::tempfile().expect("a file");
         assert!(lock::try_lock(&file, &(0..4)).expect("it works"));
         let opened = Arc::clone(&LockedFile::new(file).expect("it is open").opened);
-        let locked = [MUTEX, DOOR, 2..3, 3..4].map(|byte| lock::is_locked(&opened.file, &byte).expect("it works"));
+        let locked = [MUTEX, TURNSTILE, 2..3, 3..4].map(|byte| lock::is_locked(&opened.file, &byte).expect("it works"));
         assert_eq!(locked, [false, false, true, true]);
     }
 }

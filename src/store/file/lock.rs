@@ -23,10 +23,10 @@ pub(super) const MUTEX: Range<u64> = 0..1;
 
 /// The byte for which newcomers queue before they queue for the mutex. So the holder and the waiters of a key find at most one
 /// of them ahead.
-pub(super) const DOOR: Range<u64> = 1..2;
+pub(super) const TURNSTILE: Range<u64> = 1..2;
 
-/// How long newcomers queue for the door. The one ahead may be stopped.
-const DOOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long newcomers queue for the turnstile. The one ahead may be stopped.
+const TURNSTILE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the bytes that a level keeps locked to show that it is alive.
 ///
@@ -60,8 +60,8 @@ pub(super) fn take_mutex(file: File, is_newcomer: bool, timeout: Duration) -> io
         return Ok(Some(file));
     }
     if is_newcomer {
-        let until = BootInstant::now().after(DOOR_TIMEOUT);
-        let taken = lock_in_turn(reopen(&file)?, [DOOR, MUTEX], timeout, || until.left().is_zero())?;
+        let until = BootInstant::now().after(TURNSTILE_TIMEOUT);
+        let taken = lock_in_turn(reopen(&file)?, [TURNSTILE, MUTEX], timeout, || until.left().is_zero())?;
         if taken.is_some() {
             return Ok(taken);
         }
@@ -155,7 +155,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    use super::{DOOR, MUTEX, reopen, take_mutex, try_lock};
+    use super::{MUTEX, TURNSTILE, reopen, take_mutex, try_lock};
 
     fn open(file: &File) -> File {
         reopen(file).expect("it can be opened again")
@@ -169,12 +169,12 @@ mod tests {
         locks.lines().filter(|line| line.ends_with(&end)).skip(1).take_while(|line| line.contains("-> ")).count()
     }
 
-    /// Waits until so many clients wait for a file. Returns how many of them wait for the door, and for the mutex.
+    /// Waits until so many clients wait for a file. Returns how many of them wait for the turnstile, and for the mutex.
     fn await_blocked(file: &File, count: usize) -> (usize, usize) {
         loop {
-            let (door, mutex) = (waiting_for(file, &DOOR), waiting_for(file, &MUTEX));
-            if door + mutex >= count {
-                return (door, mutex);
+            let (turnstile, mutex) = (waiting_for(file, &TURNSTILE), waiting_for(file, &MUTEX));
+            if turnstile + mutex >= count {
+                return (turnstile, mutex);
             }
             thread::yield_now();
         }
@@ -204,7 +204,7 @@ mod tests {
     fn newcomers_do_not_wait_for_one_that_is_stopped() {
         let file = tempfile::tempfile().expect("a file");
         let (stopped, busy) = (open(&file), open(&file));
-        assert!(try_lock(&stopped, &DOOR).expect("it works") && try_lock(&busy, &MUTEX).expect("it works"));
+        assert!(try_lock(&stopped, &TURNSTILE).expect("it works") && try_lock(&busy, &MUTEX).expect("it works"));
         thread::scope(|scope| {
             let newcomer = scope.spawn(|| take_mutex(open(&file), true, Duration::from_secs(1)));
             await_blocked(&file, 1);

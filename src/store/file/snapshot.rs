@@ -282,7 +282,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_key_that_is_given_back_while_it_is_looked_at_has_not_expired() {
+    fn a_key_that_is_given_back_while_it_is_read_has_not_expired() {
         let folder = tempfile::tempdir().expect("a directory");
         let backend = FileBackend::open(folder.path(), true).expect("it is ours");
         let key = Key::parse("k").expect("a key");
@@ -293,7 +293,7 @@ pub(super) mod tests {
                 while !done.load(Ordering::Relaxed) {
                     let Some(record) = backend.read(&key).expect("it is ours") else { continue };
                     let expired = record.events.iter().find(|event| event.kind == EventKind::Expired);
-                    assert_eq!(expired, None, "after {reads} looks");
+                    assert_eq!(expired, None, "after {reads} reads");
                     reads += 1;
                 }
                 reads
@@ -304,7 +304,7 @@ pub(super) mod tests {
                 backend.transact(&key, Some(lease), None, |record, clock| record.release(clock, lease, None))?;
             }
             done.store(true, Ordering::Relaxed);
-            assert!(reads.join().expect("no look saw one expire") > 100);
+            assert!(reads.join().expect("no read saw one expire") > 100);
             Ok::<_, StoreError>(())
         })
         .expect("it is ours");

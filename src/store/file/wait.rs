@@ -53,7 +53,7 @@ const COURTESY: Duration = Duration::from_millis(2);
 
 /// How often the third waiter in the queue reads the record. The fourth one does so half as often, and so on. Without
 /// this, the queue would stop if the waiters ahead were frozen when their turn comes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns what to wait for, given a record as an operation would find it. Returns `None` if it is time to act.
 ///
@@ -72,7 +72,7 @@ pub(super) fn plan(record: &Record, now: Timestamp, watch: &WaitFor) -> Option<W
             if let [.., far, near] = ahead {
                 let factor = u32::try_from(position - 1).unwrap_or(u32::MAX);
                 let bytes = vec![queue_byte(far.ticket), queue_byte(near.ticket)];
-                return Some(WaitPlan { bytes, timeout: Some(LOOK_INTERVAL * factor), ..WaitPlan::default() });
+                return Some(WaitPlan { bytes, timeout: Some(RECHECK_INTERVAL * factor), ..WaitPlan::default() });
             }
             let blocking: Vec<&Holder> = record.holders.iter().filter(|hold| blocks(hold.mode, me.mode)).collect();
             // For a slot, the end of any hold is enough. Otherwise all holds have to end, so it is enough to watch the

@@ -15,8 +15,8 @@ const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Slaves_conne
      'Com_replica_start', 'Com_replica_stop', 'Rpl_semi_sync_master_status', 'Rpl_semi_sync_master_clients', \
      'Rpl_semi_sync_source_status', 'Rpl_semi_sync_source_clients')";
 
-/// How often to look for a moment in which no hidden session is at work, and the time between two looks.
-const LOOKS: u32 = 20;
+/// The number of samples to find a moment in which no hidden session is at work, and the time between two of them.
+const MAX_SAMPLES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The part of a server in replication.
@@ -70,9 +70,9 @@ impl Replication {
 fn replicas_among_sessions(connection: &mut Connection, until: BootInstant) -> Result<Replicas, RequestError> {
     // This table needs the right PROCESS.
     let sees_all = if_allowed(connection, "SELECT COUNT(*) FROM information_schema.INNODB_TRX", until)?.is_some();
-    let look = ["SHOW PROCESSLIST", "SHOW GLOBAL STATUS LIKE 'Threads_running'", "SELECT @@event_scheduler"];
-    for _ in 0..LOOKS {
-        let results = connection.execute(&look.map(Into::into), until)?;
+    let sample = ["SHOW PROCESSLIST", "SHOW GLOBAL STATUS LIKE 'Threads_running'", "SELECT @@event_scheduler"];
+    for _ in 0..MAX_SAMPLES {
+        let results = connection.execute(&sample.map(Into::into), until)?;
         let [sessions, running, scheduler] = &results[..] else { return Err(RequestError::Protocol) };
         let commands: Vec<&str> = sessions.rows.iter().filter_map(|row| row.get(4)?.as_deref()).collect();
         if commands.iter().any(|command| command.starts_with("Binlog Dump")) {
@@ -84,7 +84,7 @@ fn replicas_among_sessions(connection: &mut Connection, until: BootInstant) -> R
         if sees_all || running.number(1).is_some_and(|running| running <= known as u64) {
             return Ok(Replicas::None);
         }
-        thread::sleep(PAUSE.min(until.left() / LOOKS));
+        thread::sleep(PAUSE.min(until.left() / MAX_SAMPLES));
     }
     Ok(Replicas::Hidden)
 }

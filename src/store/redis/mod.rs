@@ -151,7 +151,7 @@ impl RedisStore {
 
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.
     ///
-    /// In a cluster, requests to renew and to look have an alternative that uses only the record.
+    /// In a cluster, the operations `renew` and `look` have an alternative that uses only the record.
     fn script_request(&self, eval: &str, key: &Key, op: &str, args: &[&str]) -> Request {
         let clock = lock(&self.test_clock).map_or_else(String::new, |now| now.micros().to_string());
         let slot = self.slot(key);

@@ -278,13 +278,13 @@ impl Store for Ring {
             by_node.entry(self.hashing.node_of(key.as_str())).or_default().push(index);
         }
         let by_node: Vec<_> = by_node.into_iter().collect();
-        let look = |(node, places): &(usize, Vec<usize>)| {
+        let inspect = |(node, places): &(usize, Vec<usize>)| {
             let keys: Vec<Key> = places.iter().map(|index| keys[*index].clone()).collect();
             let inspected = self.nodes[*node].inspect_all(&keys);
             let inspected = self.or_if_blank(inspected, || keys.iter().map(|_| Ok(None)).collect());
             inspected.unwrap_or_else(|error| keys.iter().map(|_| Err(error.clone())).collect())
         };
-        let results = fan_out(&by_node, look).map_err(|error| os_error("cannot start a thread", &error))?;
+        let results = fan_out(&by_node, inspect).map_err(|error| os_error("cannot start a thread", &error))?;
         let places = by_node.iter().flat_map(|(_, places)| places);
         let mut inspected: Vec<(&usize, Inspected)> = places.zip(results.into_iter().flatten()).collect();
         inspected.sort_by_key(|(index, _)| **index);
