@@ -263,24 +263,36 @@ fn table(records: &[Record], now: Timestamp) -> Table {
                 if records.iter().any(|record| record.key.as_str() == pattern && is_paused(record)) {
                     continue;
                 }
-                table.push(row(pattern, state(hold), Some((age, &hold.info)), [left, None, None]));
+                table.push(row(pattern, state(hold), Some(Client { age, info: &hold.info }), [left, None, None]));
                 continue;
             }
             let fence = fence.filter(|_| hold.pause.is_none());
-            table.push(row(key.as_str(), state(hold), Some((age, &hold.info)), [left, lease, fence]));
+            table.push(row(key.as_str(), state(hold), Some(Client { age, info: &hold.info }), [left, lease, fence]));
         }
         for waiter in queue {
             let age = messages::span(now.since(waiter.asked_at));
             let lease = Some(waiter.lease.short());
-            table.push(row(key.as_str(), "waiting".into(), Some((age, &waiter.info)), [None, lease, None]));
+            table.push(row(
+                key.as_str(),
+                "waiting".into(),
+                Some(Client { age, info: &waiter.info }),
+                [None, lease, None],
+            ));
         }
     }
     table
 }
 
+/// The holder or the waiter of a row.
+struct Client<'a> {
+    /// For how long it has held the key, or waited for it.
+    age: String,
+    info: &'a OwnerInfo,
+}
+
 /// Returns the cells of a row in the order of the columns.
-fn row(key: &str, state: String, who: Option<(String, &OwnerInfo)>, rest: [Option<String>; 3]) -> [String; 9] {
-    let (age, info) = who.unzip();
+fn row(key: &str, state: String, client: Option<Client>, rest: [Option<String>; 3]) -> [String; 9] {
+    let (age, info) = client.map(|client| (client.age, client.info)).unzip();
     let (program, note) = info.map(|info| (info.program.clone(), info.note.clone())).unwrap_or_default();
     let [left, lease, fence] = rest;
     let cells =

@@ -137,7 +137,7 @@ pub fn acquire(
         _ => return to_acquired(store, key, request, first),
     };
     let limits = StoreLimits { store: timeouts.store, wait: timeouts.wait.map(|timeout| started.after(timeout)) };
-    spawn_waiter(&requester, store, (limits, unreachable_since), &wait, events.sender())?;
+    spawn_waiter(&requester, store, limits, unreachable_since, &wait, events.sender())?;
     let mut progress = None;
     let mut wait_until = timeouts.wait.map(|timeout| started.after(timeout));
     loop {
@@ -235,7 +235,8 @@ fn leave_busy_key(
 fn spawn_waiter(
     requester: &Requester,
     store: &Arc<dyn Store>,
-    (limits, unreachable_since): (StoreLimits, Option<BootInstant>),
+    limits: StoreLimits,
+    unreachable_since: Option<BootInstant>,
     wait: &Arc<SharedWait>,
     events: EventSender,
 ) -> Result<(), StoreError> {

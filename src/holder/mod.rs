@@ -247,11 +247,12 @@ impl Lease {
         self.is_ending.store(true, Ordering::Relaxed);
         // A short lease soon ends by itself.
         let timeouts = if ending.is_some_and(CommandExit::must_be_recorded) {
-            (self.ttl.max(RELEASE_TIMEOUT), self.ttl.max(RELEASE_TIMEOUT))
+            ReleaseTimeouts::fixed(self.ttl.max(RELEASE_TIMEOUT))
         } else if has_failed {
-            (RELEASE_ATTEMPT_TIMEOUT, RELEASE_ATTEMPT_TIMEOUT)
+            ReleaseTimeouts::fixed(RELEASE_ATTEMPT_TIMEOUT)
         } else {
-            (RELEASE_TIMEOUT, BUSY_RELEASE_TIMEOUT.min(self.ttl / 5).max(RELEASE_TIMEOUT))
+            let busy_timeout = BUSY_RELEASE_TIMEOUT.min(self.ttl / 5).max(RELEASE_TIMEOUT);
+            ReleaseTimeouts { timeout: RELEASE_TIMEOUT, busy_timeout }
         };
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
@@ -270,16 +271,31 @@ pub fn release(
     ending: Option<&CommandExit>,
     timeout: Duration,
 ) -> Result<Released, StoreError> {
-    release_within(store, key, level, ending, (timeout, timeout))
+    release_within(store, key, level, ending, ReleaseTimeouts::fixed(timeout))
 }
 
-/// Releases a level within the first timeout, or within the second one if the store does not answer in time.
+/// The time for which a release is retried.
+#[derive(Clone, Copy)]
+struct ReleaseTimeouts {
+    timeout: Duration,
+    /// The time if the store is slow, or has no connection left.
+    busy_timeout: Duration,
+}
+
+impl ReleaseTimeouts {
+    /// Returns timeouts that give a busy store no extra time.
+    const fn fixed(timeout: Duration) -> Self {
+        Self { timeout, busy_timeout: timeout }
+    }
+}
+
+/// Releases a level, and retries until a timeout ends.
 fn release_within(
     store: &dyn Store,
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    (timeout, busy_timeout): (Duration, Duration),
+    ReleaseTimeouts { timeout, busy_timeout }: ReleaseTimeouts,
 ) -> Result<Released, StoreError> {
     let started = BootInstant::now();
     let mut until = started.after(timeout);

@@ -92,7 +92,7 @@ pub(in crate::command) struct RunReport {
     asked: Option<BootInstant>,
     granted: Option<(BootInstant, LeaseId, Fence)>,
     /// The keys of `--also`, with their leases if the run got them.
-    also: Vec<(Key, Option<(LeaseId, Fence)>)>,
+    also: Vec<FurtherKey>,
     command: Option<Status>,
     end: Option<(Outcome, Option<String>)>,
     reason: Option<Reason>,
@@ -132,7 +132,7 @@ impl RunReport {
     /// Records the owner of the leases, and the keys of `--also`.
     pub(in crate::command) fn set_plan(&mut self, plan: &RunPlan) {
         self.info = Some(plan.terms.info.clone());
-        self.also = plan.also.iter().map(|key| (key.clone(), None)).collect();
+        self.also = plan.also.iter().map(|key| FurtherKey { key: key.clone(), lease: None, fence: None }).collect();
     }
 
     /// Records the store and the start of the wait.
@@ -146,8 +146,8 @@ impl RunReport {
         let lease = |key| (leases[key].id(), leases[key].fence());
         let (id, fence) = lease(key);
         self.granted = Some((BootInstant::now(), id, fence));
-        for (key, granted) in &mut self.also {
-            *granted = Some(lease(key));
+        for further in &mut self.also {
+            (further.lease, further.fence) = Some(lease(&further.key)).unzip();
         }
     }
 
@@ -221,12 +221,19 @@ impl RunReport {
     }
 }
 
+/// A key of `--also`. It has a lease and a fencing token if the run got it.
+struct FurtherKey {
+    key: Key,
+    lease: Option<LeaseId>,
+    fence: Option<Fence>,
+}
+
 /// Returns a key of `--also` as a JSON object.
-fn also_json((key, granted): &(Key, Option<(LeaseId, Fence)>)) -> Value {
+fn also_json(FurtherKey { key, lease, fence }: &FurtherKey) -> Value {
     json!({
         "key": output::redact(key.as_str()),
-        "lease": granted.map(|(lease, _)| lease.short()),
-        "fence": granted.map(|(_, fence)| fence),
+        "lease": lease.map(LeaseId::short),
+        "fence": fence,
     })
 }
 

@@ -42,7 +42,7 @@ pub use address::Address;
 use address::Endpoint;
 use arguments::{micros, sign_of_life_ttl};
 use pool::RequestOptions;
-use reply::Reply;
+use reply::{AcquireReply, Reply, StoredRecord};
 use request::Request;
 use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
@@ -213,7 +213,7 @@ impl RedisStore {
     fn record_answer(
         &self,
         request: &AcquireRequest,
-        (answer, clock, queued): reply::AcquireReply,
+        AcquireReply { answer, clock, queued }: AcquireReply,
         heard: BootInstant,
     ) -> AcquireResult {
         self.store_clock(clock);
@@ -252,9 +252,9 @@ impl RedisStore {
     }
 
     /// Returns a record as an operation would find it now, without expired leases.
-    fn current(&self, record: Option<(Record, Timestamp)>) -> Option<Record> {
-        self.store_clock(record.as_ref().map(|(_, now)| *now));
-        record.map(|(record, now)| record.seen(&now))
+    fn current(&self, record: Option<StoredRecord>) -> Option<Record> {
+        self.store_clock(record.as_ref().map(|stored| stored.now));
+        record.map(|StoredRecord { record, now }| record.seen(&now))
     }
 
     /// Reads the clock of the server that has a slot.

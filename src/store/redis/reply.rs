@@ -23,8 +23,21 @@ const JSON_FIELDS: [&str; 3] = ["info", "ending", "by"];
 /// The reply of a script: a status word, followed by its values.
 pub(super) struct Reply(Vec<Value>);
 
-/// The reply to `acquire`: the result, the server's clock if the key was not free, and what to watch for in the queue.
-pub(super) type AcquireReply = (AcquireResult, Option<Timestamp>, Option<QueuedReply>);
+/// The reply to `acquire`.
+pub(super) struct AcquireReply {
+    pub(super) answer: AcquireResult,
+    /// The server's clock, if the key was not free.
+    pub(super) clock: Option<Timestamp>,
+    /// What to watch for, if the caller is in the queue.
+    pub(super) queued: Option<QueuedReply>,
+}
+
+/// A record as the server has stored it.
+pub(super) struct StoredRecord {
+    pub(super) record: Record,
+    /// The server's clock when it read the record.
+    pub(super) now: Timestamp,
+}
 
 /// What a waiter has to know: the server's clock, and when the next lease or offer may end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +110,8 @@ impl Reply {
                     next_end: next,
                     is_watcher: self.number(4)? == 1,
                 };
-                return Ok((AcquireResult::Queued(self.count(1)?), Some(queued.now), Some(queued)));
+                let answer = AcquireResult::Queued(self.count(1)?);
+                return Ok(AcquireReply { answer, clock: Some(queued.now), queued: Some(queued) });
             }
             "busy" => {
                 clock = Some(Timestamp::from_micros(self.number(2)?));
@@ -120,7 +134,7 @@ impl Reply {
             }),
             _ => return Err(invalid_record()),
         };
-        Ok((answer, clock, None))
+        Ok(AcquireReply { answer, clock, queued: None })
     }
 
     /// Returns the reply to `renew`.
@@ -151,7 +165,7 @@ impl Reply {
     }
 
     /// Returns the reply to `look`: the stored record and the server's clock.
-    pub(super) fn record(&self, key: &Key) -> Result<Option<(Record, Timestamp)>, RequestError> {
+    pub(super) fn record(&self, key: &Key) -> Result<Option<StoredRecord>, RequestError> {
         if self.status()? == "none" {
             return Ok(None);
         }
@@ -160,7 +174,7 @@ impl Reply {
         if self.0.len() > 7 && record.clone().seen(&now).holders.is_empty() {
             return Err(RequestError::Server(ServerError::OtherNodeList(Membership(self.fields(7)?))));
         }
-        Ok(Some((record, now)))
+        Ok(Some(StoredRecord { record, now }))
     }
 
     fn parse_record(&self, key: &Key) -> Result<(Record, Timestamp), RequestError> {

@@ -138,13 +138,13 @@ impl RedisStore {
             WaitFor::Hold(level) => {
                 let span = timeout.unwrap_or(HOLD_WAIT);
                 let list = self.part_name(key, &format!("wake:{}", level.secret()));
-                self.pop(key, &[list], (span * 9 / 10, span / 10), 1).map(|message| message.is_some())
+                self.pop(key, &[list], span * 9 / 10, span / 10, 1).map(|message| message.is_some())
             }
             WaitFor::Ends(leases) => {
                 let span = timeout.map_or(END_POLL_INTERVAL, |timeout| timeout.min(END_POLL_INTERVAL));
                 let list = |lease: &LeaseId| self.part_name(key, &format!("wake:end:{}", lease.secret()));
                 let lists: Vec<String> = leases.iter().map(list).collect();
-                self.pop(key, &lists, (span, REPLY_GRACE), 0).map(|message| message.is_some())
+                self.pop(key, &lists, span, REPLY_GRACE, 0).map(|message| message.is_some())
             }
         }
     }
@@ -158,7 +158,7 @@ impl RedisStore {
             let sign = position.next_sign();
             let wake = [Some(sign), position.next_check(), until].into_iter().flatten().min().unwrap_or(sign);
             let span = if self.router.has_failover() { wake.left().min(FAILOVER_POLL_INTERVAL) } else { wake.left() };
-            match self.pop(key, std::slice::from_ref(&list), (span, REPLY_GRACE), 0) {
+            match self.pop(key, std::slice::from_ref(&list), span, REPLY_GRACE, 0) {
                 Err(failure) => break Err(failure),
                 Ok(Some(message)) if position.apply_message(&message).is_some() => continue,
                 Ok(Some(_)) => break Ok(()),
@@ -235,7 +235,8 @@ impl RedisStore {
         &self,
         key: &Key,
         lists: &[String],
-        (span, grace): (Duration, Duration),
+        span: Duration,
+        grace: Duration,
         reserved: usize,
     ) -> Result<Option<String>, RequestError> {
         let slot = self.slot(key);
@@ -243,7 +244,7 @@ impl RedisStore {
         let mut server = self.router.server_of(slot, until.after(grace))?;
         let mut asking = false;
         for _ in 0..MAX_REDIRECTS {
-            let popped = self.pop_at(&server, asking, lists, (until, grace), reserved);
+            let popped = self.pop_at(&server, asking, lists, until, grace, reserved);
             let refusal = match &popped {
                 Ok(refusal @ Value::ServerError(_)) => Some(refusal),
                 Ok(_) => None,
@@ -273,7 +274,8 @@ impl RedisStore {
         server: &Endpoint,
         asking: bool,
         lists: &[String],
-        (until, grace): (BootInstant, Duration),
+        until: BootInstant,
+        grace: Duration,
         reserved: usize,
     ) -> Result<Value, RequestError> {
         let pool = &self.router.pool;

@@ -28,7 +28,7 @@ impl RedisStore {
             match clocks {
                 // Other checks report what is wrong with a master.
                 (Err(_), Ok(_)) => {}
-                (Ok(ours), Ok(theirs)) => findings.extend(compare((master, ours), (replica, theirs))),
+                (Ok(ours), Ok(theirs)) => findings.extend(compare(master, ours, replica, theirs)),
                 (_, Err(failure)) => match self.store_error(failure) {
                     error if error.kind() == ErrorKind::Refused => findings.push(refuses(error.message())),
                     error => unseen.push(error.to_string()),
@@ -62,7 +62,7 @@ impl RedisStore {
 }
 
 /// Returns a finding if the clocks of a master and its replica differ too much.
-fn compare((master, ours): (&Endpoint, ClockReading), (replica, theirs): (&Endpoint, ClockReading)) -> Option<Finding> {
+fn compare(master: &Endpoint, ours: ClockReading, replica: &Endpoint, theirs: ClockReading) -> Option<Finding> {
     let (difference, is_behind) = theirs.difference(ours)?;
     let side = if is_behind { "behind" } else { "ahead of" };
     Some(Finding::warning(
