@@ -484,7 +484,6 @@ impl Running {
         kill(self.pid(), signal).expect("it runs");
     }
 
-    #[cfg(any(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
     pub(crate) fn has_ended(&mut self) -> bool {
         self.child.try_wait().expect("the process is a child").is_some()
     }
