@@ -7,8 +7,6 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::Value;
-
 use super::error::RequestError;
 use super::wire::api;
 use super::wire::connection::Connection;
@@ -90,7 +88,7 @@ impl EtcdBackend {
 
     /// Returns the time after an answer of a member.
     pub(super) fn time(&self, connection: &mut Connection, until: BootInstant) -> Result<Timestamp, RequestError> {
-        connection.request::<Value>(&api::names_in(&self.address.keys_prefix(), "", 1), until)?;
+        connection.request(&api::names_in(&self.address.keys_prefix(), "", 1), until)?;
         self.learn_time(connection, until);
         Ok(self.clock())
     }

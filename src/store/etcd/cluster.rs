@@ -1,7 +1,7 @@
 //! Checks that all hosts of the URL are members of one cluster. Two clusters would each grant a key to a client of their own.
 
 use super::error::RequestError;
-use super::wire::api::{self, Range};
+use super::wire::api;
 use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::store::net::socket::Endpoint;
@@ -25,7 +25,7 @@ impl EtcdBackend {
         let request = api::names_in(&self.address.keys_prefix(), "", 1);
         // If that host is silent, the caller still needs time to report the error.
         let until = BootInstant::now().after(until.left() / 2);
-        let answer = self.run_at(&known.member, until, |connection| connection.request::<Range>(&request, until));
+        let answer = self.run_at(&known.member, until, |connection| connection.request(&request, until));
         if !answer.is_ok_and(|(_, range)| range.header.cluster_id == id) {
             return Err(RequestError::Invalid("the hosts of the URL are members of different clusters".into()));
         }

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use super::EtcdBackend;
 use super::address::Address;
 use super::error::RequestError;
-use super::wire::api::{self, Header, Range, Request};
+use super::wire::answer::{Alarm, Header, Member, Refusal, Status};
+use super::wire::api;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::store::{Diagnosis, Finding, FindingId, StoreError};
@@ -90,32 +89,22 @@ impl EtcdBackend {
 
     fn collect_facts(&self, connection: &mut Connection, until: BootInstant) -> Result<Facts, RequestError> {
         let (cluster, status) = self.ask_status(connection, until)?;
-        let mut optional = |path, body| if_allowed(connection, &Request { path, body }, until);
-        let members = optional("/v3/cluster/member/list", json!({}))?;
-        let alarms = optional("/v3/maintenance/alarm", json!({ "action": "GET" }))?;
-        let oldest = api::range_at(&self.address.keys_prefix(), 1);
-        let is_compacted = match connection.request::<Value>(&oldest, until) {
-            Err(failure) => failure.refusal().is_some_and(api::Refusal::is_compacted),
-            Ok(_) => false,
-        };
-        let number = |value: &Value| value.as_str().and_then(|text| text.parse::<u64>().ok()).unwrap_or_default();
-        let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let members = list(&members["members"]);
-        let name = |member: &Value| {
-            let name = member["name"].as_str().filter(|name| !name.is_empty());
-            name.map_or_else(|| format!("{:x}", number(&member["ID"])), str::to_owned)
-        };
-        let leader = members.iter().find(|member| member["ID"] == status["leader"]).map(name);
-        let alarm = |alarm: &Value| alarm["alarm"].as_str().map(str::to_owned);
+        let members = if_allowed(connection.request(&api::members(), until))?.members;
+        let alarms = if_allowed(connection.request(&api::alarms(), until))?.alarms;
+        let oldest = connection.request(&api::range_at(&self.address.keys_prefix(), 1), until);
+        let is_compacted = oldest.is_err_and(|failure| failure.refusal().is_some_and(Refusal::is_compacted));
+        let name =
+            |member: &Member| if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+        let leader = members.iter().find(|member| member.id == status.leader).map(name);
         let mut facts = Facts {
             hosts: self.address.hosts.len(),
             failures: Vec::new(),
-            versions: version_of(&status).into_iter().collect(),
+            versions: status.version.into_iter().collect(),
             clusters: BTreeSet::from([cluster.cluster_id]),
             members: members.iter().map(name).collect(),
             leader,
-            alarms: list(&alarms["alarms"]).iter().filter_map(alarm).collect(),
-            database: Some(number(&status["dbSize"])).filter(|size| *size > 0),
+            alarms: alarms.iter().filter_map(Alarm::name).map(str::to_owned).collect(),
+            database: u64::try_from(status.db_size).ok().filter(|size| *size > 0),
             revision: cluster.revision,
             is_compacted,
             is_auth_disabled: self.credentials.get().access.is_unneeded(),
@@ -125,7 +114,7 @@ impl EtcdBackend {
             let until = BootInstant::now().after(STATUS_TIMEOUT).min(until);
             match self.run_at(host, until, |other| self.ask_status(other, until)) {
                 Ok((_, (cluster, status))) => {
-                    facts.versions.extend(version_of(&status));
+                    facts.versions.extend(status.version);
                     facts.clusters.insert(cluster.cluster_id);
                 }
                 Err(failure) => facts.failures.push(self.error(failure.at_server(host)).words),
@@ -135,24 +124,16 @@ impl EtcdBackend {
     }
 
     /// Asks a member for its cluster, and for its status.
-    fn ask_status(&self, connection: &mut Connection, until: BootInstant) -> Result<(Header, Value), RequestError> {
-        let keys: Range = connection.request(&api::names_in(&self.address.keys_prefix(), "", 1), until)?;
-        let status = Request { path: "/v3/maintenance/status", body: json!({}) };
-        Ok((keys.header, if_allowed(connection, &status, until)?))
+    fn ask_status(&self, connection: &mut Connection, until: BootInstant) -> Result<(Header, Status), RequestError> {
+        let keys = connection.request(&api::names_in(&self.address.keys_prefix(), "", 1), until)?;
+        Ok((keys.header, if_allowed(connection.request(&api::status(), until))?))
     }
 }
 
 /// Returns the answer to a request. It is empty if the user may not ask that: with authentication, only some users may read
 /// the state of the cluster.
-fn if_allowed(connection: &mut Connection, request: &Request, until: BootInstant) -> Result<Value, RequestError> {
-    match connection.request::<Value>(request, until) {
-        Err(failure) if failure.refusal().is_some() => Ok(Value::Null),
-        facts => facts,
-    }
-}
-
-fn version_of(status: &Value) -> Option<String> {
-    status["version"].as_str().map(str::to_owned)
+fn if_allowed<A: Default>(answer: Result<A, RequestError>) -> Result<A, RequestError> {
+    answer.or_else(|failure| if failure.refusal().is_some() { Ok(A::default()) } else { Err(failure) })
 }
 
 /// Parses a version into its release line and its patch number.

@@ -2,10 +2,8 @@
 
 use std::io;
 
-use serde_json::Value;
-
 use super::address::Address;
-use super::wire::api::Refusal;
+use super::wire::answer::Refusal;
 use crate::store::ErrorKind;
 use crate::store::api::error::shown;
 use crate::store::net::error::{self, ClassifyError};
@@ -121,14 +119,6 @@ impl Refusal {
 /// Returns the error for a watch that a member has canceled, for example because it has lost its leader.
 pub(super) fn watch_canceled(reason: &str) -> RequestError {
     Refusal::unavailable(format!("watch canceled: {reason}")).into()
-}
-
-/// Converts an error in a stream, which has a format of its own.
-pub(super) fn refusal_in_stream(error: &Value) -> Refusal {
-    Refusal {
-        code: error["grpc_code"].as_i64().or_else(|| error["code"].as_i64()).unwrap_or_default(),
-        message: error["message"].as_str().unwrap_or_default().to_owned(),
-    }
 }
 
 impl From<ServerError> for RequestError {

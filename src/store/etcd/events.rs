@@ -4,14 +4,13 @@
 //! change that causes events writes them to an entry of their own, in the same transaction. Its name is made of the
 //! number of grants and the revision of the record that the change replaced.
 
-use serde_json::Value;
-
 use super::EtcdBackend;
 use super::address::range_end;
 use super::error::RequestError;
 use super::snapshot::Snapshot;
-use super::wire::api::{self, Range, Request};
-use super::wire::connection::{Connection, parse};
+use super::wire::answer::Kv;
+use super::wire::api::{self, Operation};
+use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
 use crate::model::{Event, MAX_EVENTS, Record};
@@ -29,7 +28,7 @@ pub(super) fn without_events(record: &Record) -> Record {
 /// Returns the operations that store the events of a change, which replaces `snapshot` by `record`.
 ///
 /// Each grant is an event, so entries that are more than [`MAX_EVENTS`] grants old can go.
-pub(super) fn store_events(prefix: &str, snapshot: &Snapshot, record: &Record) -> Vec<Value> {
+pub(super) fn store_events(prefix: &str, snapshot: &Snapshot, record: &Record) -> Vec<Operation> {
     if record.forgotten != snapshot.current.forgotten {
         return vec![api::delete_all(prefix, &range_end(prefix))];
     }
@@ -65,10 +64,9 @@ impl EtcdBackend {
             let prefix = self.address.events_prefix(&snapshot.current.key);
             api::range(&prefix, &range_end(&prefix))
         };
-        let requests: Vec<Request> = existing.iter().map(range).collect();
+        let requests: Vec<_> = existing.iter().map(range).collect();
         for (snapshot, answer) in existing.iter_mut().zip(connection.request_all(&requests, until)?) {
-            let range: Range = parse(answer)?;
-            snapshot.current.events.extend(range.kvs.iter().flat_map(|kv| parse_events(kv, snapshot.written)));
+            snapshot.current.events.extend(answer?.kvs.iter().flat_map(|kv| parse_events(kv, snapshot.written)));
             let surplus = snapshot.current.events.len().saturating_sub(MAX_EVENTS);
             snapshot.current.events.drain(..surplus);
         }
@@ -78,12 +76,12 @@ impl EtcdBackend {
 
 /// Returns the events in an entry. Those that are newer than the record, which was written at revision `written`, are
 /// left out.
-fn parse_events(kv: &api::Kv, written: i64) -> Vec<Event> {
-    let replaced = kv.key.rsplit_once('.').and_then(|(_, replaced)| replaced.parse::<i64>().ok());
+fn parse_events(kv: &Kv, written: i64) -> Vec<Event> {
+    let replaced = kv.key().rsplit_once('.').and_then(|(_, replaced)| replaced.parse::<i64>().ok());
     match replaced {
         Some(replaced) if replaced >= written => Vec::new(),
-        _ => serde_json::from_str(&kv.value).unwrap_or_else(|_| {
-            log_warn!(ForeignEntry, "'{}' is not a valid list of events; dlock ignores it", kv.key);
+        _ => serde_json::from_str(&kv.value()).unwrap_or_else(|_| {
+            log_warn!(ForeignEntry, "'{}' is not a valid list of events; dlock ignores it", kv.key());
             Vec::new()
         }),
     }

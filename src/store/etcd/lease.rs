@@ -7,14 +7,13 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::address::liveness_name;
 use super::error::RequestError;
 use super::lease_end::LeaseEnd;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
-use super::wire::api::{self, LeaseTtl, Request};
+use super::wire::answer::{Done, Refusal};
+use super::wire::api::{self, Request};
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
@@ -30,7 +29,7 @@ pub(super) struct Lease {
     /// The duration in whole seconds.
     seconds: u64,
     /// The request that creates it, if it does not exist yet.
-    pub(super) grant: Option<Request>,
+    pub(super) grant: Option<Request<Done>>,
 }
 
 impl Lease {
@@ -50,7 +49,7 @@ impl EtcdBackend {
         until: BootInstant,
     ) -> Result<bool, RequestError> {
         let sent = BootInstant::now();
-        let lease: LeaseTtl = connection.request_stream(&api::keep_alive(liveness_key.lease), until)?;
+        let lease = connection.request(&api::keep_alive(liveness_key.lease), until)?;
         let Some(seconds) = u64::try_from(lease.ttl).ok().filter(|seconds| *seconds > 0) else { return Ok(false) };
         self.remember_liveness(&liveness_name(me), liveness_key.revision, sent.after(Duration::from_secs(seconds)));
         Ok(true)
@@ -71,8 +70,8 @@ impl RecordWriter<'_> {
         let lease = self.lease(me, span)?;
         let name = format!("{}{}", self.backend.address.key_prefix(self.key), liveness_name(me));
         let renewal =
-            [api::put(&name, lease.liveness_value().as_bytes(), Some(lease.id)), self.lease_end(span).put(&name)];
-        match self.swap(connection, lease.grant, &api::revision_is(&name, liveness_key.revision), &renewal) {
+            vec![api::put(&name, lease.liveness_value().as_bytes(), Some(lease.id)), self.lease_end(span).put(&name)];
+        match self.swap(connection, lease.grant.as_slice(), api::revision_is(&name, liveness_key.revision), renewal) {
             Err(failure) if is_full(&failure) => {
                 Ok(WriteOutcome::from_renewal(self.renew_in_place(connection, me, liveness_key, snapshot)?))
             }
@@ -179,7 +178,7 @@ impl RecordWriter<'_> {
         let name = format!("{}{}", self.backend.address.key_prefix(self.key), liveness_name(me));
         // If the key was granted to the caller meanwhile, its liveness key has a newer revision.
         let ended =
-            self.swap(connection, None, &api::revision_is(&name, liveness_key.revision), &[api::delete(&name)])?;
+            self.swap(connection, &[], api::revision_is(&name, liveness_key.revision), vec![api::delete(&name)])?;
         Ok(matches!(ended, WriteOutcome::Written(_)))
     }
 
@@ -210,14 +209,14 @@ pub(super) fn random_id() -> Result<i64, RequestError> {
 
 /// Renews a lease. Returns `false` if it has ended.
 pub(super) fn renew_lease(connection: &mut Connection, id: i64, until: BootInstant) -> Result<bool, RequestError> {
-    let lease: LeaseTtl = connection.request_stream(&api::keep_alive(id), until)?;
+    let lease = connection.request(&api::keep_alive(id), until)?;
     Ok(lease.ttl > 0)
 }
 
 /// Revokes a lease. Returns whether it existed.
 fn end_lease(connection: &mut Connection, id: i64, until: BootInstant) -> Result<bool, RequestError> {
-    match connection.request::<Value>(&api::revoke(id), until) {
-        Err(failure) if failure.refusal().is_some_and(api::Refusal::is_missing_lease) => Ok(false),
+    match connection.request(&api::revoke(id), until) {
+        Err(failure) if failure.refusal().is_some_and(Refusal::is_missing_lease) => Ok(false),
         ended => ended.map(|_| true),
     }
 }

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::address::END_SUFFIX;
-use super::wire::api;
+use super::wire::api::{self, Operation};
 use crate::model::Timestamp;
 
 /// The end of a level's lease, as its owner wrote it down at the grant or the last renewal.
@@ -23,7 +21,7 @@ impl LeaseEnd {
     }
 
     /// Returns the operation that stores this end beside the liveness key `name`.
-    pub(super) fn put(self, name: &str) -> Value {
+    pub(super) fn put(self, name: &str) -> Operation {
         let text = format!("{} {}", self.until.micros(), self.span.as_micros());
         api::put(&format!("{name}{END_SUFFIX}"), text.as_bytes(), None)
     }

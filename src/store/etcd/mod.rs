@@ -38,7 +38,7 @@ use self::cluster::KnownCluster;
 use self::error::{RequestError, ServerError};
 use self::overflow::OwnEntry;
 use self::snapshot::{CachedSnapshot, LivenessCache, Snapshot};
-use self::wire::api::{self, Range};
+use self::wire::api;
 use self::wire::auth::Login;
 use self::wire::connection::{Connection, Protocol};
 use super::net::credentials::CurrentCredentials;
@@ -264,16 +264,16 @@ impl EtcdBackend {
             let mut keys = BTreeSet::new();
             let mut from = all.clone();
             loop {
-                let some: Range = connection.request(&api::names_in(&from, &range_end(&all), BATCH_SIZE), until)?;
+                let some = connection.request(&api::names_in(&from, &range_end(&all), BATCH_SIZE), until)?;
                 for kv in &some.kvs {
-                    match self.address.parse_name(&kv.key) {
+                    match self.address.parse_name(&kv.key()) {
                         Some((key, is_record)) if is_record == records => drop(keys.insert(key)),
                         Some(_) => {}
-                        None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key),
+                        None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
                     }
                 }
                 match some.kvs.last().filter(|_| some.more) {
-                    Some(last) => from = format!("{}\0", last.key),
+                    Some(last) => from = format!("{}\0", last.key()),
                     None => return Ok(keys.into_iter().collect()),
                 }
             }

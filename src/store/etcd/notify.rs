@@ -1,12 +1,10 @@
 //! Notifications about changes: a new value in the liveness key of another level.
 
-use serde_json::Value;
-
 use super::address::{END_SUFFIX, liveness_name};
 use super::offer;
 use super::snapshot::{Snapshot, liveness_names};
 use super::transact::RecordWriter;
-use super::wire::api::{self, Request};
+use super::wire::api::{self, Compare, Operation};
 use super::wire::connection::Connection;
 use crate::message_code::log_info;
 use crate::model::{LevelId, LevelState, Record};
@@ -14,17 +12,17 @@ use crate::store::engine::notify::{self, ACT};
 
 /// An operation that notifies another level of a change, or deletes a liveness key that is no longer needed.
 pub(super) struct Notification {
-    pub(super) operation: Value,
+    pub(super) operation: Operation,
     /// The condition for it, if it is not part of the transaction that writes the record.
-    condition: Option<Value>,
+    condition: Option<Compare>,
 }
 
 impl RecordWriter<'_> {
     /// Sends the notifications that had no room in the transaction. A waiter that misses one notices the change later.
-    pub(super) fn notify(&self, connection: &mut Connection, rest: &[Notification]) {
-        let requests: Vec<Request> = rest
-            .iter()
-            .map(|notification| api::conditional(notification.condition.as_ref(), &notification.operation))
+    pub(super) fn notify(&self, connection: &mut Connection, rest: Vec<Notification>) {
+        let requests: Vec<_> = rest
+            .into_iter()
+            .map(|notification| api::conditional(notification.condition, notification.operation))
             .collect();
         let sent = if requests.is_empty() { Ok(()) } else { connection.request_all(&requests, self.until).map(drop) };
         if let Err(failure) = sent {

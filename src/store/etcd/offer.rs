@@ -9,7 +9,7 @@ use super::EtcdBackend;
 use super::address::liveness_name;
 use super::events::without_events;
 use super::snapshot::{LivenessKey, Snapshot};
-use super::wire::api::{Event, Header};
+use super::wire::answer::{Event, Header};
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
 use crate::store::engine::notify::ACT;
 
@@ -66,7 +66,8 @@ impl EtcdBackend {
     }
 
     fn read_offer(&self, key: &Key, event: &Event, header: &Header) -> Option<Snapshot> {
-        let (liveness, record) = event.kv.value.strip_prefix(ACT)?.split_once('\n')?;
+        let value = event.kv.value();
+        let (liveness, record) = value.strip_prefix(ACT)?.split_once('\n')?;
         let liveness: Liveness = serde_json::from_str(liveness).ok()?;
         let record = Record::decode(key, record.as_bytes()).ok()?;
         let revision = event.kv.mod_revision;

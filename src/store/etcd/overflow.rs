@@ -13,16 +13,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::address::{liveness_name, range_end};
 use super::error::RequestError;
 use super::lease::{random_id, renew_lease};
 use super::snapshot::Snapshot;
 use super::transact::{RecordWriter, WriteOutcome};
 use super::wait::TURN_DELAY;
-use super::wire::api::{self, Range, Request, WatchMessage};
-use super::wire::connection::{Connection, WatchConnection, parse};
+use super::wire::answer::{Kv, Range, Refusal};
+use super::wire::api::{self, Operation};
+use super::wire::connection::{Connection, WatchConnection};
 use super::{EtcdBackend, events, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Mode, Record, WAITER_TTL, Waiter};
@@ -101,7 +100,7 @@ impl EtcdBackend {
             if length < FULL_QUEUE && !has_lost {
                 // The waiters of the overflow queue came earlier than this one, and stay ahead of it.
                 let prefix = self.address.overflow_prefix(&after.key);
-                let oldest: Range = connection.request(&api::names_in(&prefix, &range_end(&prefix), 1), until)?;
+                let oldest = connection.request(&api::names_in(&prefix, &range_end(&prefix), 1), until)?;
                 if oldest.kvs.is_empty() {
                     return Ok(false);
                 }
@@ -139,12 +138,12 @@ impl EtcdBackend {
         entry.queue.extend(record.queue.iter().find(|waiter| waiter.lease == me).cloned());
         let name = self.entry_name(&record.key, own);
         let put = api::put(&name, &entry.encode(), Some(lease));
-        let requests =
-            [api::grant(lease, WAITER_TTL.as_secs()), api::conditional(Some(&api::revision_is(&name, 0)), &put)];
-        for answer in connection.request_all(&requests, until)? {
-            match parse::<Value>(answer) {
+        let txn = api::conditional(Some(api::revision_is(&name, 0)), put);
+        let committed = connection.commit(&[api::grant(lease, WAITER_TTL.as_secs())], &txn, until)?;
+        for answer in committed.grants.into_iter().map(|answer| answer.map(drop)).chain([committed.txn.map(drop)]) {
+            match answer {
                 // A login made the client send the requests twice.
-                Err(failure) if failure.refusal().is_some_and(api::Refusal::is_existing_lease) => {}
+                Err(failure) if failure.refusal().is_some_and(Refusal::is_existing_lease) => {}
                 Err(failure) => {
                     // The entry does not exist. After a lost answer it may.
                     if failure.refusal().is_some() {
@@ -152,7 +151,7 @@ impl EtcdBackend {
                     }
                     return Err(failure);
                 }
-                Ok(_) => {}
+                Ok(()) => {}
             }
         }
         Ok(())
@@ -172,7 +171,7 @@ impl EtcdBackend {
             // The watch begins before the read, so it misses nothing.
             let (connection, (watch, entry)) = self.with_connection(deadline, |connection, deadline| {
                 let watch = self.watch_own_level(connection, key, own.level, deadline)?;
-                Ok((watch, connection.request::<Range>(&api::first(&name, &format!("{name}\0"), 1), deadline)?))
+                Ok((watch, connection.request(&api::first(&name, &format!("{name}\0"), 1), deadline)?))
             })?;
             self.pool.keep(connection);
             let end = match entry.kvs.first() {
@@ -206,10 +205,10 @@ impl EtcdBackend {
         loop {
             let wake = BootInstant::now().after(pause);
             let wake = until.map_or(wake, |until| until.min(wake));
-            match watch.next::<WatchMessage>(wake) {
+            match watch.next(wake) {
                 Ok(Some(message)) if message.canceled => return Ok(End::Unknown),
                 Ok(Some(message)) if message.events.is_empty() => continue,
-                Ok(Some(message)) if message.events.iter().all(|event| event.kv.value == FAR) => {
+                Ok(Some(message)) if message.events.iter().all(|event| event.kv.value() == FAR) => {
                     self.take_own_entry(own.level);
                     return self.wait_for_offer(
                         key,
@@ -252,14 +251,14 @@ impl EtcdBackend {
         mut wake: BootInstant,
     ) -> Result<End, RequestError> {
         loop {
-            let message = match watch.next::<WatchMessage>(wake) {
+            let message = match watch.next(wake) {
                 Ok(Some(message)) if !message.canceled => message,
                 Ok(_) => return Ok(End::Moved),
                 Err(failure) if failure.is_stale() => return Ok(End::Moved),
                 Err(failure) => return Err(failure),
             };
             for event in &message.events {
-                match &*event.kv.value {
+                match &*event.kv.value() {
                     LOOK if !event.is_delete() => wake = wake.min(BootInstant::now().after(TURN_DELAY)),
                     _ if self.accept_offer(key, me, event, &message.header) => return Ok(End::Offered),
                     _ => return Ok(End::Moved),
@@ -279,10 +278,10 @@ impl EtcdBackend {
         until: BootInstant,
     ) -> Result<Option<bool>, RequestError> {
         let (prefix, name) = (self.address.overflow_prefix(key), self.entry_name(key, own));
-        let oldest: Range = connection.request(&api::names_in(&prefix, &format!("{name}\0"), 1), until)?;
+        let oldest = connection.request(&api::names_in(&prefix, &format!("{name}\0"), 1), until)?;
         // Waiters move in the order of their entries, so the own one is still there if an older one is.
         let Some(oldest) = oldest.kvs.first() else { return Ok(None) };
-        let is_oldest = oldest.key == name;
+        let is_oldest = oldest.key() == name;
         if is_oldest {
             self.refill(connection, key, own.level, until)?;
         }
@@ -325,7 +324,7 @@ impl EtcdBackend {
         let prefix = self.address.overflow_prefix(key);
         let oldest = api::first(&prefix, &range_end(&prefix), BATCH_SIZE);
         for _ in 0..ATTEMPTS {
-            let entries: Range = connection.request(&oldest, until)?;
+            let entries = connection.request(&oldest, until)?;
             if entries.kvs.is_empty() {
                 return Ok(());
             }
@@ -339,7 +338,7 @@ impl EtcdBackend {
                 RecordWriter { backend: self, key, me: None, until, spare_lease: None, may_arrive_late: false };
             let operations = self.moves(&snapshot, &entries);
             let condition = api::revision_is(&self.address.record_name(key), snapshot.written);
-            if matches!(writer.swap(connection, None, &condition, &operations)?, WriteOutcome::Written(_)) {
+            if matches!(writer.swap(connection, &[], condition, operations)?, WriteOutcome::Written(_)) {
                 return Ok(());
             }
         }
@@ -347,12 +346,12 @@ impl EtcdBackend {
     }
 
     /// Returns the operations that move the waiters in `entries` to the record.
-    fn moves(&self, snapshot: &Snapshot, entries: &Range) -> Vec<Value> {
+    fn moves(&self, snapshot: &Snapshot, entries: &Range) -> Vec<Operation> {
         let mut record = snapshot.current.clone();
         let prefix = self.address.key_prefix(&record.key);
         let (mut operations, mut ahead) = (Vec::new(), live_waiters(snapshot));
         for entry in &entries.kvs {
-            operations.push(api::delete(&entry.key));
+            operations.push(api::delete(&entry.key()));
             // An entry that arrived late may belong to a waiter that is in the record.
             let waiter =
                 parse_entry(&record.key, entry).filter(|waiter| record.standing(waiter.lease) == LevelState::Gone);
@@ -384,9 +383,9 @@ impl EtcdBackend {
             let prefix = self.address.overflow_prefix(&snapshot.current.key);
             api::range(&prefix, &range_end(&prefix))
         };
-        let requests: Vec<Request> = queued.iter().map(range).collect();
+        let requests: Vec<_> = queued.iter().map(range).collect();
         for (snapshot, answer) in queued.iter_mut().zip(connection.request_all(&requests, until)?) {
-            let range: Range = parse(answer)?;
+            let range = answer?;
             let end = snapshot.now.after(WAITER_TTL);
             for entry in &range.kvs {
                 if let Some(mut waiter) = parse_entry(&snapshot.current.key, entry)
@@ -408,6 +407,6 @@ fn live_waiters(snapshot: &Snapshot) -> usize {
 }
 
 /// Parses the waiter in an entry. Returns `None` if it is malformed.
-fn parse_entry(key: &Key, entry: &api::Kv) -> Option<Waiter> {
-    Record::decode(key, entry.value.as_bytes()).ok()?.queue.pop()
+fn parse_entry(key: &Key, entry: &Kv) -> Option<Waiter> {
+    Record::decode(key, entry.value().as_bytes()).ok()?.queue.pop()
 }

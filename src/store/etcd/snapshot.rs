@@ -25,8 +25,9 @@ use super::address::{END_SUFFIX, MIN_HOLD_SUFFIX, RECORD, liveness_name, min_hol
 use super::error::RequestError;
 use super::lease_end::LeaseEnd;
 use super::min_hold::MinHold;
-use super::wire::api::{self, LeaseTtl, Range, Request};
-use super::wire::connection::{Connection, parse};
+use super::wire::answer::{Kv, Range};
+use super::wire::api;
+use super::wire::connection::Connection;
 use super::{EtcdBackend, events, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
@@ -178,12 +179,12 @@ impl EtcdBackend {
         // This is a range request and no transaction. Members before 3.4.20 and 3.5.5 crash on a read-only transaction
         // if the client disconnects meanwhile (etcd, issue 14110).
         let range = |key| api::range(&self.address.key_prefix(key), &range_end(&self.address.key_prefix(key)));
-        let requests: Vec<Request> = keys.iter().map(range).collect();
+        let requests: Vec<_> = keys.iter().map(range).collect();
         let answers = connection.request_all(&requests, until)?;
         self.learn_time(connection, until);
         let mut snapshots = Vec::with_capacity(keys.len());
         for (key, answer) in keys.iter().zip(answers) {
-            let range: Range = parse(answer)?;
+            let range = answer?;
             self.check_cluster(&connection.server, range.header.cluster_id, until)?;
             snapshots.push(self.parse_snapshot(key, range));
         }
@@ -215,11 +216,11 @@ impl EtcdBackend {
         let unknown: Vec<(String, LivenessKey)> =
             snapshots.iter().flatten().flat_map(|snapshot| self.unknown_liveness(snapshot, me)).collect();
         if !unknown.is_empty() {
-            let requests: Vec<Request> =
+            let requests: Vec<_> =
                 unknown.iter().map(|(_, liveness_key)| api::time_to_live(liveness_key.lease)).collect();
             let answers = connection.request_all(&requests, until)?;
             for ((name, liveness_key), answer) in unknown.into_iter().zip(answers) {
-                let lease: LeaseTtl = parse(answer)?;
+                let lease = answer?;
                 let seconds = |seconds: i64| Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
                 let end = BootInstant::now()
                     .after(seconds(lease.ttl) + TTL_PRECISION)
@@ -235,16 +236,15 @@ impl EtcdBackend {
 
     fn parse_snapshot(&self, key: &Key, range: Range) -> Result<Snapshot, RequestError> {
         let prefix = self.address.key_prefix(key);
-        let name = |kv: &api::Kv| kv.key.strip_prefix(&prefix).unwrap_or_default().to_owned();
+        let name = |kv: &Kv| kv.key().strip_prefix(&prefix).unwrap_or_default().to_owned();
         let (records, others): (Vec<_>, Vec<_>) =
             range.kvs.into_iter().map(|kv| (name(&kv), kv)).partition(|(name, _)| name == RECORD);
         let (lease_ends, liveness): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|(name, _)| name.ends_with(END_SUFFIX));
-        let end = |(name, kv): (String, api::Kv)| {
-            Some((name.strip_suffix(END_SUFFIX)?.to_owned(), LeaseEnd::decode(&kv.value)))
-        };
+        let end =
+            |(name, kv): (String, Kv)| Some((name.strip_suffix(END_SUFFIX)?.to_owned(), LeaseEnd::decode(&kv.value())));
         let record = records.first().map(|(_, kv)| kv);
-        let stored = record.map(|kv| Record::decode(key, kv.value.as_bytes()));
+        let stored = record.map(|kv| Record::decode(key, kv.value().as_bytes()));
         let stored = stored.transpose().map_err(|why| RequestError::Invalid(no_record(key, "", &why)))?;
         Ok(Snapshot {
             revision: range.header.revision,
@@ -254,7 +254,7 @@ impl EtcdBackend {
             min_holds: liveness
                 .iter()
                 .filter(|(name, _)| name.ends_with(MIN_HOLD_SUFFIX))
-                .map(|(name, kv)| (name.clone(), kv.value.clone()))
+                .map(|(name, kv)| (name.clone(), kv.value().into_owned()))
                 .collect(),
             liveness: liveness
                 .into_iter()

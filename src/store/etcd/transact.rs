@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
 use super::address::{liveness_name, min_hold_name, range_end};
 use super::error::RequestError;
 use super::notify::{Notification, cleanup, notifications};
 use super::snapshot::{Snapshot, WrittenLiveness};
-use super::wire::api::{self, Range, Request};
-use super::wire::connection::{Connection, parse};
+use super::wire::answer::{Done, Range, Refusal};
+use super::wire::api::{self, Compare, Operation, Request};
+use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
 use super::{events, offer};
 use crate::clock::BootInstant;
@@ -230,13 +229,13 @@ impl RecordWriter<'_> {
             };
             if let Some(span) = span {
                 let lease = self.lease(me, span)?;
-                grants.extend(lease.grant.clone());
                 let name = format!("{prefix}{}", liveness_name(me));
                 success.push(api::put(&name, lease.liveness_value().as_bytes(), Some(lease.id)));
                 let end = matches!(own_level, OwnLevel::Holds(_)).then(|| self.lease_end(span));
                 success.extend(end.map(|end| end.put(&name)));
                 until = Some(BootInstant::now().after(span));
                 new_key = Some(WrittenLiveness { name: liveness_name(me), lease: lease.id, end });
+                grants.extend(lease.grant);
             }
         }
         // A pause has such an end, too, but no level.
@@ -251,9 +250,9 @@ impl RecordWriter<'_> {
         others.extend(cleanup(&prefix, snapshot, record));
         let rest = others.split_off(others.len().min(MAX_OPERATIONS - success.len()));
         success.extend(others.into_iter().map(|notification| notification.operation));
-        let written = self.swap(connection, grants, &api::revision_is(&name, snapshot.written), &success)?;
+        let written = self.swap(connection, &grants, api::revision_is(&name, snapshot.written), success)?;
         if let WriteOutcome::Written(revision) = written {
-            self.notify(connection, &rest);
+            self.notify(connection, rest);
             self.confirm(revision, until);
             // The snapshot lacks the liveness key of a minimum hold, so it is not cached then.
             let is_simple = |me: &LevelId| hold_of(*me, record).is_none_or(|hold| hold.hold_until.is_none());
@@ -270,28 +269,26 @@ impl RecordWriter<'_> {
     pub(super) fn swap(
         &self,
         connection: &mut Connection,
-        grants: impl IntoIterator<Item = Request>,
-        compare: &Value,
-        success: &[Value],
+        grants: &[Request<Done>],
+        compare: Compare,
+        success: Vec<Operation>,
     ) -> Result<WriteOutcome, RequestError> {
         let read_at = BootInstant::now();
         let prefix = self.backend.address.key_prefix(self.key);
-        let txn = api::txn(compare, success, (&prefix, &range_end(&prefix)));
-        let requests: Vec<Request> = grants.into_iter().chain([txn]).collect();
-        let mut answers = connection.request_all(&requests, self.until)?;
-        let swapped = parse::<api::Txn>(answers.pop().ok_or(RequestError::Protocol)?);
+        let txn = api::txn(compare, success, api::read_all(&prefix, &range_end(&prefix)));
+        let Committed { grants, txn: swapped } = connection.commit(grants, &txn, self.until)?;
         if let Ok(txn) = &swapped
             && txn.succeeded
         {
             return Ok(WriteOutcome::Written(txn.header.revision));
         }
         // The transaction fails without its lease.
-        let is_missing_lease = |failure: &RequestError| failure.refusal().is_some_and(api::Refusal::is_missing_lease);
+        let is_missing_lease = |failure: &RequestError| failure.refusal().is_some_and(Refusal::is_missing_lease);
         let is_definite = swapped.as_ref().err().is_none_or(is_missing_lease);
-        for granted in answers {
-            match parse::<Value>(granted) {
+        for granted in grants {
+            match granted {
                 // A login made the client send the requests twice, and the first attempt has created the lease.
-                Err(failure) if failure.refusal().is_some_and(api::Refusal::is_existing_lease) => {}
+                Err(failure) if failure.refusal().is_some_and(Refusal::is_existing_lease) => {}
                 Err(failure) => return Err(if is_definite { failure.unchanged() } else { failure }),
                 Ok(_) => {}
             }
@@ -326,7 +323,7 @@ impl RecordWriter<'_> {
 
 /// Returns whether the database has no room for new data.
 pub(super) fn is_full(failure: &RequestError) -> bool {
-    failure.refusal().is_some_and(api::Refusal::is_full)
+    failure.refusal().is_some_and(Refusal::is_full)
 }
 
 /// Applies `change` to a snapshot. Returns the new record and the answer of `change`.

@@ -10,7 +10,8 @@ use super::address::{END_SUFFIX, LIVENESS_RANGE, liveness_name, range_end};
 use super::error::{RequestError, watch_canceled};
 use super::offer::is_offer;
 use super::snapshot::{LivenessKey, Snapshot};
-use super::wire::api::{self, Event, WatchMessage};
+use super::wire::answer::{Event, WatchMessage};
+use super::wire::api;
 use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, WAITER_TTL};
@@ -283,9 +284,10 @@ impl EtcdBackend {
         }
         let prefix = self.address.key_prefix(key);
         let classify_event = |event: &Event| {
-            let name = event.kv.key.strip_prefix(&prefix).unwrap_or_default();
+            let path = event.kv.key();
+            let name = path.strip_prefix(&prefix).unwrap_or_default();
             match watch {
-                WaitFor::Turn(me) | WaitFor::Hold(me) if name == liveness_name(*me) => match &*event.kv.value {
+                WaitFor::Turn(me) | WaitFor::Hold(me) if name == liveness_name(*me) => match &*event.kv.value() {
                     _ if event.is_delete() => WakeUp::Act,
                     value if matches!(watch, WaitFor::Turn(_)) && is_offer(value) => {
                         self.accept_offer(key, *me, event, &message.header);
@@ -298,7 +300,7 @@ impl EtcdBackend {
                 },
                 // The value is the number of seconds for which the other level can rely on this key.
                 WaitFor::Turn(_) if !event.is_delete() => {
-                    if let Ok(seconds) = event.kv.value.parse() {
+                    if let Ok(seconds) = event.kv.value().parse() {
                         self.remember_liveness(
                             name,
                             event.kv.mod_revision,

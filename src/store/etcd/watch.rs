@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::EtcdBackend;
 use super::address::{Address, range_end};
 use super::error::{RequestError, watch_canceled};
-use super::wire::api::{self, Range, Request, WatchMessage};
+use super::wire::answer::Range;
+use super::wire::api::{self, Request};
 use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
@@ -32,8 +33,8 @@ impl EtcdObserver {
             None => (address.keys_prefix(), Some(range_end(&address.keys_prefix()))),
         };
         let until = backend.deadline();
-        let (probe, now) = backend
-            .with_connection(until, |connection, until| connection.request::<Range>(&cheap_request(address), until))?;
+        let (probe, now) =
+            backend.with_connection(until, |connection, until| connection.request(&cheap_request(address), until))?;
         let connection = backend.open(&probe.server, until)?;
         let watch = api::watch(&from, end.as_deref(), now.header.revision + 1, false);
         let stream = connection.watch(&[watch], until)?;
@@ -46,20 +47,20 @@ impl EtcdObserver {
         loop {
             let probe_at = self.last_heard.after(PROBE.0);
             let wake = if keys.is_empty() { until.unwrap_or(probe_at).min(probe_at) } else { BootInstant::now() };
-            match self.stream.next::<WatchMessage>(wake)? {
+            match self.stream.next(wake)? {
                 // The changes since then were compacted, so they are unknown.
                 Some(message) if message.canceled && message.compact_revision > 0 => return Ok(Changed::Any),
                 Some(message) if message.canceled => return Err(watch_canceled(&message.cancel_reason)),
                 Some(message) => {
                     self.last_heard = BootInstant::now();
-                    let changed = message.events.iter().filter_map(|event| self.address.parse_name(&event.kv.key));
+                    let changed = message.events.iter().filter_map(|event| self.address.parse_name(&event.kv.key()));
                     keys.extend(changed.filter(|(_, is_record)| *is_record).map(|(key, _)| key));
                 }
                 None if !keys.is_empty() || until.is_some_and(|until| until.left().is_zero()) => {
                     return Ok(Changed::Keys(keys));
                 }
                 None => {
-                    self.probe.request::<Range>(&cheap_request(&self.address), BootInstant::now().after(PROBE.1))?;
+                    self.probe.request(&cheap_request(&self.address), BootInstant::now().after(PROBE.1))?;
                     self.last_heard = BootInstant::now();
                 }
             }
@@ -68,7 +69,7 @@ impl EtcdObserver {
 }
 
 /// Returns a request that costs the server little.
-fn cheap_request(address: &Address) -> Request {
+fn cheap_request(address: &Address) -> Request<Range> {
     api::names_in(&address.keys_prefix(), &range_end(&address.keys_prefix()), 1)
 }
 

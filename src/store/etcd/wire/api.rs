@@ -1,289 +1,331 @@
-//! The requests and answers of etcd, in the JSON of its gateway (etcd, `rpc.proto`). Bytes are in base64, and 64-bit numbers
-//! are text.
+//! The requests to etcd, with the fields that dlock sets (etcd, `rpc.proto`).
+//!
+//! Each message can be encoded as protobuf for gRPC, and as JSON for the gateway. etcd declares keys as bytes, which
+//! protobuf encodes like the text that they are here.
 
-use std::fmt;
 use std::marker::PhantomData;
-use std::str::FromStr;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use serde::de::{Error, Unexpected, Visitor};
-use serde::{Deserialize, Deserializer};
-use serde_json::{Value, json};
+use prost::{Message, Oneof};
+use serde::Serialize;
 
-use crate::store::net::into_text;
+use super::answer::{Alarms, Done, LeaseTtl, Members, Range, Status, Token, Txn};
+use super::json::{bytes, number};
 
-/// A request to the gateway.
-#[derive(Clone, Debug)]
-pub(in crate::store) struct Request {
-    pub(in crate::store) path: &'static str,
-    pub(in crate::store) body: Value,
+/// A method of etcd.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::store) struct Method {
+    /// The path in the gateway, after `/v3/`.
+    pub(super) gateway: &'static str,
+    /// The path in gRPC, after `/etcdserverpb.`.
+    pub(super) grpc: &'static str,
 }
 
-/// The header of every answer.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Header {
-    #[serde(deserialize_with = "number")]
-    pub(in crate::store) revision: i64,
-    #[serde(deserialize_with = "unsigned")]
-    pub(in crate::store) cluster_id: u64,
-    #[serde(deserialize_with = "unsigned")]
-    pub(in crate::store) member_id: u64,
-    #[serde(deserialize_with = "unsigned")]
-    pub(in crate::store) raft_term: u64,
-}
+const RANGE: Method = Method { gateway: "kv/range", grpc: "KV/Range" };
+const TXN: Method = Method { gateway: "kv/txn", grpc: "KV/Txn" };
+pub(super) const WATCH: Method = Method { gateway: "watch", grpc: "Watch/Watch" };
+pub(super) const GRANT: Method = Method { gateway: "lease/grant", grpc: "Lease/LeaseGrant" };
+const REVOKE: Method = Method { gateway: "lease/revoke", grpc: "Lease/LeaseRevoke" };
+const KEEP_ALIVE: Method = Method { gateway: "lease/keepalive", grpc: "Lease/LeaseKeepAlive" };
+const TIME_TO_LIVE: Method = Method { gateway: "lease/timetolive", grpc: "Lease/LeaseTimeToLive" };
+const AUTHENTICATE: Method = Method { gateway: "auth/authenticate", grpc: "Auth/Authenticate" };
+const STATUS: Method = Method { gateway: "maintenance/status", grpc: "Maintenance/Status" };
+const ALARM: Method = Method { gateway: "maintenance/alarm", grpc: "Maintenance/Alarm" };
+const MEMBER_LIST: Method = Method { gateway: "cluster/member/list", grpc: "Cluster/MemberList" };
 
-/// An etcd key with its value.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Kv {
-    #[serde(deserialize_with = "text")]
-    pub(in crate::store) key: String,
-    #[serde(deserialize_with = "text")]
-    pub(in crate::store) value: String,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::store) mod_revision: i64,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::store) lease: i64,
-}
-
-/// The answer to a range request.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Range {
-    pub(in crate::store) header: Header,
-    pub(in crate::store) kvs: Vec<Kv>,
-    pub(in crate::store) more: bool,
-}
-
-/// The answer to a transaction.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Txn {
-    pub(in crate::store) header: Header,
-    pub(in crate::store) succeeded: bool,
-    pub(in crate::store) responses: Vec<OperationResult>,
-}
-
-/// The result of one operation in a transaction.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct OperationResult {
-    pub(in crate::store) response_range: Range,
-}
-
-/// The remaining time of an etcd lease.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct LeaseTtl {
-    /// In whole seconds; zero or less if the lease has ended.
-    #[serde(rename = "TTL", deserialize_with = "number")]
-    pub(in crate::store) ttl: i64,
-    /// The duration that the lease was granted for, in seconds.
-    #[serde(rename = "grantedTTL", deserialize_with = "number")]
-    pub(in crate::store) granted: i64,
-}
-
-/// A message in a stream of answers.
-#[derive(Clone, Debug, Deserialize)]
-pub(in crate::store) struct Streamed<T> {
-    pub(in crate::store) result: Option<T>,
-    pub(in crate::store) error: Option<Value>,
-}
-
-/// A message of a watch.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct WatchMessage {
-    pub(in crate::store) header: Header,
-    pub(in crate::store) canceled: bool,
-    pub(in crate::store) created: bool,
-    pub(in crate::store) cancel_reason: String,
-    #[serde(deserialize_with = "number")]
-    pub(in crate::store) compact_revision: i64,
-    pub(in crate::store) events: Vec<Event>,
-}
-
-/// A change of an etcd key.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Event {
-    /// Empty if the key was written.
-    r#type: String,
-    pub(in crate::store) kv: Kv,
-}
-
-impl Event {
-    /// Returns whether the key was deleted, or has ended with its lease.
-    pub(in crate::store) fn is_delete(&self) -> bool {
-        self.r#type == "DELETE"
+impl Method {
+    /// Returns whether the answer is a stream of messages.
+    pub(super) fn is_streamed(self) -> bool {
+        self == WATCH || self == KEEP_ALIVE
     }
 }
 
-/// A refusal by the server.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(in crate::store) struct Refusal {
-    /// The status code of gRPC.
-    pub(in crate::store) code: i64,
-    pub(in crate::store) message: String,
+/// A message in a request.
+pub(super) trait Body {
+    fn to_protobuf(&self) -> Vec<u8>;
+    fn to_json(&self) -> serde_json::Result<String>;
 }
 
-/// Returns a transaction that applies all operations in `success` if `compare` is true, and reads a range of keys if
-/// not.
-pub(in crate::store) fn txn(compare: &Value, success: &[Value], (from, end): (&str, &str)) -> Request {
-    let read = json!({ "request_range": range(from, end).body });
-    Request { path: "/v3/kv/txn", body: json!({ "compare": [compare], "success": success, "failure": [read] }) }
+impl<T: Message + Serialize> Body for T {
+    fn to_protobuf(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn to_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string(self)
+    }
 }
 
-/// Returns a transaction that applies one operation, either always or if `compare` is true.
-pub(in crate::store) fn conditional(compare: Option<&Value>, operation: &Value) -> Request {
-    let compare: Vec<&Value> = compare.into_iter().collect();
-    Request { path: "/v3/kv/txn", body: json!({ "compare": compare, "success": [operation] }) }
+/// A method with its message: what a transport needs to know of a request.
+pub(in crate::store) struct Call {
+    pub(super) method: Method,
+    pub(super) body: Box<dyn Body>,
 }
 
-/// Returns the condition that a key was last written at `revision`, or that it does not exist if that is 0.
-pub(in crate::store) fn revision_is(key: &str, revision: i64) -> Value {
-    json!({ "key": encode(key), "target": "MOD", "result": "EQUAL", "mod_revision": revision.to_string() })
+/// A request whose answer is an `A`.
+pub(in crate::store) struct Request<A> {
+    pub(super) call: Call,
+    answer: PhantomData<A>,
 }
 
-/// Returns the operation that writes a key, and attaches it to a lease if there is one.
-pub(in crate::store) fn put(key: &str, value: &[u8], lease: Option<i64>) -> Value {
-    let lease = lease.unwrap_or_default().to_string();
-    json!({ "request_put": { "key": encode(key), "value": BASE64_STANDARD.encode(value), "lease": lease } })
+fn request<A>(method: Method, body: impl Body + 'static) -> Request<A> {
+    Request { call: Call { method, body: Box::new(body) }, answer: PhantomData }
 }
 
-pub(in crate::store) fn delete(key: &str) -> Value {
-    json!({ "request_delete_range": { "key": encode(key) } })
+#[derive(Message, Serialize)]
+struct Empty {}
+
+#[derive(Clone, Message, Serialize)]
+struct RangeRequest {
+    #[prost(string, tag = 1)]
+    #[serde(with = "bytes")]
+    key: String,
+    #[prost(string, tag = 2)]
+    #[serde(with = "bytes")]
+    range_end: String,
+    #[prost(uint32, tag = 3)]
+    limit: u32,
+    #[prost(int64, tag = 4)]
+    #[serde(with = "number")]
+    revision: i64,
+    #[prost(bool, tag = 8)]
+    keys_only: bool,
 }
 
-/// Returns the operation that deletes all keys from `from` up to `end`.
-pub(in crate::store) fn delete_all(from: &str, end: &str) -> Value {
-    json!({ "request_delete_range": { "key": encode(from), "range_end": encode(end) } })
+fn keys(from: &str, end: &str) -> RangeRequest {
+    RangeRequest { key: from.into(), range_end: end.into(), ..RangeRequest::default() }
 }
 
 /// Returns a request for all keys from `from` up to `end`, with their values.
-pub(in crate::store) fn range(from: &str, end: &str) -> Request {
-    Request { path: "/v3/kv/range", body: json!({ "key": encode(from), "range_end": encode(end) }) }
+pub(in crate::store) fn range(from: &str, end: &str) -> Request<Range> {
+    request(RANGE, keys(from, end))
 }
 
 /// Returns a request for the names of at most `limit` keys from `from` up to `end`.
-pub(in crate::store) fn names_in(from: &str, end: &str, limit: u32) -> Request {
-    let body = json!({ "key": encode(from), "range_end": encode(end), "keys_only": true, "limit": limit.to_string() });
-    Request { path: "/v3/kv/range", body }
+pub(in crate::store) fn names_in(from: &str, end: &str, limit: u32) -> Request<Range> {
+    request(RANGE, RangeRequest { limit, keys_only: true, ..keys(from, end) })
 }
 
 /// Returns a request for at most `limit` keys from `from` up to `end`, with their values.
-pub(in crate::store) fn first(from: &str, end: &str, limit: u32) -> Request {
-    let body = json!({ "key": encode(from), "range_end": encode(end), "limit": limit.to_string() });
-    Request { path: "/v3/kv/range", body }
+pub(in crate::store) fn first(from: &str, end: &str, limit: u32) -> Request<Range> {
+    request(RANGE, RangeRequest { limit, ..keys(from, end) })
 }
 
 /// Returns a request for a key as it was at `revision`.
-pub(in crate::store) fn range_at(key: &str, revision: i64) -> Request {
-    Request { path: "/v3/kv/range", body: json!({ "key": encode(key), "revision": revision.to_string() }) }
+pub(in crate::store) fn range_at(key: &str, revision: i64) -> Request<Range> {
+    request(RANGE, RangeRequest { revision, ..keys(key, "") })
+}
+
+/// The condition of a transaction. Its operator is the default one, `EQUAL`.
+#[derive(Clone, Message, Serialize)]
+pub(in crate::store) struct Compare {
+    #[prost(int32, tag = 2)]
+    target: i32,
+    #[prost(string, tag = 3)]
+    #[serde(with = "bytes")]
+    key: String,
+    /// A member of a `oneof`, so 0 is sent, too.
+    #[prost(int64, required, tag = 6)]
+    #[serde(with = "number")]
+    mod_revision: i64,
+}
+
+/// Returns the condition that a key was last written at `revision`, or that it does not exist if that is 0.
+pub(in crate::store) fn revision_is(key: &str, revision: i64) -> Compare {
+    const MOD: i32 = 2;
+    Compare { target: MOD, key: key.into(), mod_revision: revision }
+}
+
+/// An operation in a transaction.
+#[derive(Clone, Message, Serialize)]
+pub(in crate::store) struct Operation {
+    #[prost(oneof = "OperationKind", tags = "1, 2, 3")]
+    #[serde(flatten)]
+    kind: Option<OperationKind>,
+}
+
+#[derive(Clone, Oneof, Serialize)]
+enum OperationKind {
+    #[prost(message, tag = 1)]
+    #[serde(rename = "request_range")]
+    Range(RangeRequest),
+    #[prost(message, tag = 2)]
+    #[serde(rename = "request_put")]
+    Put(PutRequest),
+    #[prost(message, tag = 3)]
+    #[serde(rename = "request_delete_range")]
+    Delete(DeleteRangeRequest),
+}
+
+#[derive(Clone, Message, Serialize)]
+struct PutRequest {
+    #[prost(string, tag = 1)]
+    #[serde(with = "bytes")]
+    key: String,
+    #[prost(bytes, tag = 2)]
+    #[serde(with = "bytes")]
+    value: Vec<u8>,
+    #[prost(int64, tag = 3)]
+    #[serde(with = "number")]
+    lease: i64,
+}
+
+#[derive(Clone, Message, Serialize)]
+struct DeleteRangeRequest {
+    #[prost(string, tag = 1)]
+    #[serde(with = "bytes")]
+    key: String,
+    #[prost(string, tag = 2)]
+    #[serde(with = "bytes")]
+    range_end: String,
+}
+
+/// Returns the operation that reads all keys from `from` up to `end`.
+pub(in crate::store) fn read_all(from: &str, end: &str) -> Operation {
+    Operation { kind: Some(OperationKind::Range(keys(from, end))) }
+}
+
+/// Returns the operation that writes a key, and attaches it to a lease if there is one.
+pub(in crate::store) fn put(key: &str, value: &[u8], lease: Option<i64>) -> Operation {
+    let put = PutRequest { key: key.into(), value: value.into(), lease: lease.unwrap_or_default() };
+    Operation { kind: Some(OperationKind::Put(put)) }
+}
+
+pub(in crate::store) fn delete(key: &str) -> Operation {
+    delete_all(key, "")
+}
+
+/// Returns the operation that deletes all keys from `from` up to `end`.
+pub(in crate::store) fn delete_all(from: &str, end: &str) -> Operation {
+    Operation { kind: Some(OperationKind::Delete(DeleteRangeRequest { key: from.into(), range_end: end.into() })) }
+}
+
+#[derive(Message, Serialize)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = 1)]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = 2)]
+    success: Vec<Operation>,
+    #[prost(message, repeated, tag = 3)]
+    failure: Vec<Operation>,
+}
+
+/// Returns a transaction that applies all operations in `success` if `compare` is true, and `failure` if not.
+pub(in crate::store) fn txn(compare: Compare, success: Vec<Operation>, failure: Operation) -> Request<Txn> {
+    request(TXN, TxnRequest { compare: vec![compare], success, failure: vec![failure] })
+}
+
+/// Returns a transaction that applies one operation, either always or if `compare` is true.
+pub(in crate::store) fn conditional(compare: Option<Compare>, operation: Operation) -> Request<Txn> {
+    request(TXN, TxnRequest { compare: Vec::from_iter(compare), success: vec![operation], failure: Vec::new() })
+}
+
+#[derive(Message, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+struct LeaseGrantRequest {
+    #[prost(uint64, tag = 1)]
+    ttl: u64,
+    #[prost(int64, tag = 2)]
+    #[serde(with = "number")]
+    id: i64,
+}
+
+#[derive(Message, Serialize)]
+struct LeaseRequest {
+    #[prost(int64, tag = 1)]
+    #[serde(rename = "ID", with = "number")]
+    id: i64,
 }
 
 /// Returns a request that creates a lease with this id.
-pub(in crate::store) fn grant(id: i64, seconds: u64) -> Request {
-    Request { path: "/v3/lease/grant", body: json!({ "ID": id.to_string(), "TTL": seconds.to_string() }) }
+pub(in crate::store) fn grant(id: i64, seconds: u64) -> Request<Done> {
+    request(GRANT, LeaseGrantRequest { ttl: seconds, id })
 }
 
 /// Returns a request that ends a lease and deletes the keys that are attached to it.
-pub(in crate::store) fn revoke(id: i64) -> Request {
-    Request { path: "/v3/lease/revoke", body: json!({ "ID": id.to_string() }) }
+pub(in crate::store) fn revoke(id: i64) -> Request<Done> {
+    request(REVOKE, LeaseRequest { id })
 }
 
-/// Returns a request that renews a lease. The answer is a stream.
-pub(in crate::store) fn keep_alive(id: i64) -> Request {
-    Request { path: "/v3/lease/keepalive", body: json!({ "ID": id.to_string() }) }
+/// Returns a request that renews a lease.
+pub(in crate::store) fn keep_alive(id: i64) -> Request<LeaseTtl> {
+    request(KEEP_ALIVE, LeaseRequest { id })
 }
 
 /// Returns a request for the remaining time of a lease.
-pub(in crate::store) fn time_to_live(id: i64) -> Request {
-    Request { path: "/v3/lease/timetolive", body: json!({ "ID": id.to_string() }) }
+pub(in crate::store) fn time_to_live(id: i64) -> Request<LeaseTtl> {
+    request(TIME_TO_LIVE, LeaseRequest { id })
 }
 
-/// Returns a request to watch a key, or all keys up to `end`.
+/// The message that starts a watch.
+#[derive(Message, Serialize)]
+pub(in crate::store) struct Watch {
+    #[prost(message, required, tag = 1)]
+    create_request: WatchCreateRequest,
+}
+
+#[derive(Message, Serialize)]
+struct WatchCreateRequest {
+    #[prost(string, tag = 1)]
+    #[serde(with = "bytes")]
+    key: String,
+    #[prost(string, tag = 2)]
+    #[serde(with = "bytes")]
+    range_end: String,
+    #[prost(int64, tag = 3)]
+    #[serde(with = "number")]
+    start_revision: i64,
+    #[prost(int32, repeated, tag = 5)]
+    filters: Vec<i32>,
+}
+
+/// Returns the message that starts to watch a key, or all keys up to `end`.
 ///
 /// The watch starts at `revision`, or at the current one if that is 0. With `deletes_only` it does not report writes.
-pub(in crate::store) fn watch(key: &str, end: Option<&str>, revision: i64, deletes_only: bool) -> Value {
-    let mut create = json!({ "key": encode(key), "start_revision": revision.to_string() });
-    if let Some(end) = end {
-        create["range_end"] = encode(end).into();
-    }
-    if deletes_only {
-        create["filters"] = json!(["NOPUT"]);
-    }
-    json!({ "create_request": create })
+pub(in crate::store) fn watch(key: &str, end: Option<&str>, revision: i64, deletes_only: bool) -> Watch {
+    const NOPUT: i32 = 0;
+    let (range_end, filters) = (end.unwrap_or_default().into(), Vec::from_iter(deletes_only.then_some(NOPUT)));
+    Watch { create_request: WatchCreateRequest { key: key.into(), range_end, start_revision: revision, filters } }
 }
 
-fn encode(text: &str) -> String {
-    BASE64_STANDARD.encode(text)
+#[derive(Message, Serialize)]
+#[prost(skip_debug)]
+struct AuthenticateRequest {
+    #[prost(string, tag = 1)]
+    name: String,
+    #[prost(string, tag = 2)]
+    password: String,
 }
 
-/// Reads a number that the gateway sends as a number or as text.
-struct NumberOrText<T>(PhantomData<T>);
-
-impl<T: FromStr<Err: fmt::Display> + TryFrom<u64> + TryFrom<i64>> Visitor<'_> for NumberOrText<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        f.write_str("a number")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(E::custom)
-    }
-
-    fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
-        T::try_from(number).map_err(|_| E::invalid_value(Unexpected::Unsigned(number), &self))
-    }
-
-    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
-        T::try_from(number).map_err(|_| E::invalid_value(Unexpected::Signed(number), &self))
-    }
+pub(super) fn authenticate(user: &str, password: &str) -> Request<Token> {
+    request(AUTHENTICATE, AuthenticateRequest { name: user.into(), password: password.into() })
 }
 
-fn number<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
-    from.deserialize_any(NumberOrText(PhantomData))
+pub(in crate::store) fn status() -> Request<Status> {
+    request(STATUS, Empty {})
 }
 
-fn unsigned<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    from.deserialize_any(NumberOrText(PhantomData))
+/// Returns a request for the alarms that are raised. `GET` is the default action of this method.
+pub(in crate::store) fn alarms() -> Request<Alarms> {
+    request(ALARM, Empty {})
 }
 
-/// Decodes base64. Invalid UTF-8, which dlock never writes, is replaced.
-fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    let encoded = String::deserialize(from)?;
-    let bytes = BASE64_STANDARD.decode(encoded).map_err(serde::de::Error::custom)?;
-    Ok(into_text(bytes))
+pub(in crate::store) fn members() -> Request<Members> {
+    request(MEMBER_LIST, Empty {})
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{LeaseTtl, Range, Refusal, Streamed, WatchMessage};
+    use super::{conditional, grant, put, revision_is};
 
     #[test]
-    fn answers_are_read_as_the_gateway_writes_them() {
-        let text = r#"{"header":{"member_id":"13668033151171901709","revision":"203","raft_term":"2"},
-            "kvs":[{"key":"YQ==","mod_revision":"7","value":"Yg==","lease":"77"}],"count":"1"}"#;
-        let range: Range = serde_json::from_str(text).expect("an answer");
-        let kv = &range.kvs[0];
-        assert_eq!((range.header.revision, range.header.raft_term, range.more), (203, 2, false));
-        assert_eq!((&*kv.key, &*kv.value, kv.mod_revision, kv.lease), ("a", "b", 7, 77));
-        let streamed: Streamed<LeaseTtl> = serde_json::from_str(r#"{"result":{"ID":"78"}}"#).expect("an answer");
-        assert_eq!(streamed.result.map(|lease| lease.ttl), Some(0), "of a lease that has ended");
-        let lease: LeaseTtl = serde_json::from_str(r#"{"ID":"78","TTL":"-1"}"#).expect("an answer");
-        assert_eq!(lease.ttl, -1);
-        let text =
-            r#"{"result":{"events":[{"type":"DELETE","kv":{"key":"YQ==","mod_revision":"9"}},{"kv":{"key":"Yg=="}}]}}"#;
-        let message: Streamed<WatchMessage> = serde_json::from_str(text).expect("an answer");
-        let events = message.result.expect("a result").events;
-        assert_eq!(events.iter().map(super::Event::is_delete).collect::<Vec<_>>(), [true, false]);
-        let text =
-            r#"{"error":"etcdserver: lease already exists","message":"etcdserver: lease already exists","code":9}"#;
-        assert_eq!(serde_json::from_str::<Refusal>(text).expect("a refusal").code, 9);
+    fn a_request_has_the_fields_of_etcd() {
+        assert_eq!(grant(300, 24).call.body.to_protobuf(), [0x08, 24, 0x10, 0xac, 0x02]);
+        let txn = conditional(Some(revision_is("a", 0)), put("a", b"", None)).call.body;
+        assert_eq!(txn.to_protobuf(), [0x0a, 7, 0x10, 2, 0x1a, 1, b'a', 0x30, 0, 0x12, 5, 0x12, 3, 0x0a, 1, b'a']);
+        let json = concat!(
+            r#"{"compare":[{"target":2,"key":"YQ==","mod_revision":"0"}],"#,
+            r#""success":[{"request_put":{"key":"YQ==","value":"","lease":"0"}}],"failure":[]}"#
+        );
+        assert_eq!(txn.to_json().expect("JSON"), json);
     }
 }

@@ -3,9 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::{Value, json};
-
-use super::api::Request;
+use super::api;
 use super::connection::{Connection, parse};
 use crate::clock::BootInstant;
 use crate::store::etcd::address::{Address, Credentials};
@@ -78,13 +76,12 @@ impl Connection {
 
     fn log_in(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
         let Some(Credentials { user, password }) = self.login().credentials.clone() else { return Ok(None) };
-        let body = json!({ "name": user, "password": password.expose() });
-        let request = Request { path: "/v3/auth/authenticate", body };
-        let token = match self.exchange(&[request], None, until)?.pop() {
+        let request = api::authenticate(&user, password.expose());
+        let token = match self.exchange(&[&request.call], None, until)?.pop() {
             Some(Ok(answer)) => {
-                let answer: Value = parse(Ok(answer))?;
-                let token = answer["token"].as_str().filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
-                token.ok_or(RequestError::Protocol)?.to_owned()
+                let token = parse(&request, Ok(answer))?.token;
+                let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+                is_valid.then_some(token).ok_or(RequestError::Protocol)?
             }
             // Without authentication, no token is needed.
             Some(Err(refusal)) if refusal.is_auth_disabled() => String::new(),

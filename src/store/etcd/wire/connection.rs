@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use super::api::{Refusal, Request, Streamed};
+use super::answer::{Done, Refusal, Txn, WatchMessage};
+use super::api::{Call, Request, Watch};
 use super::auth::Login;
-use super::gateway::Gateway;
+use super::gateway::{Gateway, parse_streamed};
 use super::grpc::Grpc;
 use crate::clock::BootInstant;
-use crate::store::etcd::error::{RequestError, ServerError, refusal_in_stream};
+use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::credentials::Credentials;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
@@ -78,7 +79,7 @@ pub(in crate::store) trait Transport {
     /// An answer is `None` if the request has had no effect and is to be sent again. So are the requests after the last answer.
     fn exchange(
         &mut self,
-        requests: &[&Request],
+        requests: &[&Call],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<Vec<Option<Reply>>, RequestError>;
@@ -86,10 +87,10 @@ pub(in crate::store) trait Transport {
     /// Starts watches. The connection cannot be used for anything else after that.
     ///
     /// Returns `false` if the server has not begun with the request.
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError>;
+    fn watch(&mut self, creations: &[Watch], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError>;
 
     /// Returns the next message of the watches, or `None` if there is none before `until`.
-    fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError>;
+    fn next_message(&mut self, until: BootInstant) -> Result<Option<WatchMessage>, RequestError>;
 
     /// Returns whether the connection is open, and no unexpected data has arrived.
     fn is_usable(&mut self) -> bool;
@@ -109,10 +110,16 @@ pub(in crate::store) trait Transport {
 /// The answer to a request, or the server's refusal.
 pub(in crate::store) type Reply = Result<Answer, Refusal>;
 
-/// An answer in JSON.
+/// An answer that is not decoded yet.
 pub(in crate::store) enum Answer {
-    Text(Vec<u8>),
-    Parsed(Value),
+    Protobuf(Vec<u8>),
+    Json(Vec<u8>),
+}
+
+/// The answers to a transaction, and to the grants of its leases.
+pub(in crate::store) struct Committed {
+    pub(in crate::store) grants: Vec<Result<Done, RequestError>>,
+    pub(in crate::store) txn: Result<Txn, RequestError>,
 }
 
 impl Connection {
@@ -172,32 +179,39 @@ impl Connection {
     }
 
     /// Sends a request and returns the answer.
-    pub(in crate::store) fn request<T: DeserializeOwned>(
+    pub(in crate::store) fn request<A: Message + Default + DeserializeOwned>(
         &mut self,
-        request: &Request,
+        request: &Request<A>,
         until: BootInstant,
-    ) -> Result<T, RequestError> {
-        let answer = self.request_all(std::slice::from_ref(request), until)?.pop();
-        parse(answer.ok_or(RequestError::Protocol)?)
-    }
-
-    /// Sends a request that is answered with a stream, and returns its first message.
-    pub(in crate::store) fn request_stream<T: DeserializeOwned>(
-        &mut self,
-        request: &Request,
-        until: BootInstant,
-    ) -> Result<T, RequestError> {
-        first_message(self.request(request, until)?)
+    ) -> Result<A, RequestError> {
+        self.request_all(std::slice::from_ref(request), until)?.pop().ok_or(RequestError::Protocol)?
     }
 
     /// Sends requests in one go, and returns the answer to each.
-    ///
-    /// If the server rejects the token of any request, this logs in and sends all of them again.
-    pub(in crate::store) fn request_all(
+    pub(in crate::store) fn request_all<A: Message + Default + DeserializeOwned>(
         &mut self,
-        requests: &[Request],
+        requests: &[Request<A>],
         until: BootInstant,
-    ) -> Result<Vec<Reply>, RequestError> {
+    ) -> Result<Vec<Result<A, RequestError>>, RequestError> {
+        let calls: Vec<&Call> = requests.iter().map(|request| &request.call).collect();
+        Ok(requests.iter().zip(self.call(&calls, until)?).map(|(request, reply)| parse(request, reply)).collect())
+    }
+
+    /// Sends the grants of leases and the transaction that uses them in one go.
+    pub(in crate::store) fn commit(
+        &mut self,
+        grants: &[Request<Done>],
+        txn: &Request<Txn>,
+        until: BootInstant,
+    ) -> Result<Committed, RequestError> {
+        let calls: Vec<&Call> = grants.iter().map(|grant| &grant.call).chain([&txn.call]).collect();
+        let mut replies = self.call(&calls, until)?;
+        let txn = parse(txn, replies.pop().ok_or(RequestError::Protocol)?);
+        Ok(Committed { grants: grants.iter().zip(replies).map(|(grant, reply)| parse(grant, reply)).collect(), txn })
+    }
+
+    /// Sends requests with a valid token. If the server rejects the token of any, this logs in and sends all of them again.
+    fn call(&mut self, requests: &[&Call], until: BootInstant) -> Result<Vec<Reply>, RequestError> {
         let mut token = self.log_in_once(until)?;
         let mut logins = 0;
         loop {
@@ -221,7 +235,7 @@ impl Connection {
     /// Requests that the server has not begun with are sent again, and no others.
     pub(in crate::store) fn exchange(
         &mut self,
-        requests: &[Request],
+        requests: &[&Call],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<Vec<Reply>, RequestError> {
@@ -237,7 +251,7 @@ impl Connection {
             }
             self.reopen_if_needed(refusals > 0, until).map_err(unsent)?;
             let (open, places): (Vec<_>, Vec<_>) =
-                requests.iter().zip(&mut answers).filter(|(_, answer)| answer.is_none()).unzip();
+                requests.iter().copied().zip(&mut answers).filter(|(_, answer)| answer.is_none()).unzip();
             let new = self.transport.exchange(&open, token.filter(|token| !token.is_empty()), until)?;
             refusals = if new.iter().any(Option::is_some) { 0 } else { refusals + 1 };
             places.into_iter().zip(new).for_each(|(place, answer)| *place = answer);
@@ -250,7 +264,7 @@ impl Connection {
     /// Starts watches. The connection cannot be used for anything else after that.
     pub(in crate::store) fn watch(
         mut self,
-        creations: &[Value],
+        creations: &[Watch],
         until: BootInstant,
     ) -> Result<WatchConnection, RequestError> {
         let token = self.log_in_once(until)?;
@@ -316,14 +330,10 @@ impl WatchConnection {
     }
 
     /// Returns the next message, or `None` if there is none before `until`.
-    pub(in crate::store) fn next<T: DeserializeOwned>(
-        &mut self,
-        until: BootInstant,
-    ) -> Result<Option<T>, RequestError> {
+    pub(in crate::store) fn next(&mut self, until: BootInstant) -> Result<Option<WatchMessage>, RequestError> {
         // With a deadline that has passed, not even buffered data would be read.
         let at_least = BootInstant::now().after(Duration::from_millis(1));
-        let message = self.0.transport.next_message(until.max(at_least))?;
-        message.map(|message| first_message(parse(Ok(message))?)).transpose()
+        self.0.transport.next_message(until.max(at_least))
     }
 }
 
@@ -332,19 +342,14 @@ fn date_deadline(until: BootInstant) -> BootInstant {
     BootInstant::now().after(DATE_TIMEOUT.min(until.left() / 2))
 }
 
-/// Parses an answer.
-pub(in crate::store) fn parse<T: DeserializeOwned>(answer: Reply) -> Result<T, RequestError> {
-    let parsed = match answer? {
-        Answer::Text(text) => serde_json::from_slice(&text),
-        Answer::Parsed(value) => serde_json::from_value(value),
-    };
-    parsed.map_err(|_| RequestError::Protocol)
-}
-
-fn first_message<T>(streamed: Streamed<T>) -> Result<T, RequestError> {
-    match (streamed.result, streamed.error) {
-        (Some(result), _) => Ok(result),
-        (None, Some(error)) => Err(refusal_in_stream(&error).into()),
-        (None, None) => Err(RequestError::Protocol),
+/// Decodes the answer to `request`.
+pub(super) fn parse<A: Message + Default + DeserializeOwned>(
+    request: &Request<A>,
+    reply: Reply,
+) -> Result<A, RequestError> {
+    match reply? {
+        Answer::Protobuf(bytes) => A::decode(&*bytes).map_err(|_| RequestError::Protocol),
+        Answer::Json(text) if request.call.method.is_streamed() => parse_streamed(&text),
+        Answer::Json(text) => serde_json::from_slice(&text).map_err(|_| RequestError::Protocol),
     }
 }

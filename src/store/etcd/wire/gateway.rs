@@ -2,9 +2,10 @@
 
 use std::io;
 
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
-use super::api::{Refusal, Request};
+use super::answer::{Refusal, Streamed, WatchMessage};
+use super::api::{Body as _, Call, Method, WATCH, Watch};
 use super::connection::{Answer, DATE_PATH, MAX_BODY, Reply, Transport};
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
@@ -63,16 +64,17 @@ impl Gateway {
         self.read_head(until).ok()?.date
     }
 
-    fn encode(&self, path: &str, body: &[u8], token: Option<&str>) -> Vec<u8> {
+    fn encode(&self, method: Method, body: &str, token: Option<&str>) -> Vec<u8> {
         let authorization = token.map_or_else(String::new, |token| format!("Authorization: {token}\r\n"));
         // With `Hasleader`, a member without a leader fails at once and does not wait for one.
         let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\
+            "POST /v3/{} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\
              Grpc-Metadata-Hasleader: true\r\n{authorization}\r\n",
+            method.gateway,
             self.host,
             body.len()
         );
-        [head.as_bytes(), body].concat()
+        [head.as_bytes(), body.as_bytes()].concat()
     }
 
     fn read_head(&mut self, until: BootInstant) -> Result<Head, RequestError> {
@@ -181,13 +183,14 @@ impl Gateway {
 impl Transport for Gateway {
     fn exchange(
         &mut self,
-        requests: &[&Request],
+        requests: &[&Call],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<Vec<Option<Reply>>, RequestError> {
         let mut bytes = Vec::new();
         for request in requests {
-            bytes.extend(self.encode(request.path, request.body.to_string().as_bytes(), token));
+            let body = request.body.to_json().map_err(|_| RequestError::Protocol)?;
+            bytes.extend(self.encode(request.method, &body, token));
         }
         // Unread data would be taken for the answer to these requests.
         if !self.buffered.unused().is_empty() {
@@ -212,9 +215,9 @@ impl Transport for Gateway {
         Ok(answers)
     }
 
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
-        let body: Vec<String> = creations.iter().map(ToString::to_string).collect();
-        let bytes = self.encode("/v3/watch", body.join("\n").as_bytes(), token);
+    fn watch(&mut self, creations: &[Watch], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
+        let body: Result<Vec<String>, _> = creations.iter().map(Watch::to_json).collect();
+        let bytes = self.encode(WATCH, &body.map_err(|_| RequestError::Protocol)?.join("\n"), token);
         self.buffered.write(&bytes, until)?;
         let head = self.read_head(until)?;
         if head.status != 200 || !matches!(head.body, Body::Chunked) {
@@ -225,10 +228,10 @@ impl Transport for Gateway {
         Ok(true)
     }
 
-    fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError> {
+    fn next_message(&mut self, until: BootInstant) -> Result<Option<WatchMessage>, RequestError> {
         loop {
             if let Some(end) = self.messages.iter().position(|byte| *byte == b'\n') {
-                return Ok(Some(Answer::Text(self.messages.drain(..=end).collect())));
+                return parse_streamed(self.messages.drain(..=end).as_slice()).map(Some);
             }
             let mut messages = std::mem::take(&mut self.messages);
             let read = self.read_chunk(&mut messages, until);
@@ -286,11 +289,20 @@ fn body_kind(headers: &[httparse::Header]) -> Result<Body, RequestError> {
 /// Returns the body of a successful answer, or the refusal in any other.
 fn parse_reply(status: u16, body: Vec<u8>) -> Result<Reply, RequestError> {
     if status == 200 {
-        return Ok(Ok(Answer::Text(body)));
+        return Ok(Ok(Answer::Json(body)));
     }
     match serde_json::from_slice::<Refusal>(&body) {
         Ok(refusal) if refusal.code != 0 => Ok(Err(refusal)),
         _ => Err(RequestError::Server(ServerError::Http(status, String::from_utf8_lossy(&body).into_owned()))),
+    }
+}
+
+/// Parses a message of a stream, which the gateway wraps.
+pub(super) fn parse_streamed<T: DeserializeOwned>(text: &[u8]) -> Result<T, RequestError> {
+    match serde_json::from_slice(text) {
+        Ok(Streamed { result: Some(result), .. }) => Ok(result),
+        Ok(Streamed { error: Some(refusal), .. }) => Err(refusal.into()),
+        _ => Err(RequestError::Protocol),
     }
 }
 
@@ -346,7 +358,7 @@ mod tests {
             server.write_all(other).expect("it listens");
             // The line may be complete before its chunk is.
             let received = early.or_else(|| receive(BootInstant::now().after(Duration::from_secs(60))));
-            assert!(matches!(received, Some(super::Answer::Text(text)) if text == line), "cut at {cut}");
+            assert!(received.is_some_and(|message| message.created), "cut at {cut}");
         }
     }
 }

@@ -5,13 +5,13 @@ use std::io;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
+use prost::Message as _;
 
-use super::api::{Refusal, Request};
+use super::answer::{Refusal, WatchMessage};
+use super::api::{Body as _, Call, GRANT, Method, WATCH, Watch};
 use super::connection::{Answer, DATE_PATH, Reply, Transport};
 use super::hpack;
 use super::http2::{Http2, Response};
-use super::schema::Method;
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::{BufferedStream, Stream};
@@ -44,7 +44,7 @@ pub(in crate::store) struct Grpc {
     /// The stream of the watches.
     watches: Option<u32>,
     /// Messages of watches that were received and not returned yet.
-    messages: VecDeque<Value>,
+    messages: VecDeque<WatchMessage>,
 }
 
 impl Grpc {
@@ -67,12 +67,12 @@ impl Grpc {
     /// A request that is answered with a stream stays open: `etcd grpc-proxy` cancels it as soon as it ends.
     fn start(
         &mut self,
-        method: &Method,
-        messages: &[Value],
+        method: Method,
+        messages: &[Vec<u8>],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<u32, RequestError> {
-        let mut headers = self.headers(known::POST, method.grpc_path);
+        let mut headers = self.headers(known::POST, &format!("/etcdserverpb.{}", method.grpc));
         hpack::put_known(known::CONTENT_TYPE, "application/grpc", &mut headers);
         hpack::put("te", "trailers", &mut headers);
         // With this, a member without a leader fails at once and does not wait for one.
@@ -81,9 +81,9 @@ impl Grpc {
             hpack::put("token", token, &mut headers);
         }
         let mut body = Vec::new();
-        for message in messages.iter().map(|message| method.encode(message)) {
+        for message in messages {
             let length = u32::try_from(message.len()).map_err(|_| RequestError::Protocol)?;
-            body.extend([&[0], &length.to_be_bytes()[..], &message].concat());
+            body.extend([&[0], &length.to_be_bytes()[..], message].concat());
         }
         let id = self.http.start(&headers);
         self.http.send(id, &body, !method.is_streamed(), until)?;
@@ -93,7 +93,7 @@ impl Grpc {
     /// Sends as many of the requests as the server allows at once, and waits for their answers.
     fn ask(
         &mut self,
-        requests: &[&Request],
+        requests: &[&Call],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<Vec<Option<Reply>>, RequestError> {
@@ -104,9 +104,9 @@ impl Grpc {
         let requests = &requests[..requests.len().min(self.http.max_requests)];
         let mut started = Vec::with_capacity(requests.len());
         for request in requests {
-            let method = Method::at(request.path).ok_or(RequestError::Protocol)?;
-            let id = self.start(method, std::slice::from_ref(&request.body), token, until)?;
-            if method.grants_lease() && requests.len() > 1 {
+            let method = request.method;
+            let id = self.start(method, &[request.body.to_protobuf()], token, until)?;
+            if method == GRANT && requests.len() > 1 {
                 self.http.finish_soon(id, HEAD_START, until)?;
             }
             started.push((id, method));
@@ -117,18 +117,18 @@ impl Grpc {
             // A request that was faster than the grant of its lease has changed nothing.
             let is_too_early = |answer: &Reply| follows_grant && answer.as_ref().is_err_and(Refusal::is_missing_lease);
             answers.push(self.finish(id, method, until)?.filter(|answer| !is_too_early(answer)));
-            follows_grant |= method.grants_lease();
+            follows_grant |= method == GRANT;
         }
         Ok(answers)
     }
 
     /// Waits for the answer to a request. Returns `None` if the server has not begun with it.
-    fn finish(&mut self, id: u32, method: &Method, until: BootInstant) -> Result<Option<Reply>, RequestError> {
+    fn finish(&mut self, id: u32, method: Method, until: BootInstant) -> Result<Option<Reply>, RequestError> {
         if method.is_streamed()
-            && let Some(message) = self.await_message(id, method, until)?
+            && let Some(message) = self.await_message(id, until)?
         {
             self.http.end(id, until)?;
-            return Ok(Some(Ok(Answer::Parsed(message))));
+            return Ok(Some(Ok(Answer::Protobuf(message))));
         }
         let mut response = self.http.finish(id, until)?;
         if response.is_refused() {
@@ -138,17 +138,17 @@ impl Grpc {
         if let Some(refusal) = refusal(&response)? {
             return Ok(Some(Err(refusal)));
         }
-        let message = take_message(&mut response, method)?.ok_or(RequestError::Protocol)?;
-        Ok(Some(Ok(Answer::Parsed(message))))
+        let message = take_message(&mut response)?.ok_or(RequestError::Protocol)?;
+        Ok(Some(Ok(Answer::Protobuf(message))))
     }
 
     /// Waits for the next message of a stream. Returns `None` if the stream ends without one.
-    fn await_message(&mut self, id: u32, method: &Method, until: BootInstant) -> Result<Option<Value>, RequestError> {
+    fn await_message(&mut self, id: u32, until: BootInstant) -> Result<Option<Vec<u8>>, RequestError> {
         loop {
             let response = self.http.response(id)?;
             // The page with which a proxy reports an error is no message.
             let is_page = response.header(":status").is_some_and(|status| status != "200");
-            let message = if is_page { None } else { take_message(response, method)? };
+            let message = if is_page { None } else { take_message(response)? };
             if message.is_some() || response.is_complete() {
                 return Ok(message);
             }
@@ -164,7 +164,7 @@ impl Transport for Grpc {
 
     fn exchange(
         &mut self,
-        requests: &[&Request],
+        requests: &[&Call],
         token: Option<&str>,
         until: BootInstant,
     ) -> Result<Vec<Option<Reply>>, RequestError> {
@@ -174,32 +174,33 @@ impl Transport for Grpc {
         if is_closed_at_once { answers.map_err(RequestError::in_first_exchange) } else { answers }
     }
 
-    fn watch(&mut self, creations: &[Value], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
-        let method = Method::at("/v3/watch").ok_or(RequestError::Protocol)?;
-        let id = self.start(method, creations, token, until)?;
+    fn watch(&mut self, creations: &[Watch], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError> {
+        let messages: Vec<Vec<u8>> = creations.iter().map(Watch::to_protobuf).collect();
+        let id = self.start(WATCH, &messages, token, until)?;
         // Each watch says that it has begun. From then on it misses nothing.
         let mut begun = 0;
         while begun < creations.len() {
-            let Some(message) = self.await_message(id, method, until)? else {
+            let Some(message) = self.await_message(id, until)? else {
                 let response = self.http.finish(id, until)?;
                 return if response.is_refused() { Ok(false) } else { Err(end_of_watch(&response)) };
             };
-            begun += usize::from(["created", "canceled"].iter().any(|name| message["result"][name] == true));
+            let message = watch_message(&message)?;
+            begun += usize::from(message.created || message.canceled);
             self.messages.push_back(message);
         }
         self.watches = Some(id);
         Ok(true)
     }
 
-    fn next_message(&mut self, until: BootInstant) -> Result<Option<Answer>, RequestError> {
-        let (id, method) = self.watches.zip(Method::at("/v3/watch")).ok_or(RequestError::Protocol)?;
+    fn next_message(&mut self, until: BootInstant) -> Result<Option<WatchMessage>, RequestError> {
+        let id = self.watches.ok_or(RequestError::Protocol)?;
         if let Some(message) = self.messages.pop_front() {
-            return Ok(Some(Answer::Parsed(message)));
+            return Ok(Some(message));
         }
         loop {
             let response = self.http.response(id)?;
-            if let Some(message) = take_message(response, method)? {
-                return Ok(Some(Answer::Parsed(message)));
+            if let Some(message) = take_message(response)? {
+                return watch_message(&message).map(Some);
             }
             if response.is_complete() {
                 return Err(end_of_watch(response));
@@ -268,15 +269,17 @@ fn end_of_watch(response: &Response) -> RequestError {
 }
 
 /// Takes the next message of an answer, if all of it has arrived.
-fn take_message(response: &mut Response, method: &Method) -> Result<Option<Value>, RequestError> {
+fn take_message(response: &mut Response) -> Result<Option<Vec<u8>>, RequestError> {
     let Some((prefix, rest)) = response.body.split_at_checked(PREFIX) else { return Ok(None) };
     let [0, length @ ..] = prefix else { return Err(RequestError::Protocol) };
     let length = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
-    let Some(message) = rest.get(..length) else { return Ok(None) };
-    let answer = method.decode(message).ok_or(RequestError::Protocol)?;
+    let Some(message) = rest.get(..length).map(<[u8]>::to_vec) else { return Ok(None) };
     response.body.drain(..PREFIX + length);
-    // The gateway wraps the messages of a stream.
-    Ok(Some(if method.is_streamed() { json!({ "result": answer }) } else { answer }))
+    Ok(Some(message))
+}
+
+fn watch_message(bytes: &[u8]) -> Result<WatchMessage, RequestError> {
+    WatchMessage::decode(bytes).map_err(|_| RequestError::Protocol)
 }
 
 #[cfg(test)]
@@ -285,11 +288,11 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::time::Duration;
 
-    use serde_json::json;
     use socket2::Socket;
 
     use super::{BufferedStream, Grpc, Stream, Transport as _, refusal};
     use crate::clock::BootInstant;
+    use crate::store::etcd::wire::api;
     use crate::store::etcd::wire::http2::Response;
     use crate::store::net::stream::DeadlineSocket;
 
@@ -320,7 +323,7 @@ mod tests {
             &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0],
         ];
         server.write_all(&frames.concat()).expect("it is open");
-        assert!(grpc.watch(&[json!({ "create_request": { "key": "YQ==" } })], None, until).expect("it has begun"));
+        assert!(grpc.watch(&[api::watch("a", None, 0, false)], None, until).expect("it has begun"));
         assert!(grpc.next_message(until).is_ok_and(|message| message.is_some()));
         assert!(grpc.next_message(until).is_err_and(|failure| failure.is_stale()));
     }

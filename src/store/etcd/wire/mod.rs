@@ -1,5 +1,6 @@
 //! The protocol of etcd and the login. Nothing here knows about locks.
 
+pub(super) mod answer;
 pub(super) mod api;
 pub(super) mod auth;
 pub(super) mod connection;
@@ -7,5 +8,4 @@ pub(super) mod gateway;
 pub(super) mod grpc;
 pub(super) mod hpack;
 pub(super) mod http2;
-pub(super) mod protobuf;
-pub(super) mod schema;
+mod json;
