@@ -211,7 +211,9 @@ pub(crate) fn agree(store: &dyn Store, set_clock: &dyn Fn(Timestamp), clear: &dy
             set_clock(simulation.world.now);
             let (model, server) = results(store, &key, &transition);
             prop_assert_eq!(model, server, "step {}: {:?}", index, step);
-            let kept = store.inspect(&key).expect("it answers").unwrap_or_else(|| Record::new(key.clone()));
+            let mut kept = store.inspect(&key).expect("it answers").unwrap_or_else(|| Record::new(key.clone()));
+            // This field tells how the store notifies a waiter. The model notifies none.
+            kept.queue.iter_mut().for_each(|waiter| waiter.reads_offer = false);
             let expected = simulation.record.clone().seen(&simulation.world);
             prop_assert_eq!(expected, kept, "after step {}: {:?}", index, step);
         }

@@ -44,6 +44,10 @@ impl EtcdBackend {
         lock(&self.clock).unwrap_or_else(own_clock)
     }
 
+    pub(super) fn has_test_clock(&self) -> bool {
+        lock(&self.clock).is_some()
+    }
+
     /// Returns whether to ask for the time, because no member has told it, or this host's clock was set since.
     pub(super) fn must_ask_time(&self) -> bool {
         lock(&self.clock_check).is_none_or(|check| {

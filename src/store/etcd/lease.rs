@@ -40,6 +40,13 @@ impl Lease {
 }
 
 impl EtcdBackend {
+    /// Returns the duration of an etcd lease that lasts at least for `span`, in seconds.
+    pub(super) fn lease_seconds(&self, span: Duration) -> u64 {
+        // With a test clock, no lease ends by itself.
+        let span = if self.has_test_clock() { Duration::from_secs(3600) } else { span.max(MIN_TTL) };
+        span.as_secs() + u64::from(span.subsec_nanos() > 0)
+    }
+
     /// Renews the lease of a liveness key. Returns `false` if it has ended.
     pub(super) fn keep_alive(
         &self,
@@ -117,7 +124,7 @@ impl RecordWriter<'_> {
             *good_for == span && BootInstant::now().since(*made) < MIN_TTL / 2
         };
         if let Some((id, ..)) = self.spare_lease.filter(is_good) {
-            return Ok(Lease { id, seconds: self.whole_seconds(span), grant: None });
+            return Ok(Lease { id, seconds: self.backend.lease_seconds(span), grant: None });
         }
         let lease = self.new_lease(me, span)?;
         self.spare_lease = Some((lease.id, span, BootInstant::now()));
@@ -127,15 +134,9 @@ impl RecordWriter<'_> {
     /// Returns a new lease. Its id is remembered until the result of the change is known.
     pub(super) fn new_lease(&self, me: LevelId, span: Duration) -> Result<Lease, RequestError> {
         let id = random_id()?;
-        let seconds = self.whole_seconds(span);
+        let seconds = self.backend.lease_seconds(span);
         lock(&self.backend.unconfirmed).entry((self.key.clone(), me)).or_default().push(id);
         Ok(Lease { id, seconds, grant: Some(api::grant(id, seconds)) })
-    }
-
-    fn whole_seconds(&self, span: Duration) -> u64 {
-        // With a test clock, no lease ends by itself.
-        let span = if self.has_test_clock() { Duration::from_secs(3600) } else { span.max(MIN_TTL) };
-        span.as_secs() + u64::from(span.subsec_nanos() > 0)
     }
 
     /// Revokes the leases that were created for a level that is released, so that no unanswered change takes effect

@@ -89,7 +89,7 @@ impl EtcdBackend {
     ) -> Result<bool, RequestError> {
         let joins =
             before.current.standing(me) == LevelState::Gone && matches!(after.standing(me), LevelState::Waiting(_));
-        if !joins || lock(&self.clock).is_some() {
+        if !joins {
             return Ok(false);
         }
         if self.own_entry(me).is_none() {
@@ -139,7 +139,7 @@ impl EtcdBackend {
         let name = self.entry_name(&record.key, own);
         let put = api::put(&name, &entry.encode(), Some(lease));
         let txn = api::conditional(Some(api::revision_is(&name, 0)), put);
-        let committed = connection.commit(&[api::grant(lease, WAITER_TTL.as_secs())], &txn, until)?;
+        let committed = connection.commit(&[api::grant(lease, self.lease_seconds(WAITER_TTL))], &txn, until)?;
         for answer in committed.grants.into_iter().map(|answer| answer.map(drop)).chain([committed.txn.map(drop)]) {
             match answer {
                 // A login made the client send the requests twice.
@@ -310,7 +310,7 @@ impl EtcdBackend {
         let is_noted = length.is_multiple_of(REFILL_INTERVAL)
             || [LONG_QUEUE, FULL_QUEUE - 1].contains(&length)
             || before.holders.len() > 1;
-        (has_released && is_due && is_noted || shares) && lock(&self.clock).is_none()
+        has_released && is_due && is_noted || shares
     }
 
     /// Moves the oldest waiters of the overflow queue to the record, if that has room.

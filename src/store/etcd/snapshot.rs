@@ -313,7 +313,7 @@ impl EtcdBackend {
     /// Replaces the ends in the record with those that apply now. `read_at` is the instant at which the snapshot was
     /// read.
     fn with_current_ends(&self, mut snapshot: Snapshot, me: Option<LevelId>, read_at: BootInstant) -> Snapshot {
-        if lock(&self.clock).is_some() {
+        if self.has_test_clock() {
             return snapshot;
         }
         let (now, earliest) = (snapshot.now, self.earliest_time());

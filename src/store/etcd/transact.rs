@@ -94,10 +94,7 @@ impl EtcdBackend {
                 return Ok(answer);
             };
             if let Some(me) = me {
-                // A test compares the record with that of the model.
-                if !writer.has_test_clock() {
-                    offer::accept(&snapshot.current, &mut record, me);
-                }
+                offer::accept(&snapshot.current, &mut record, me);
                 let has_joined = self.join_if_crowded(&mut connection, me, (&snapshot, &record), attempts > 0, until);
                 if has_joined.map_err(|failure| failure.at_server(&server).unchanged())? {
                     self.backoff.reset();
@@ -200,7 +197,7 @@ impl RecordWriter<'_> {
         if let Some((me, own_level)) = own_level
             && let Some(liveness_key) = own_key(me)
             && only_renews(me, snapshot, record)
-            && !self.has_test_clock()
+            && !self.backend.has_test_clock()
         {
             return match own_level {
                 OwnLevel::Holds(span) => self.renew(connection, me, liveness_key, span, snapshot),
@@ -314,10 +311,6 @@ impl RecordWriter<'_> {
             }
             lock(&self.backend.unconfirmed).remove(&(self.key.clone(), me));
         }
-    }
-
-    pub(super) fn has_test_clock(&self) -> bool {
-        lock(&self.backend.clock).is_some()
     }
 }
 
