@@ -5,10 +5,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::MysqlBackend;
 use super::error::RequestError;
 use super::presence::MIN_WAIT;
 use super::wire::connection::{Connection, PRESENCE};
-use super::{MysqlBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, Mode, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, entries};
@@ -45,7 +45,7 @@ impl MysqlBackend {
 
     /// Returns whether this process can wait in an overflow queue.
     pub(super) fn has_overflow(&self) -> bool {
-        self.has_presence() && !self.lacks_overflow.load(Ordering::Relaxed) && lock(&self.test_clock).is_none()
+        self.has_presence() && !self.lacks_overflow.load(Ordering::Relaxed)
     }
 
     /// Adds a newcomer to the overflow queue without locking the row of the key. Returns `None` if there is no such queue.

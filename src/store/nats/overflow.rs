@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use super::NatsBackend;
 use super::entries::{MAX_GAP, number, numbered};
 use super::error::RequestError;
 use super::transact::record_limit;
 use super::value::Snapshot;
 use super::wire::connection::{Connection, plain};
-use super::{NatsBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, needs_refill, refill_due};
@@ -51,9 +51,6 @@ impl NatsBackend {
         until: BootInstant,
     ) -> Result<OverflowChange, RequestError> {
         let mut change = OverflowChange::default();
-        if lock(&self.test_clock).is_some() {
-            return Ok(change);
-        }
         if let Some(me) = me {
             record.has_overflow |= self.check_own_entry(connection, me, record, until)?;
         }
@@ -138,9 +135,6 @@ impl NatsBackend {
         (before, after): (&Record, &mut Record),
         (change, until): (&mut OverflowChange, BootInstant),
     ) -> Result<(), RequestError> {
-        if lock(&self.test_clock).is_some() {
-            return Ok(());
-        }
         let key = before.key.clone();
         let in_record = before.has_overflow.then(|| after.clone());
         change.join_or_leave(&self.overflow_entries, me, (before, after), snapshot.now);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use super::PostgresBackend;
 use super::error::RequestError;
 use super::schema::BEGIN;
 use super::wire::connection::{Connection, Statement, plain, with};
-use super::{PostgresBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::store::engine::overflow::{self, OverflowChange, entries};
@@ -79,9 +79,6 @@ impl PostgresBackend {
         now: Timestamp,
         change: &mut OverflowChange,
     ) {
-        if lock(&self.test_clock).is_some() {
-            return;
-        }
         if let (LevelState::Gone, LevelState::Waiting(place)) = (before.standing(me), after.standing(me)) {
             after.queue[place].reads_offer = true;
         }
