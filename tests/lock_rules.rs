@@ -3,6 +3,8 @@
 #[cfg(feature = "remote")]
 pub(crate) mod differential;
 mod examples;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
+pub(crate) mod long_queue;
 mod rules;
 pub(crate) mod world;
 

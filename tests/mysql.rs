@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime};
 use dlock::store::{MysqlAddress, MysqlBackend, RecordStore};
 
 use crate::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
+use crate::lock_rules::long_queue::{self, Clients};
 use crate::support::Store;
 use crate::support::mysql::has_mysql;
 
@@ -57,6 +58,18 @@ fn a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
         agrees_with_the_model(&store, store.url(), 40);
+    }
+}
+
+#[test]
+fn a_long_queue_in_a_table_agrees_with_the_model() {
+    if has_mysql() {
+        let store = Store::on_mysql();
+        store.run(&["setup"]).is(0, "", "");
+        let address = MysqlAddress::parse(store.url(), "/".as_ref()).expect("a URL");
+        let connect = || RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
+        let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
+        long_queue::agree(&connect, MysqlBackend::set_clock, Clients::Shared, &forget);
     }
 }
 

@@ -1,9 +1,11 @@
 //! Random operations must have the same results in etcd as in the model of the lock.
 
+use dlock::store::EtcdBackend;
 use serde_json::json;
 
 use super::ledger;
 use crate::lock_rules::differential::agree;
+use crate::lock_rules::long_queue::{self, Clients};
 use crate::support::etcd::client::{ask, encoded};
 use crate::support::etcd::proxy::Proxy;
 use crate::support::etcd::{ETCD, ETCD_3_4, shared_cluster};
@@ -15,10 +17,20 @@ fn etcd_agrees_with_the_model(store: &Store, cases: u32) {
 
 fn etcd_agrees_at(url: &str, store: &Store, cases: u32) {
     let etcd = ledger(url);
+    agree(&etcd, &|now| etcd.backend().set_clock(Some(now)), &|| forget(store), cases);
+}
+
+fn forget(store: &Store) {
     let (all, end) = (format!("{}/", store.etcd().prefix()), format!("{}0", store.etcd().prefix()));
-    let all = json!({ "key": encoded(&all), "range_end": encoded(&end) });
-    let forget = || drop(ask(store.etcd().host(), "kv/deleterange", &all));
-    agree(&etcd, &|now| etcd.register().set_clock(Some(now)), &forget, cases);
+    ask(store.etcd().host(), "kv/deleterange", &json!({ "key": encoded(&all), "range_end": encoded(&end) }));
+}
+
+#[test]
+fn a_long_queue_in_etcd_agrees_with_the_model() {
+    if has(ETCD) {
+        let store = Store::on_etcd(ETCD);
+        long_queue::agree(&|| ledger(store.url()), EtcdBackend::set_clock, Clients::Separate, &|| forget(&store));
+    }
 }
 
 #[test]

@@ -1,19 +1,32 @@
 //! Random operations must have the same results in a NATS bucket as in the model of the lock.
 
+use dlock::store::NatsBackend;
 use serde_json::json;
 
 use super::ledger;
 use crate::lock_rules::differential::agree;
+use crate::lock_rules::long_queue::{self, Clients};
 use crate::support::nats::{NATS, NATS_2_9, shared_cluster};
 use crate::support::{Store, has, wait_for};
 
 fn a_bucket_agrees_with_the_model(store: &Store, cases: u32) {
     let bucket = ledger(store.url());
     store.run(&["setup"]).is(0, "", "");
+    agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &|| forget(store), cases);
+}
+
+fn forget(store: &Store) {
     let purge = format!("STREAM.PURGE.{}", store.bucket().stream());
-    let forget =
-        || wait_for("the bucket to be empty", || store.bucket().client().api(&purge, &json!({}))["success"] == true);
-    agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &forget, cases);
+    wait_for("the bucket to be empty", || store.bucket().client().api(&purge, &json!({}))["success"] == true);
+}
+
+#[test]
+fn a_long_queue_in_a_bucket_agrees_with_the_model() {
+    if has(NATS) {
+        let store = Store::on_nats(NATS);
+        store.run(&["setup"]).is(0, "", "");
+        long_queue::agree(&|| ledger(store.url()), NatsBackend::set_clock, Clients::Separate, &|| forget(&store));
+    }
 }
 
 #[test]

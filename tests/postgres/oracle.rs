@@ -3,15 +3,32 @@
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore};
 
 use crate::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
+use crate::lock_rules::long_queue::{self, Clients};
 use crate::support::Store;
 use crate::support::postgres::{has_pooler, has_postgres};
 
 fn a_table_agrees_with_the_model(store: &Store, cases: u32) {
-    let address = PostgresAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-    let table = RecordStore::new(PostgresBackend::new(&address, true, WITHIN));
+    let table = connect(store);
     store.run(&["setup"]).is(0, "", "");
-    let forget = || drop(store.sql("DELETE FROM TABLE; DELETE FROM TABLE_life"));
-    agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
+    agree(&table, &|now| table.backend().set_clock(Some(now)), &|| forget(store), cases);
+}
+
+fn connect(store: &Store) -> RecordStore<PostgresBackend> {
+    let address = PostgresAddress::parse(store.url(), "/".as_ref()).expect("a URL");
+    RecordStore::new(PostgresBackend::new(&address, true, WITHIN))
+}
+
+fn forget(store: &Store) {
+    store.sql("DELETE FROM TABLE; DELETE FROM TABLE_life");
+}
+
+#[test]
+fn a_long_queue_in_a_table_agrees_with_the_model() {
+    if has_postgres() {
+        let store = Store::on_postgres();
+        store.run(&["setup"]).is(0, "", "");
+        long_queue::agree(&|| connect(&store), PostgresBackend::set_clock, Clients::Shared, &|| forget(&store));
+    }
 }
 
 #[test]

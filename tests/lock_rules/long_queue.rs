@@ -1,0 +1,267 @@
+//! Compares a store with the model while the queue is too long for the record, so that the overflow queue is in use.
+//!
+//! The model has one queue. The store must grant the key to the same waiters, and show all of them in the same order.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use dlock::model::{
+    AcquireRequest, AcquireResult, Key, LevelId, LevelState, Mode, OFFER, OwnerInfo, Record, Released, Timestamp,
+    WAITER_TTL, WaitMode,
+};
+use dlock::store::{RecordBackend, RecordStore, Store as _, WaitFor};
+use proptest::prelude::*;
+use proptest::sample::Index;
+use proptest::test_runner::{Config, TestCaseResult, TestRunner};
+
+use super::differential::{WITHIN, without_doubt};
+use super::id;
+use crate::support::{ask, property};
+
+/// The number of waiters at the start. No store keeps more than 64 in a record.
+const WAITERS: usize = 80;
+
+/// The start of the test clock, in the year 2096. Databases compare the entries of an overflow queue with their own clock.
+const START: Timestamp = Timestamp::from_micros(4_000_000_000_000_000);
+
+/// How many offers are missed at most. Each takes a second, and after five NATS doubts waiters that do not listen.
+const MAX_MISSES: usize = 4;
+
+/// The length of the head of the queue, and the number of releases between two waiters that leave it without the key.
+///
+/// On etcd, a release moves waiters to the record if it leaves 7 or 3 there. If the queue skips both lengths, the oldest
+/// waiter moves itself after some seconds of real time, and newcomers may pass it meanwhile.
+const HEAD: usize = 16;
+const RELEASES_BETWEEN_LOSSES: usize = 5;
+
+/// How the clients of a sequence reach the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clients {
+    /// Each has its own connections, and waits like a process of dlock.
+    Separate,
+    /// All use the same connections, because the server allows few.
+    Shared,
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// A new client requests the key.
+    Arrive,
+    /// A waiter repeats its request.
+    Repeat(Index),
+    /// A waiter gives up.
+    Leave(Index),
+    /// The holder releases the key, and the first waiter takes it.
+    HandOver,
+    /// The same, while that waiter sleeps until the store notifies it.
+    Wake,
+    /// The holder releases the key, the first waiter misses its offer, and the second one takes the key.
+    Miss,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => Just(Step::Arrive),
+        4 => any::<Index>().prop_map(Step::Repeat),
+        3 => any::<Index>().prop_map(Step::Leave),
+        6 => Just(Step::HandOver),
+        1 => Just(Step::Wake),
+        1 => Just(Step::Miss),
+    ]
+}
+
+/// The model and a store, after the same steps.
+struct Comparison<'a, B> {
+    connect: &'a dyn Fn() -> RecordStore<B>,
+    set_clock: fn(&B, Option<Timestamp>),
+    clients: Clients,
+    /// The connection that reads the record. Shared clients use it, too.
+    observer: Arc<RecordStore<B>>,
+    /// The request and the connection of each holder and waiter.
+    present: HashMap<LevelId, (AcquireRequest, Arc<RecordStore<B>>)>,
+    model: Record,
+    now: Timestamp,
+    arrivals: usize,
+    misses: usize,
+    releases_since_loss: usize,
+}
+
+impl<B: RecordBackend> Comparison<'_, B> {
+    fn execute(&mut self, step: &Step) -> TestCaseResult {
+        // The time of a request gives its place in an overflow queue.
+        self.now = self.now.after(Duration::from_micros(10));
+        let queue: Vec<LevelId> = self.model.queue.iter().map(|waiter| waiter.lease).collect();
+        let may_lose = self.releases_since_loss >= RELEASES_BETWEEN_LOSSES;
+        match (step, &queue[..]) {
+            (Step::Arrive, _) => self.arrive()?,
+            (Step::Repeat(index), [_, ..]) => self.acquire(*index.get(&queue))?,
+            (Step::Leave(index), [_, ..]) if may_lose || index.index(queue.len()) >= HEAD => {
+                self.release(*index.get(&queue))?;
+                if index.index(queue.len()) < HEAD {
+                    self.releases_since_loss = 0;
+                }
+            }
+            (Step::Wake, [first, ..]) if self.clients == Clients::Separate => self.wake(*first)?,
+            (Step::HandOver | Step::Wake, [first, ..]) => {
+                self.release_holder()?;
+                self.acquire(*first)?;
+            }
+            (Step::Miss, [first, second, ..]) if may_lose && self.misses < MAX_MISSES => {
+                self.release_holder()?;
+                self.now = self.now.after(OFFER);
+                self.acquire(*second)?;
+                self.present.remove(first);
+                self.misses += 1;
+                self.releases_since_loss = 0;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the connection of a client, with the present time.
+    fn store_of(&self, level: LevelId) -> Arc<RecordStore<B>> {
+        let store = &self.present[&level].1;
+        (self.set_clock)(store.backend(), Some(self.now));
+        Arc::clone(store)
+    }
+
+    fn arrive(&mut self) -> TestCaseResult {
+        self.arrivals += 1;
+        let level = id(self.arrivals);
+        // One slot excludes all others, too, but the stores notify such a waiter in another way.
+        let mode =
+            if self.arrivals.is_multiple_of(3) { Mode::Slots(std::num::NonZero::<u32>::MIN) } else { Mode::Exclusive };
+        let request = AcquireRequest {
+            mode,
+            patience: WaitMode::SignOfLife(WAITER_TTL),
+            info: OwnerInfo { note: Some(format!("\"{}\" é", self.arrivals)), ..OwnerInfo::default() },
+            ..ask::ask(level, Duration::from_secs(60))
+        };
+        let store = match self.clients {
+            Clients::Separate => Arc::new((self.connect)()),
+            Clients::Shared => Arc::clone(&self.observer),
+        };
+        self.present.insert(level, (request, store));
+        self.acquire(level)
+    }
+
+    fn acquire(&mut self, level: LevelId) -> TestCaseResult {
+        let request = &self.present[&level].0;
+        let answer = self.store_of(level).acquire(&self.model.key, request, WITHIN).expect("it answers");
+        match (self.model.acquire(&self.now, request), answer) {
+            // A waiter in the overflow queue only learns how many are in the record.
+            (AcquireResult::Queued(place), AcquireResult::Queued(told)) => prop_assert!(told <= place),
+            (expected, answer) => prop_assert_eq!(without_doubt(expected), without_doubt(answer), "{:?}", level),
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, level: LevelId) -> TestCaseResult {
+        let answer = self.store_of(level).release(&self.model.key, level, None, WITHIN).expect("it answers");
+        let expected = self.model.release(&self.now, level, None);
+        // The record does not know a waiter in the overflow queue.
+        if (expected, answer) != (Released::Unqueued, Released::NotYours) {
+            prop_assert_eq!(expected, answer, "{:?}", level);
+        }
+        self.present.remove(&level);
+        Ok(())
+    }
+
+    fn release_holder(&mut self) -> TestCaseResult {
+        self.releases_since_loss += 1;
+        self.release(self.model.holders[0].lease)
+    }
+
+    /// Hands the key over to a waiter that sleeps. On etcd it then takes the key with the record in its offer.
+    fn wake(&mut self, waiter: LevelId) -> TestCaseResult {
+        let (store, key) = (self.store_of(waiter), self.model.key.clone());
+        thread::scope(|scope| {
+            scope.spawn(|| store.await_change(&key, &WaitFor::Turn(waiter), Some(WITHIN)).expect("it answers"));
+            // A waiter that is not asleep by then reads the record. The result must be the same.
+            thread::sleep(Duration::from_millis(50));
+            self.release_holder()
+        })?;
+        self.acquire(waiter)?;
+        prop_assert_eq!(self.model.standing(waiter), LevelState::Holding { revoked: false });
+        Ok(())
+    }
+
+    /// Checks that the store shows the same holders, waiters and history as the model.
+    fn compare(&self) -> TestCaseResult {
+        (self.set_clock)(self.observer.backend(), Some(self.now));
+        let kept = self.observer.inspect(&self.model.key).expect("it answers").expect("a record");
+        let order = |record: &Record| record.queue.iter().map(|waiter| waiter.lease.short()).collect::<Vec<_>>();
+        prop_assert_eq!(order(&self.model), order(&kept));
+        prop_assert_eq!(comparable(self.model.clone()), comparable(kept));
+        Ok(())
+    }
+
+    /// Returns the number of waiters in the record itself.
+    fn waiters_in_record(&self) -> usize {
+        self.observer
+            .backend()
+            .transact(&self.model.key, None, None, |record, _| record.queue.len())
+            .expect("it answers")
+    }
+}
+
+/// Returns the parts of a record that do not depend on where its waiters are kept.
+///
+/// A waiter gets its ticket and a new expiry when it moves to the record.
+fn comparable(mut record: Record) -> impl PartialEq + std::fmt::Debug {
+    for level in record.holders.iter_mut().flat_map(|hold| &mut hold.levels) {
+        level.ticket = 0;
+    }
+    for waiter in &mut record.queue {
+        (waiter.ticket, waiter.until, waiter.reads_offer) = (0, None, false);
+    }
+    (record.fence, record.holders, record.queue, record.counters, record.events)
+}
+
+/// Runs random sequences that begin with a long queue and end with an empty one, and fails at the first difference.
+///
+/// `clear` deletes all data of the store before each sequence.
+pub(crate) fn agree<B: RecordBackend>(
+    connect: &dyn Fn() -> RecordStore<B>,
+    set_clock: fn(&B, Option<Timestamp>),
+    clients: Clients,
+    clear: &dyn Fn(),
+) {
+    // A sequence takes seconds, so a failed one is not shrunk.
+    let config = Config { max_shrink_iters: 0, ..property::config(2) };
+    let outcome = TestRunner::new(config).run(&proptest::collection::vec(step(), 200), |steps| {
+        clear();
+        let mut both = Comparison {
+            connect,
+            set_clock,
+            clients,
+            observer: Arc::new(connect()),
+            present: HashMap::new(),
+            model: Record::new(Key::parse("k").expect("a key")),
+            now: START,
+            arrivals: 0,
+            misses: 0,
+            releases_since_loss: 0,
+        };
+        for _ in 0..=WAITERS {
+            both.execute(&Step::Arrive)?;
+        }
+        both.compare()?;
+        prop_assert!(both.waiters_in_record() < WAITERS, "the overflow queue is not in use");
+        for step in &steps {
+            both.execute(step)?;
+            both.compare()?;
+        }
+        while !both.model.queue.is_empty() {
+            both.execute(&Step::HandOver)?;
+        }
+        both.release_holder()?;
+        both.compare()
+    });
+    if let Err(error) = outcome {
+        panic!("{error}");
+    }
+}
