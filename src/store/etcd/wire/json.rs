@@ -1,4 +1,4 @@
-//! The form of fields in the JSON of the gateway (Protocol Buffers, "ProtoJSON Format").
+//! The form of fields in the JSON of the gateway (Protocol Buffers, `ProtoJSON`).
 
 use serde::{Deserialize, Deserializer};
 
