@@ -11,7 +11,7 @@ const FIRST_PAUSE: (Duration, Duration) = (Duration::from_millis(2), Duration::f
 /// The longest pause after many lost swaps.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
-/// A client that asks for a key looks after a longer pause than this whether it still wants it.
+/// A client that asks for a key checks after a longer pause than this whether it still wants it.
 const MAX_QUIET_PAUSE: Duration = Duration::from_millis(300);
 
 /// Pauses at random after lost swaps, and longer after each further one, so that hundreds of clients leave each other time.

@@ -164,9 +164,12 @@ impl Facts {
         }
     }
 
-    /// Returns the first version for which `is_so` returns true.
-    fn version_that(&self, is_so: impl Fn(((u32, u32), u32)) -> bool) -> Option<&String> {
-        self.versions.iter().find(|version| is_so(parse_version(version)))
+    /// Returns the first version for whose release line and patch number `is_so` returns true.
+    fn version_that(&self, is_so: impl Fn((u32, u32), u32) -> bool) -> Option<&String> {
+        self.versions.iter().find(|version| {
+            let (line, patch) = parse_version(version);
+            is_so(line, patch)
+        })
     }
 }
 
@@ -205,13 +208,13 @@ fn has_other_alarms(facts: &Facts) -> Option<Finding> {
 
 fn is_outdated(facts: &Facts) -> Option<Finding> {
     let ((major, minor), _) = VERSIONS;
-    let version = facts.version_that(|(version, _)| version < (major, minor))?;
+    let version = facts.version_that(|line, _| line < (major, minor))?;
     Some(Finding::old_version("etcd", version, format_args!("{major}.{minor}")))
 }
 
 fn has_faults(facts: &Facts) -> Option<Finding> {
     let fix = |version| FIXED_IN.iter().find(|(line, _)| *line == version).map(|(_, fix)| *fix);
-    let is_faulty = |(line, patch): ((u32, u32), u32)| fix(line).is_some_and(|fix| patch < fix);
+    let is_faulty = |line, patch| fix(line).is_some_and(|fix| patch < fix);
     facts.version_that(is_faulty).map(|version| {
         let (line, _) = parse_version(version);
         let fix = format!("{}.{}.{}", line.0, line.1, fix(line).unwrap_or_default());
@@ -227,7 +230,7 @@ fn has_faults(facts: &Facts) -> Option<Finding> {
 
 fn is_untested(facts: &Facts) -> Option<Finding> {
     let (_, (major, minor)) = VERSIONS;
-    let version = facts.version_that(|(version, _)| version > (major, minor))?;
+    let version = facts.version_that(|line, _| line > (major, minor))?;
     Some(Finding::untested_version("etcd", version, format_args!("{major}.{minor}")))
 }
 

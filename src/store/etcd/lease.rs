@@ -115,7 +115,8 @@ impl RecordWriter<'_> {
             return Ok(false);
         }
         let after = self.backend.read_snapshot(connection, self.key, Some(me), self.until)?;
-        Ok(after.member == before.member && after.liveness.get(&liveness_name(me)) == Some(&liveness_key))
+        let has_same_leader = after.member == before.member && after.term == before.term;
+        Ok(has_same_leader && after.liveness.get(&liveness_name(me)) == Some(&liveness_key))
     }
 
     /// Returns a lease for the caller's level: the unused one of a lost swap, or a new one.

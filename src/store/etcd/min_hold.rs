@@ -16,7 +16,7 @@ const NO_DATE: &str = "no date";
 impl EtcdBackend {
     /// Returns the value for the liveness key of a minimum hold time or a pause that is written after `snapshot`.
     pub(super) fn min_hold_value(&self, snapshot: &Snapshot) -> String {
-        if self.knows_time() { snapshot.member.1.to_string() } else { NO_DATE.into() }
+        if self.knows_time() { snapshot.term.to_string() } else { NO_DATE.into() }
     }
 }
 

@@ -85,7 +85,8 @@ impl EtcdBackend {
             min_holds: BTreeMap::new(),
             now: self.clock(),
             lost_level: None,
-            member: (header.member_id, header.raft_term),
+            member: header.member_id,
+            term: header.raft_term,
         })
     }
 }

@@ -33,13 +33,13 @@ const FULL_QUEUE: usize = 8;
 /// The length of a record's queue from which on a waiter may have to go to the overflow queue: if others wait there, or if
 /// other clients add themselves to the record at the same time.
 ///
-/// Holders that leave a queue of this length look at the overflow queue. So do those that have waited and leave none.
+/// Holders that leave a queue of this length read the overflow queue. So do those that have waited and leave none.
 const LONG_QUEUE: usize = 3;
 
 /// How many waiters move to the record at once. Each takes two of the operations of a transaction.
 const BATCH_SIZE: u32 = 8;
 
-/// A holder that releases a key looks at the overflow queue each time the queue has become shorter by this number.
+/// A holder that releases a key reads the overflow queue each time the queue has become shorter by this number.
 const REFILL_INTERVAL: usize = 8;
 
 /// How often to try to move waiters while other clients change the record.
@@ -52,7 +52,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RENEW_INTERVAL: Duration = WAITER_TTL.checked_div(3).expect("a divisor");
 
 /// The value of the liveness key of a waiter that has moved to the record, and is not at the head of the queue there. It
-/// need not look at the record, if its turn comes soon.
+/// need not read the record, if its turn comes soon.
 const FAR: &str = "far";
 
 /// How the wait in the overflow queue has ended.
@@ -83,7 +83,8 @@ impl EtcdBackend {
         &self,
         connection: &mut Connection,
         me: LevelId,
-        (before, after): (&Snapshot, &Record),
+        before: &Snapshot,
+        after: &Record,
         has_lost: bool,
         until: BootInstant,
     ) -> Result<bool, RequestError> {
@@ -106,7 +107,7 @@ impl EtcdBackend {
                 }
             }
         }
-        self.join_overflow(connection, me, (after, before.revision), until)?;
+        self.join_overflow(connection, me, after, before.revision, until)?;
         Ok(true)
     }
 
@@ -125,7 +126,8 @@ impl EtcdBackend {
         &self,
         connection: &mut Connection,
         me: LevelId,
-        (record, came_at): (&Record, i64),
+        record: &Record,
+        came_at: i64,
         until: BootInstant,
     ) -> Result<(), RequestError> {
         if self.own_entry(me).is_some() {
@@ -164,7 +166,8 @@ impl EtcdBackend {
         &self,
         key: &Key,
         own: OwnEntry,
-        (until, limit): (Option<BootInstant>, Duration),
+        until: Option<BootInstant>,
+        limit: Duration,
     ) -> Result<bool, RequestError> {
         loop {
             let (name, deadline) = (self.entry_name(key, own), BootInstant::now().after(limit));
@@ -180,7 +183,7 @@ impl EtcdBackend {
                     // After a lost answer, the entry may have the lease of an earlier attempt.
                     let own = OwnEntry { lease: entry.lease, ..own };
                     *lock(&self.overflow_entry) = Some(own);
-                    self.wait_for_move(key, own, watch, (until, limit))?
+                    self.wait_for_move(key, own, watch, until, limit)?
                 }
             };
             if end != End::Unknown {
@@ -199,7 +202,8 @@ impl EtcdBackend {
         key: &Key,
         own: OwnEntry,
         mut watch: WatchConnection,
-        (until, limit): (Option<BootInstant>, Duration),
+        until: Option<BootInstant>,
+        limit: Duration,
     ) -> Result<End, RequestError> {
         let mut pause = RENEW_INTERVAL / 2 + jitter(RENEW_INTERVAL / 2);
         loop {
@@ -241,7 +245,7 @@ impl EtcdBackend {
         }
     }
 
-    /// Waits until a waiter that has moved to the record is offered the key, until it has to look at the record, or until
+    /// Waits until a waiter that has moved to the record is offered the key, until it has to read the record, or until
     /// `wake`.
     fn wait_for_offer(
         &self,
@@ -292,7 +296,7 @@ impl EtcdBackend {
         format!("{}{:020}.{}", self.address.overflow_prefix(key), own.came_at, liveness_name(own.level))
     }
 
-    /// Returns whether a client should look at the overflow queue after its change: a holder that has released the key, or the
+    /// Returns whether a client should read the overflow queue after its change: a holder that has released the key, or the
     /// last waiter of a record if others can share the key with it.
     pub(super) fn may_refill(&self, me: Option<LevelId>, before: &Record, after: &Record) -> bool {
         let length = after.queue.len();

@@ -62,8 +62,10 @@ pub(super) struct Snapshot {
     pub(super) now: Timestamp,
     /// The caller's own level, if it holds the key and its liveness key is gone.
     pub(super) lost_level: Option<LevelId>,
-    /// The id of the member that answered, and its Raft term.
-    pub(super) member: (u64, u64),
+    /// The id of the member that answered.
+    pub(super) member: u64,
+    /// The Raft term of that member.
+    pub(super) term: u64,
 }
 
 /// An etcd key that exists as long as the etcd lease that it is attached to.
@@ -188,20 +190,21 @@ impl EtcdBackend {
             self.check_cluster(&connection.server, range.header.cluster_id, until)?;
             snapshots.push(self.parse_snapshot(key, range));
         }
-        self.add_liveness(connection, snapshots, me, (read_at, until))
+        self.add_liveness(connection, snapshots, me, read_at, until)
     }
 
-    /// Returns the snapshot of a key, from a `range` that was read at `times.0`. Further requests end at `times.1`.
+    /// Returns the snapshot of a key, from a `range` that was read at `read_at`. Further requests end at `until`.
     pub(super) fn snapshot_from(
         &self,
         connection: &mut Connection,
         key: &Key,
         range: Range,
         me: Option<LevelId>,
-        times: (BootInstant, BootInstant),
+        read_at: BootInstant,
+        until: BootInstant,
     ) -> Result<Snapshot, RequestError> {
-        self.check_cluster(&connection.server, range.header.cluster_id, times.1)?;
-        let mut all = self.add_liveness(connection, vec![self.parse_snapshot(key, range)], me, times)?;
+        self.check_cluster(&connection.server, range.header.cluster_id, until)?;
+        let mut all = self.add_liveness(connection, vec![self.parse_snapshot(key, range)], me, read_at, until)?;
         all.pop().ok_or(RequestError::Protocol)?
     }
 
@@ -211,7 +214,8 @@ impl EtcdBackend {
         connection: &mut Connection,
         snapshots: Vec<Result<Snapshot, RequestError>>,
         me: Option<LevelId>,
-        (read_at, until): (BootInstant, BootInstant),
+        read_at: BootInstant,
+        until: BootInstant,
     ) -> Result<Vec<Result<Snapshot, RequestError>>, RequestError> {
         let unknown: Vec<(String, LivenessKey)> =
             snapshots.iter().flatten().flat_map(|snapshot| self.unknown_liveness(snapshot, me)).collect();
@@ -263,7 +267,8 @@ impl EtcdBackend {
             lease_ends: lease_ends.into_iter().filter_map(end).collect(),
             now: self.clock(),
             lost_level: None,
-            member: (range.header.member_id, range.header.raft_term),
+            member: range.header.member_id,
+            term: range.header.raft_term,
         })
     }
 
@@ -359,7 +364,7 @@ impl EtcdBackend {
             let name = min_hold_name(hold.lease);
             let by_date = (snapshot.min_holds.get(&name).zip(written_end(&name)))
                 .map(|(value, written)| MinHold { value, until: written.until })
-                .filter(|min_hold| min_hold.goes_by_date(hold, snapshot.member.1))
+                .filter(|min_hold| min_hold.goes_by_date(hold, snapshot.term))
                 .and_then(|min_hold| Some(min_hold.end(now, earliest?)));
             let by_lease = hold.hold_until.map(|until| end(&name, Some(until), &liveness_cache, false));
             hold.hold_until = by_lease.map(|by_lease| by_date.map_or(by_lease, |by_date| by_date.min(by_lease)));

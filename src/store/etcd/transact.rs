@@ -95,7 +95,7 @@ impl EtcdBackend {
             };
             if let Some(me) = me {
                 offer::accept(&snapshot.current, &mut record, me);
-                let has_joined = self.join_if_crowded(&mut connection, me, (&snapshot, &record), attempts > 0, until);
+                let has_joined = self.join_if_crowded(&mut connection, me, &snapshot, &record, attempts > 0, until);
                 if has_joined.map_err(|failure| failure.at_server(&server).unchanged())? {
                     self.backoff.reset();
                     self.pool.keep(connection);
@@ -163,7 +163,7 @@ impl EtcdBackend {
             }
             reread = reread.filter(|_| pause.is_some_and(|pause| pause.is_zero()));
             let again = match reread {
-                Some((read_at, range)) => self.snapshot_from(&mut connection, key, range, me, (read_at, until)),
+                Some((read_at, range)) => self.snapshot_from(&mut connection, key, range, me, read_at, until),
                 None => self.read_snapshot(&mut connection, key, me, until),
             };
             snapshot = again.map_err(|failure| failure.after_lost_writes().at_server(&server).unchanged())?;

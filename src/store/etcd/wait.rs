@@ -31,7 +31,7 @@ const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The start revision of a watch that begins with the current revision.
 ///
-/// A watch that starts at an older revision gets all of its events late: a member looks for such watches only ten times
+/// A watch that starts at an older revision gets all of its events late: a member checks for such watches only ten times
 /// a second (etcd, `watchable_store.go`: `watchResyncPeriod`).
 const FROM_NOW: i64 = 0;
 
@@ -58,6 +58,14 @@ enum WakeUp {
     Ended,
 }
 
+/// What the caller waits for, and until when.
+#[derive(Clone, Copy)]
+struct Wait<'a> {
+    key: &'a Key,
+    watch: &'a WaitFor,
+    until: Option<BootInstant>,
+}
+
 /// A watch on the levels that concern the caller.
 struct WatchStream {
     connection: WatchConnection,
@@ -77,7 +85,7 @@ impl EtcdBackend {
         self.has_waited.fetch_or(matches!(watch, WaitFor::Turn(_)), Ordering::Relaxed);
         if let WaitFor::Turn(me) = watch
             && let Some(own) = self.own_entry(*me)
-            && self.wait_in_overflow(key, own, (until, limit))?
+            && self.wait_in_overflow(key, own, until, limit)?
         {
             return Ok(());
         }
@@ -105,7 +113,7 @@ impl EtcdBackend {
             };
             own_key = me.and_then(|me| snapshot.liveness.get(&liveness_name(me)).copied());
             let server = connection.server.clone();
-            let result = self.sleep(connection, &mut stream, (key, watch), &snapshot, (until, deadline));
+            let result = self.sleep(connection, &mut stream, Wait { key, watch, until }, &snapshot, deadline);
             match result.map_err(|failure| failure.at_server(&server))? {
                 WakeUp::Act => return Ok(()),
                 wake_up => is_at_head = wake_up == WakeUp::AtHead && matches!(watch, WaitFor::Turn(_)),
@@ -128,10 +136,11 @@ impl EtcdBackend {
         &self,
         mut connection: Connection,
         stream: &mut Option<WatchStream>,
-        (key, watch): (&Key, &WaitFor),
+        wait: Wait<'_>,
         snapshot: &Snapshot,
-        (until, deadline): (Option<BootInstant>, BootInstant),
+        deadline: BootInstant,
     ) -> Result<WakeUp, RequestError> {
+        let Wait { key, watch, until } = wait;
         let read_at = BootInstant::now();
         let now = snapshot.now;
         let plan = plan(&snapshot.current, now, watch, PATIENCE);

@@ -13,8 +13,11 @@ use crate::clock::BootInstant;
 use crate::model::{Key, Record};
 use crate::store::{Changed, Observer, StoreError};
 
-/// How long a member may send nothing before it is asked whether it is alive, and how long its answer may take.
-const PROBE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(2));
+/// How long a member may send nothing before it is asked whether it is alive.
+const PROBE_INTERVAL: Duration = Duration::from_secs(8);
+
+/// How long its answer may take.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An observer of the records in etcd.
 pub(super) struct EtcdObserver {
@@ -45,7 +48,7 @@ impl EtcdObserver {
         let until = timeout.map(|timeout| BootInstant::now().after(timeout));
         let mut keys = BTreeSet::new();
         loop {
-            let probe_at = self.last_heard.after(PROBE.0);
+            let probe_at = self.last_heard.after(PROBE_INTERVAL);
             let wake = if keys.is_empty() { until.unwrap_or(probe_at).min(probe_at) } else { BootInstant::now() };
             match self.stream.next(wake)? {
                 // The changes since then were compacted, so they are unknown.
@@ -60,7 +63,7 @@ impl EtcdObserver {
                     return Ok(Changed::Keys(keys));
                 }
                 None => {
-                    self.probe.request(&cheap_request(&self.address), BootInstant::now().after(PROBE.1))?;
+                    self.probe.request(&cheap_request(&self.address), BootInstant::now().after(PROBE_TIMEOUT))?;
                     self.last_heard = BootInstant::now();
                 }
             }

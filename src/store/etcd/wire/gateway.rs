@@ -12,7 +12,8 @@ use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::{BufferedStream, Stream};
 
 /// The largest head of an answer in bytes, and the largest number of headers.
-const MAX_HEAD: (usize, usize) = (64 << 10, 100);
+const MAX_HEAD: usize = 64 << 10;
+const MAX_HEADERS: usize = 100;
 
 /// A connection to a gateway.
 pub(in crate::store) struct Gateway {
@@ -79,7 +80,7 @@ impl Gateway {
 
     fn read_head(&mut self, until: BootInstant) -> Result<Head, RequestError> {
         loop {
-            let mut lines = [httparse::EMPTY_HEADER; MAX_HEAD.1];
+            let mut lines = [httparse::EMPTY_HEADER; MAX_HEADERS];
             let mut response = httparse::Response::new(&mut lines);
             let unused = self.buffered.unused();
             match response.parse(unused) {
@@ -92,7 +93,7 @@ impl Gateway {
                     self.buffered.advance(length);
                     return Ok(Head { status, body, date, is_last });
                 }
-                Ok(httparse::Status::Partial) if unused.len() < MAX_HEAD.0 => self.buffered.fill(until)?,
+                Ok(httparse::Status::Partial) if unused.len() < MAX_HEAD => self.buffered.fill(until)?,
                 _ => return Err(RequestError::Protocol),
             }
         }
@@ -130,7 +131,7 @@ impl Gateway {
                 Ok(httparse::Status::Complete((start, length))) => {
                     break (start, usize::try_from(length).map_err(|_| RequestError::Protocol)?);
                 }
-                Ok(httparse::Status::Partial) if unused.len() < MAX_HEAD.0 => self.buffered.fill(until)?,
+                Ok(httparse::Status::Partial) if unused.len() < MAX_HEAD => self.buffered.fill(until)?,
                 _ => return Err(RequestError::Protocol),
             }
         };
@@ -159,7 +160,7 @@ impl Gateway {
                 if end == 0 {
                     return Ok(());
                 }
-            } else if unused.len() > MAX_HEAD.0 {
+            } else if unused.len() > MAX_HEAD {
                 return Err(RequestError::Protocol);
             } else {
                 self.buffered.fill(until)?;
