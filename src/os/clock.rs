@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use nix::time::{ClockId, clock_gettime};
+pub(crate) use super::time_source::sleep;
+use super::time_source::{random_byte, since_boot};
 
 // The names that earlier versions had.
 #[doc(hidden)]
@@ -27,9 +28,7 @@ pub struct Deadline(BootInstant);
 /// Retries use it as jitter, so that clients that collided do not collide again.
 #[must_use]
 pub fn jitter(span: Duration) -> Duration {
-    let mut byte = [u8::MAX];
-    let _ = getrandom::fill(&mut byte);
-    span * u32::from(byte[0]) / u32::from(u8::MAX)
+    span * u32::from(random_byte()) / u32::from(u8::MAX)
 }
 
 impl BootInstant {
@@ -39,8 +38,7 @@ impl BootInstant {
     /// If the kernel does not have `CLOCK_BOOTTIME`. The Rust standard library does not support such old kernels.
     #[must_use]
     pub fn now() -> Self {
-        let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had CLOCK_BOOTTIME since 2.6.39");
-        Self(now.into())
+        Self(since_boot())
     }
 
     /// Creates the time `span` after boot.

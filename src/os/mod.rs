@@ -6,5 +6,6 @@ pub mod process;
 pub mod signal;
 pub mod stdio;
 pub mod sys;
+mod time_source;
 pub(crate) mod timer;
 pub mod user_file;

@@ -42,6 +42,20 @@ pub trait RecordBackend: Send + Sync {
         change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError>;
 
+    /// Does the same as [`Self::transact`] for the request of a new lease. A crowded server may turn such a caller away.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether the record was changed.
+    fn transact_for_new_lease<T>(
+        &self,
+        key: &Key,
+        me: LevelId,
+        within: Duration,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, StoreError> {
+        self.transact(key, Some(me), Some(within), change)
+    }
+
     /// See [`Store::inspect`].
     ///
     /// # Errors

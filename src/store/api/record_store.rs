@@ -4,8 +4,8 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause,
-    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, Clock, CommandExit, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId, OwnerInfo,
+    Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
 };
 use crate::store::{
     Capabilities, Diagnosis, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError,
@@ -79,7 +79,13 @@ impl<R: RecordBackend> Store for RecordStore<R> {
 
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
         let request = self.adapt(request);
-        self.0.transact(key, Some(request.level), Some(within), |record, clock| record.acquire(clock, &request))
+        let acquire = |record: &mut Record, clock: &dyn Clock| record.acquire(clock, &request);
+        // A request that expects a fence never waits.
+        if request.level == request.lease && request.if_fence.is_none() {
+            self.0.transact_for_new_lease(key, request.level, within, acquire)
+        } else {
+            self.0.transact(key, Some(request.level), Some(within), acquire)
+        }
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {

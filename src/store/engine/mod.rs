@@ -1,6 +1,36 @@
-//! The loops that the backends for servers share.
+//! The loops that the stores on servers share. The engine owns the loops, and a backend makes single calls.
+//!
+//! | trait | what a backend provides |
+//! |---|---|
+//! | [`Remote`] | its name, its errors, its keys, its clock and its diagnosis |
+//! | [`Server`] | a connection, a read of a record, and a write on the condition that the record is unchanged |
+//! | [`Transactions`] | optional: row locks in place of that condition, and what to do after an error |
+//! | [`Waits`] | optional: notifications in place of polling |
+//! | [`Overflow`] | optional: a place for the waiters of a long queue outside of the record |
+//!
+//! A type with these traits is a [`RecordBackend`](super::RecordBackend). `simulation/memory.rs` is the shortest example.
+//! etcd keeps liveness in leases of the server, so it implements [`Operations`] itself, around the same loops.
 
+pub(super) mod backoff;
+mod client;
 pub(super) mod notify;
 pub(super) mod overflow;
+mod plan;
 pub(super) mod precedence;
-pub(super) mod row;
+mod remote;
+mod server;
+mod snapshot;
+mod transact;
+mod wait;
+mod wait_plan;
+
+pub(super) use self::backoff::{Backoff, Pause};
+pub(super) use self::client::Client;
+pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};
+pub(super) use self::plan::Write;
+pub(super) use self::remote::{Operations, Remote};
+pub(super) use self::server::{Read, Server, Swapped};
+pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
+pub(super) use self::transact::{Attempt, Begun, Call, Transactions, repeat};
+pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due};
+pub(super) use self::wait_plan::{WaitPlan, Yields};

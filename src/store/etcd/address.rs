@@ -33,7 +33,7 @@ pub struct Address {
 
 /// The credentials for a cluster.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Credentials {
+pub(in crate::store) struct Credentials {
     pub(super) user: String,
     pub(super) password: Secret,
 }

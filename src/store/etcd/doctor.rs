@@ -10,7 +10,8 @@ use super::wire::answer::{Alarm, Header, Member, Refusal, Status};
 use super::wire::api;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::store::{Diagnosis, Finding, FindingId, StoreError};
+use crate::store::engine::Remote as _;
+use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest one that it was tested with.
 const VERSIONS: ((u32, u32), (u32, u32)) = ((3, 4), (3, 5));
@@ -64,7 +65,7 @@ const CHECKS: [Check; 11] = [
 ];
 
 impl EtcdBackend {
-    pub(super) fn diagnose(&self, _: Duration) -> Result<Diagnosis, StoreError> {
+    pub(super) fn examine_cluster(&self) -> Result<Diagnosis, RequestError> {
         let facts = self.run(|connection, until| self.collect_facts(connection, until))?;
         let mut diagnosis = Diagnosis::default();
         if !self.knows_time() {

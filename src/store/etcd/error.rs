@@ -35,7 +35,7 @@ pub(super) type RequestError = error::RequestError<ServerError>;
 
 /// An error that a member reports.
 #[derive(Debug)]
-pub(super) enum ServerError {
+pub(in crate::store) enum ServerError {
     /// The member refused the request.
     Refused(Refusal),
     /// An HTTP status other than 200, with a body that is not etcd's.

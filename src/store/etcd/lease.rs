@@ -19,6 +19,7 @@ use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{LevelId, LevelState, Record};
+use crate::store::engine::Remote as _;
 
 /// The shortest lease that etcd grants.
 pub(super) const MIN_TTL: Duration = Duration::from_secs(2);

@@ -5,7 +5,6 @@
 //! key.
 
 mod address;
-mod backoff;
 mod clock;
 mod cluster;
 mod doctor;
@@ -27,12 +26,11 @@ mod wire;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as EtcdAddress;
 use self::address::range_end;
-use self::backoff::Backoff;
 use self::clock::ClockCheck;
 use self::cluster::KnownCluster;
 use self::error::{RequestError, ServerError};
@@ -41,10 +39,10 @@ use self::snapshot::{CachedSnapshot, LivenessCache, Snapshot};
 use self::wire::api;
 use self::wire::auth::Login;
 use self::wire::connection::{Connection, Protocol};
+use super::engine::{Call, Client, Operations, Remote, Wait};
 use super::net::credentials::CurrentCredentials;
-use super::net::pool::Pool;
 use super::net::socket::Endpoint;
-use super::{Capabilities, Diagnosis, Inspected, Observer, RecordBackend, Scope, StoreError, StoreUrl, WaitFor, lock};
+use super::{Diagnosis, Inspected, Observer, Scope, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
@@ -54,13 +52,12 @@ const BATCH_SIZE: u32 = 200;
 
 /// Keeps records in etcd.
 pub struct EtcdBackend {
+    client: Client<Connection, ()>,
     address: EtcdAddress,
-    identity: String,
     credentials: CurrentCredentials<Login>,
-    /// The time limit of operations that have none of their own.
-    timeout: Duration,
-    pool: Pool<Connection>,
-    backoff: Backoff,
+    /// How often in a row this process has backed off. A request that took too long is followed by another one, which
+    /// continues with the longer pauses.
+    backoffs: AtomicU32,
     /// The index of the member to try first: the last one that answered.
     preferred: AtomicUsize,
     /// The cluster that has answered.
@@ -91,12 +88,10 @@ impl EtcdBackend {
     #[must_use]
     pub fn new(address: &EtcdAddress, timeout: Duration) -> Self {
         Self {
-            identity: address.identity(),
+            client: Client::new(address.identity(), address.to_string(), false, timeout),
             credentials: CurrentCredentials::new(Login::new(address)),
             address: address.clone(),
-            timeout,
-            pool: Pool::default(),
-            backoff: Backoff::default(),
+            backoffs: AtomicU32::new(0),
             preferred: AtomicUsize::new(0),
             cluster: Mutex::default(),
             liveness_cache: Mutex::default(),
@@ -114,16 +109,6 @@ impl EtcdBackend {
     /// Sets the clock for the tests of the lock rules. With such a clock, a lease only ends by that clock.
     pub fn set_clock(&self, now: Option<Timestamp>) {
         *lock(&self.clock) = now;
-    }
-
-    fn error(&self, failure: RequestError) -> StoreError {
-        // The server may repeat the present password.
-        let credentials = self.credentials.get().access.credentials.clone();
-        failure.into_store_error(&EtcdAddress { credentials, ..self.address.clone() })
-    }
-
-    fn deadline(&self) -> BootInstant {
-        BootInstant::now().after(self.timeout)
     }
 
     /// Connects to a member with the newest credentials.
@@ -186,7 +171,7 @@ impl EtcdBackend {
         let share_of_time =
             |left: usize| BootInstant::now().after(until.left() / u32::try_from(left.max(1)).unwrap_or(u32::MAX));
         let mut failed: Vec<RequestError> = Vec::new();
-        if let Some(mut connection) = self.pool.take(None, 0) {
+        if let Some(mut connection) = self.client.idle.take(None, 0) {
             match work(&mut connection, share_of_time(count)) {
                 Ok(done) => return Ok((connection, done)),
                 Err(failure) => {
@@ -238,9 +223,9 @@ impl EtcdBackend {
     }
 
     /// Prefers other members from now on, if the failure may be the fault of this one.
-    fn avoid(&self, server: &super::net::socket::Endpoint, failure: &RequestError) {
+    fn avoid(&self, server: &Endpoint, failure: &RequestError) {
         if failure.may_be_the_server() {
-            self.pool.retain(|connection| connection.server != *server);
+            self.client.idle.retain(|connection| connection.server != *server);
             if let Some(number) = self.address.hosts.iter().position(|host| host == server) {
                 self.preferred.store(number + 1, Ordering::Relaxed);
             }
@@ -251,14 +236,38 @@ impl EtcdBackend {
     fn run<T>(
         &self,
         work: impl FnMut(&mut Connection, BootInstant) -> Result<T, RequestError>,
-    ) -> Result<T, StoreError> {
-        let (connection, done) = self.with_connection(self.deadline(), work).map_err(|failure| self.error(failure))?;
-        self.pool.keep(connection);
+    ) -> Result<T, RequestError> {
+        let (connection, done) = self.with_connection(self.until(), work)?;
+        self.client.idle.keep(connection);
         Ok(done)
     }
+}
 
-    /// Returns the keys that have a record, or else those that have liveness keys.
-    fn list_keys(&self, records: bool) -> Result<Vec<Key>, StoreError> {
+impl Remote for EtcdBackend {
+    type Reported = ServerError;
+    type Connection = Connection;
+    type Version = ();
+
+    const LEAST_TTL: Duration = lease::MIN_TTL;
+
+    fn client(&self) -> &Client<Connection, ()> {
+        &self.client
+    }
+
+    fn error(&self, failure: RequestError) -> StoreError {
+        // The server may repeat the present password.
+        let credentials = self.credentials.get().access.credentials.clone();
+        failure.into_store_error(&EtcdAddress { credentials, ..self.address.clone() })
+    }
+
+    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+        let StoreUrl::Etcd(address) = url else { return false };
+        self.credentials.replace(Login::new(address));
+        true
+    }
+
+    /// Returns the keys that have a record, or with [`Scope::Live`] those that have liveness keys.
+    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let all = self.address.keys_prefix();
         self.run(|connection, until| {
             let mut keys = BTreeSet::new();
@@ -267,7 +276,7 @@ impl EtcdBackend {
                 let some = connection.request(&api::names_in(&from, &range_end(&all), BATCH_SIZE), until)?;
                 for kv in &some.kvs {
                     match self.address.parse_name(&kv.key()) {
-                        Some((key, is_record)) if is_record == records => drop(keys.insert(key)),
+                        Some((key, is_record)) if is_record == (scope == Scope::All) => drop(keys.insert(key)),
                         Some(_) => {}
                         None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
                     }
@@ -279,51 +288,39 @@ impl EtcdBackend {
             }
         })
     }
+
+    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+        self.run(|connection, until| self.time(connection, until))
+    }
+
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.examine_cluster()
+    }
+
+    fn estimate_time(&self) -> Timestamp {
+        self.clock()
+    }
+
+    fn resolution(&self) -> Duration {
+        clock::PRECISION
+    }
+
+    fn setup_script(&self) -> Option<String> {
+        Some(doctor::script(&self.address))
+    }
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        Ok(Box::new(watch::EtcdObserver::new(self, key)?))
+    }
 }
 
-impl RecordBackend for EtcdBackend {
-    fn identity(&self) -> &str {
-        &self.identity
+impl Operations for EtcdBackend {
+    fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, RequestError> {
+        self.change_record(call, change)
+            .inspect_err(|failure| failure.server().into_iter().for_each(|server| self.avoid(server, failure)))
     }
 
-    fn describe(&self) -> String {
-        self.address.to_string()
-    }
-
-    fn use_credentials(&self, url: &StoreUrl) {
-        if let StoreUrl::Etcd(address) = url {
-            self.credentials.replace(Login::new(address));
-            // The idle connections have the old login.
-            self.pool.clear();
-        }
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: lease::MIN_TTL }
-    }
-
-    fn transact<T>(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        within: Option<Duration>,
-        change: impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<T, StoreError> {
-        let until = BootInstant::now().after(within.unwrap_or(self.timeout));
-        self.change(key, me, until, change).map_err(|failure| {
-            if let Some(server) = failure.server().cloned() {
-                self.avoid(&server, &failure);
-            }
-            self.error(failure)
-        })
-    }
-
-    fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        let all = self.read_all(std::slice::from_ref(key))?;
-        all.into_iter().next().unwrap_or(Ok(None))
-    }
-
-    fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+    fn read_records(&self, keys: &[Key], _: bool) -> Result<Vec<Inspected>, RequestError> {
         let mut all = Vec::with_capacity(keys.len());
         for some in keys.chunks(BATCH_SIZE as usize) {
             let snapshots = self.run(|connection, until| {
@@ -340,37 +337,8 @@ impl RecordBackend for EtcdBackend {
         Ok(all)
     }
 
-    fn now(&self) -> Timestamp {
-        self.clock()
-    }
-
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        self.run(|connection, until| self.time(connection, until))
-    }
-
-    fn clock_grain(&self) -> Duration {
-        clock::PRECISION
-    }
-
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.diagnose(silence)
-    }
-
-    fn set_up_script(&self) -> Option<String> {
-        Some(doctor::script(&self.address))
-    }
-
-    fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {
-        self.list_keys(scope == Scope::All)
-    }
-
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
-        let observer = watch::EtcdObserver::new(self, key).map_err(|failure| self.error(failure))?;
-        Ok(Box::new(observer))
-    }
-
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        self.wait(key, watch, timeout).map_err(|failure| self.error(failure))
+    fn wait(&self, wait: Wait<'_>) -> Result<(), RequestError> {
+        self.await_event(&wait)
     }
 }
 

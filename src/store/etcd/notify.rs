@@ -8,6 +8,7 @@ use super::wire::api::{self, Compare, Operation};
 use super::wire::connection::Connection;
 use crate::message_code::log_info;
 use crate::model::{LevelId, LevelState, Record};
+use crate::store::engine::Remote as _;
 use crate::store::engine::notify::{self, ACT};
 
 /// An operation that notifies another level of a change, or deletes a liveness key that is no longer needed.

@@ -176,7 +176,7 @@ impl EtcdBackend {
                 let watch = self.watch_own_level(connection, key, own.level, deadline)?;
                 Ok((watch, connection.request(&api::first(&name, &format!("{name}\0"), 1), deadline)?))
             })?;
-            self.pool.keep(connection);
+            self.client.idle.keep(connection);
             let end = match entry.kvs.first() {
                 None => End::Moved,
                 Some(entry) => {
@@ -234,7 +234,7 @@ impl EtcdBackend {
                 })?;
             // The watch must be on the member that answers: another one may be frozen.
             let is_same_member = connection.server == *watch.server();
-            self.pool.keep(connection);
+            self.client.idle.keep(connection);
             pause = match is_oldest {
                 Some(_) if !is_same_member => return Ok(End::Unknown),
                 Some(true) => CHECK_INTERVAL,

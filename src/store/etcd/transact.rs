@@ -3,6 +3,7 @@
 //! The record is read, changed, and written if no other client has written it meanwhile. The same transaction creates
 //! and deletes the liveness keys that the change affects. Only the answer to the write tells whether it succeeded.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::address::{liveness_name, min_hold_name, range_end};
@@ -17,10 +18,19 @@ use super::{events, offer};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::engine::precedence;
+use crate::store::engine::{Attempt, Backoff, Call, Pause, Remote as _, precedence, repeat};
 
 /// The number of operations in a transaction. etcd's own limit is 128.
 const MAX_OPERATIONS: usize = 100;
+
+/// The limits of the first pause after a lost swap, which is as long as the write took.
+const FIRST_PAUSE: std::ops::RangeInclusive<Duration> = Duration::from_millis(2)..=Duration::from_millis(50);
+
+/// The longest pause after many lost swaps.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+
+/// After a longer pause than this, a client that asks for a key checks whether it still wants it.
+const MAX_QUIET_PAUSE: Duration = Duration::from_millis(300);
 
 /// The state of the caller's own level after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,13 +73,12 @@ impl WriteOutcome {
 
 impl EtcdBackend {
     /// Changes the record of a key on behalf of `me`, and returns the answer of `change`.
-    pub(super) fn change<T>(
+    pub(super) fn change_record<T>(
         &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
+        mut call: Call<'_>,
         mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, RequestError> {
+        let Call { key, me, until, .. } = call;
         // A caller that releases a key right after its grant need not read it again, nor one that was offered a free key. If
         // the record has changed since, the write fails, and the record is read then.
         let mut cached = me.and_then(|me| self.cached_snapshot(me)).filter(|snapshot| {
@@ -79,95 +88,112 @@ impl EtcdBackend {
             matches!(standing, Some(LevelState::Gone))
                 || is_free && matches!(standing, Some(LevelState::Holding { .. }))
         });
-        let mut is_cached = cached.is_some();
-        let (mut connection, mut snapshot) = self.with_connection(until, |connection, until| match cached.take() {
+        let is_cached = cached.is_some();
+        let (connection, snapshot) = self.with_connection(until, |connection, until| match cached.take() {
             Some(snapshot) => Ok(snapshot),
             None => self.read_snapshot(connection, key, me, until),
         })?;
-        let server = connection.server.clone();
-        let mut writer = RecordWriter { backend: self, key, me, until, spare_lease: None, may_arrive_late: false };
-        let mut attempts = 0_u32;
-        loop {
-            let (record, answer) = apply(&snapshot, me, &mut change);
-            let Some(mut record) = record else {
-                self.pool.keep(connection);
-                return Ok(answer);
-            };
-            if let Some(me) = me {
-                offer::accept(&snapshot.current, &mut record, me);
-                let has_joined = self.join_if_crowded(&mut connection, me, &snapshot, &record, attempts > 0, until);
-                if has_joined.map_err(|failure| failure.at_server(&server).unchanged())? {
-                    self.backoff.reset();
-                    self.pool.keep(connection);
-                    return Ok(answer);
-                }
-            }
-            // A grant without an answer may still take effect unless its lease is revoked.
-            let has_revoked = writer.revoke_unconfirmed(&mut connection, &record);
-            let mut reread = None;
-            let mut took = Duration::ZERO;
-            if !has_revoked.map_err(|failure| failure.at_server(&server).unchanged())? {
-                let sent = BootInstant::now();
-                let written = writer.write(&mut connection, &snapshot, &record);
-                took = BootInstant::now().since(sent);
-                if written.as_ref().is_err_and(is_full) {
-                    // A full database accepts no new record, but leases can still be revoked. So others see that the
-                    // level is gone.
-                    writer.revoke_lease(&mut connection, &snapshot, &record);
-                }
-                let written = if attempts == 0 { written } else { written.map_err(RequestError::after_lost_writes) };
-                match written.map_err(|failure| failure.at_server(&server))? {
-                    WriteOutcome::Written(_) | WriteOutcome::Unchanged => {
-                        self.backoff.reset();
-                        writer.revoke_lease(&mut connection, &snapshot, &record);
-                        if let Some(me) = me.filter(|_| self.may_refill(me, &snapshot.current, &record))
-                            && let Err(failure) = self.refill(&mut connection, key, me, until)
-                        {
-                            // The oldest waiter moves itself.
-                            log_info!(NotNotified, "'{key}': no waiter has moved up: {}", self.error(failure));
-                            return Ok(answer);
-                        }
-                        self.pool.keep(connection);
-                        return Ok(answer);
-                    }
-                    // A waiter without a liveness key is not in the queue, whatever the record says. To delete that key
-                    // takes no swap.
-                    WriteOutcome::Conflict(_)
-                        if !is_cached && writer.leave_queue(&mut connection, &snapshot, &record)? =>
-                    {
-                        writer.revoke_lease(&mut connection, &snapshot, &record);
-                        self.pool.keep(connection);
-                        return Ok(answer);
-                    }
-                    WriteOutcome::Conflict(read) => {
-                        // Without such a read, the write failed because its lease has ended.
-                        writer.spare_lease = writer.spare_lease.filter(|_| read.is_some());
-                        reread = read;
-                    }
-                }
-            }
-            is_cached = false;
-            attempts += 1;
-            if until.left().is_zero() {
-                return Err(RequestError::Contended.at_server(&server).unchanged());
-            }
-            let pause = precedence::pause(me, &snapshot.current, took, attempts);
-            if let Some(pause) = pause {
-                std::thread::sleep(pause.min(until.left()));
-            } else {
-                // A client that has given up must not join the queue after that.
-                let may_have_given_up = self.backoff.sleep(took, until);
-                if may_have_given_up && me.is_some_and(|me| record.standing(me) != LevelState::Gone) {
-                    return Err(RequestError::Contended.at_server(&server).unchanged());
-                }
-            }
-            reread = reread.filter(|_| pause.is_some_and(|pause| pause.is_zero()));
-            let again = match reread {
-                Some((read_at, range)) => self.snapshot_from(&mut connection, key, range, me, read_at, until),
-                None => self.read_snapshot(&mut connection, key, me, until),
-            };
-            snapshot = again.map_err(|failure| failure.after_lost_writes().at_server(&server).unchanged())?;
+        let writer = RecordWriter { backend: self, key, me, until, spare_lease: None, may_arrive_late: false };
+        let mut swaps = Swaps { writer, connection, snapshot, is_cached, reread: None, is_usable: true };
+        call.backoffs = self.backoffs.load(Ordering::Relaxed);
+        let result = repeat(&mut call, |call| {
+            let attempt = swaps.attempt(call, &mut change);
+            attempt.map_err(|failure| if call.lost_races > 0 { failure.after_lost_writes() } else { failure })
+        });
+        self.backoffs.store(if result.is_ok() { 0 } else { call.backoffs }, Ordering::Relaxed);
+        let result = result.map_err(|failure| failure.at_server(&swaps.connection.server))?;
+        if swaps.is_usable {
+            self.client.idle.keep(swaps.connection);
         }
+        Ok(result)
+    }
+}
+
+/// The attempts to write one change, on one connection.
+struct Swaps<'a> {
+    writer: RecordWriter<'a>,
+    connection: Connection,
+    snapshot: Snapshot,
+    /// Whether the snapshot is one that this process had from earlier.
+    is_cached: bool,
+    /// What the last swap has read in place of its write, and the instant before that, if it is still fresh.
+    reread: Option<(BootInstant, Range)>,
+    /// Whether no answer is pending on the connection.
+    is_usable: bool,
+}
+
+impl Swaps<'_> {
+    fn attempt<T>(
+        &mut self,
+        call: &Call<'_>,
+        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<Attempt<T>, RequestError> {
+        let Self { writer, connection, snapshot, .. } = self;
+        let Call { key, me, until, lost_races, .. } = *call;
+        let backend = writer.backend;
+        if lost_races > 0 {
+            let again = match self.reread.take() {
+                Some((read_at, range)) => backend.snapshot_from(connection, key, range, me, read_at, until),
+                None => backend.read_snapshot(connection, key, me, until),
+            };
+            (*snapshot, self.is_cached) = (again.map_err(RequestError::unchanged)?, false);
+        }
+        let (record, answer) = apply(snapshot, me, change);
+        let Some(mut record) = record else { return Ok(Attempt::Done(answer)) };
+        if let Some(me) = me {
+            offer::accept(&snapshot.current, &mut record, me);
+            if backend
+                .join_if_crowded(connection, me, snapshot, &record, lost_races > 0, until)
+                .map_err(RequestError::unchanged)?
+            {
+                return Ok(Attempt::Done(answer));
+            }
+        }
+        // A grant without an answer may still take effect unless its lease is revoked.
+        if writer.revoke_unconfirmed(connection, &record).map_err(RequestError::unchanged)? {
+            return Ok(Attempt::Lost(pause(call, &snapshot.current, &record, Duration::ZERO)));
+        }
+        let sent = BootInstant::now();
+        let written = writer.write(connection, snapshot, &record);
+        let took = BootInstant::now().since(sent);
+        if written.as_ref().is_err_and(is_full) {
+            // A full database accepts no new record, but leases can still be revoked. So others see that the level is gone.
+            writer.revoke_lease(connection, snapshot, &record);
+        }
+        let WriteOutcome::Conflict(read) = written? else {
+            writer.revoke_lease(connection, snapshot, &record);
+            if let Some(me) = me.filter(|_| backend.may_refill(me, &snapshot.current, &record))
+                && let Err(failure) = backend.refill(connection, key, me, until)
+            {
+                // The oldest waiter moves itself.
+                log_info!(NotNotified, "'{key}': no waiter has moved up: {}", backend.error(failure));
+                self.is_usable = false;
+            }
+            return Ok(Attempt::Done(answer));
+        };
+        // A waiter without a liveness key is not in the queue, whatever the record says. To delete that key takes no swap.
+        if !self.is_cached && writer.leave_queue(connection, snapshot, &record)? {
+            writer.revoke_lease(connection, snapshot, &record);
+            return Ok(Attempt::Done(answer));
+        }
+        // Without such a read, the write failed because its lease has ended.
+        writer.spare_lease = writer.spare_lease.filter(|_| read.is_some());
+        let pause = pause(call, &snapshot.current, &record, took);
+        self.reread = read.filter(|_| matches!(pause, Pause::Exactly(Duration::ZERO)));
+        Ok(Attempt::Lost(pause))
+    }
+}
+
+/// Returns the pause after a change from `before` to `after` was lost, whose write `took` this long.
+fn pause(call: &Call<'_>, before: &Record, after: &Record, took: Duration) -> Pause {
+    let backoff = Backoff { first: took.clamp(*FIRST_PAUSE.start(), *FIRST_PAUSE.end()), longest: MAX_PAUSE };
+    match precedence::pause(call.me, before, took, call.lost_races + 1) {
+        Some(pause) => Pause::Exactly(pause),
+        // A client that has given up must not join the queue after that.
+        None if call.me.is_some_and(|me| after.standing(me) != LevelState::Gone) => {
+            Pause::BackoffUpTo(backoff, MAX_QUIET_PAUSE)
+        }
+        None => Pause::Backoff(backoff),
     }
 }
 

@@ -26,7 +26,7 @@ impl Address {
     /// # Errors
     /// Returns what is wrong with the URL, without any part that may be a password.
     pub fn parse(text: &str, here: &Path) -> Result<Self, String> {
-        let mut location = Location::read(text, "etcd://HOST", (&PARAMETERS, &PATHS), here)?;
+        let mut location = Location::read(text, "etcd://HOST", &PARAMETERS, &PATHS, here)?;
         let credentials = match location.login.map(|login| login.split_once(':')) {
             None => None,
             Some(Some((user, password))) if !user.is_empty() => {

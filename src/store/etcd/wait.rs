@@ -14,10 +14,11 @@ use super::wire::answer::{Event, WatchMessage};
 use super::wire::api;
 use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
-use crate::model::{Key, LevelId, LevelState, WAITER_TTL};
+use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::store::WaitFor;
-use crate::store::engine::notify::{ACT, LOOK, WATCHERS, Yields, limits, plan};
+use crate::store::engine::notify::{ACT, LOOK, WATCHERS};
 use crate::store::engine::precedence::PATIENCE;
+use crate::store::engine::{Sleeper, Wait, WaitPlan, Woken, Yields, sleep_until_due};
 
 /// How often a waiter without events reads the record. An event may get lost between the member and the client.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -58,14 +59,6 @@ enum WakeUp {
     Ended,
 }
 
-/// What the caller waits for, and until when.
-#[derive(Clone, Copy)]
-struct Wait<'a> {
-    key: &'a Key,
-    watch: &'a WaitFor,
-    until: Option<BootInstant>,
-}
-
 /// A watch on the levels that concern the caller.
 struct WatchStream {
     connection: WatchConnection,
@@ -74,51 +67,89 @@ struct WatchStream {
     since: BootInstant,
 }
 
+/// The state of one wait.
+struct Waiting<'a> {
+    backend: &'a EtcdBackend,
+    wait: &'a Wait<'a>,
+    /// The connection of the last read, until the sleep begins.
+    connection: Option<Connection>,
+    stream: Option<WatchStream>,
+    /// The snapshot to use in place of the first read.
+    known: Option<Snapshot>,
+    is_at_head: bool,
+    own_key: Option<LivenessKey>,
+}
+
+impl Sleeper for Waiting<'_> {
+    type Snapshot = Snapshot;
+    type Error = RequestError;
+
+    const PATIENCE: Duration = PATIENCE;
+
+    fn view(snapshot: &Snapshot) -> (&Record, Timestamp) {
+        (&snapshot.current, snapshot.now)
+    }
+
+    fn read(&mut self) -> Result<Option<Snapshot>, RequestError> {
+        let (backend, Wait { key, watch, .. }) = (self.backend, *self.wait);
+        let me = if let WaitFor::Turn(me) | WaitFor::Hold(me) = watch { Some(*me) } else { None };
+        let (connection, snapshot) = backend.with_connection(self.wait.deadline(), |connection, deadline| {
+            if let Some(snapshot) = self.known.take() {
+                return Ok(snapshot);
+            }
+            // The renewal comes first: reads by hundreds of waiters may take longer than a sign of life lasts.
+            if let (WaitFor::Turn(me), Some(liveness_key)) = (watch, self.own_key) {
+                backend.renew_waiter(connection, *me, liveness_key, deadline)?;
+            }
+            // A watch that is opened before the read misses nothing, so no second read is needed.
+            if self.is_at_head && self.stream.as_ref().is_none_or(|stream| !stream.others) {
+                self.stream = Some(backend.open_watch(connection, key, watch, true, deadline)?);
+            }
+            backend.read_snapshot(connection, key, me, deadline)
+        })?;
+        self.own_key = me.and_then(|me| snapshot.liveness.get(&liveness_name(me)).copied());
+        self.connection = Some(connection);
+        Ok(Some(snapshot))
+    }
+
+    fn renew(&mut self, _: &Snapshot, me: LevelId, _: Timestamp) -> Result<bool, RequestError> {
+        let Some((connection, liveness_key)) = self.connection.as_mut().zip(self.own_key) else { return Ok(false) };
+        let renewed = self.backend.keep_alive(connection, me, liveness_key, self.wait.deadline());
+        renewed.map_err(|failure| failure.at_server(&connection.server))
+    }
+
+    /// Returns whether the key was offered to a waiter. All others then watch that offer: the first ones may be frozen.
+    fn must_watch(&mut self, snapshot: &Snapshot) -> bool {
+        snapshot.current.queue.iter().any(|waiter| waiter.offered_at.is_some())
+    }
+
+    fn sleep(&mut self, snapshot: &Snapshot, plan: &WaitPlan, wake: BootInstant) -> Result<Woken, RequestError> {
+        let Some(connection) = self.connection.take() else { return Ok(Woken::Read) };
+        let (server, wake) = (connection.server.clone(), wake.min(BootInstant::now().after(POLL_INTERVAL)));
+        let slept = self.backend.sleep(connection, &mut self.stream, self.wait, snapshot, plan, wake);
+        let wake_up = slept.map_err(|failure| failure.at_server(&server))?;
+        self.is_at_head = wake_up == WakeUp::AtHead && matches!(self.wait.watch, WaitFor::Turn(_));
+        Ok(if wake_up == WakeUp::Act { Woken::Act } else { Woken::Read })
+    }
+}
+
 impl EtcdBackend {
-    /// Waits until the condition of `watch` may have changed, but not longer than `timeout`.
-    pub(super) fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), RequestError> {
-        let (until, limit) = limits(watch, timeout, self.timeout);
-        let me = match watch {
-            WaitFor::Turn(me) | WaitFor::Hold(me) => Some(*me),
-            WaitFor::Ends(_) => None,
-        };
-        self.has_waited.fetch_or(matches!(watch, WaitFor::Turn(_)), Ordering::Relaxed);
-        if let WaitFor::Turn(me) = watch
-            && let Some(own) = self.own_entry(*me)
-            && self.wait_in_overflow(key, own, until, limit)?
-        {
-            return Ok(());
-        }
-        let mut stream: Option<WatchStream> = None;
-        let mut queued_snapshot = self.snapshot_in_queue(watch);
-        let mut is_at_head = false;
-        let mut own_key: Option<LivenessKey> = None;
-        loop {
-            let deadline = BootInstant::now().after(limit);
-            let (connection, snapshot) = match queued_snapshot.take() {
-                Some(snapshot) => {
-                    self.with_connection(deadline, |_, _| Ok(())).map(|(connection, ())| (connection, snapshot))?
-                }
-                None => self.with_connection(deadline, |connection, deadline| {
-                    // The renewal comes first: reads by hundreds of waiters may take longer than a sign of life lasts.
-                    if let (WaitFor::Turn(me), Some(liveness_key)) = (watch, own_key) {
-                        self.renew_waiter(connection, *me, liveness_key, deadline)?;
-                    }
-                    // A watch that is opened before the read misses nothing, so no second read is needed.
-                    if is_at_head && stream.as_ref().is_none_or(|stream| !stream.others) {
-                        stream = Some(self.open_watch(connection, key, watch, true, deadline)?);
-                    }
-                    self.read_snapshot(connection, key, me, deadline)
-                })?,
-            };
-            own_key = me.and_then(|me| snapshot.liveness.get(&liveness_name(me)).copied());
-            let server = connection.server.clone();
-            let result = self.sleep(connection, &mut stream, Wait { key, watch, until }, &snapshot, deadline);
-            match result.map_err(|failure| failure.at_server(&server))? {
-                WakeUp::Act => return Ok(()),
-                wake_up => is_at_head = wake_up == WakeUp::AtHead && matches!(watch, WaitFor::Turn(_)),
+    /// Waits until the caller has to act, or until its time is over.
+    pub(super) fn await_event(&self, wait: &Wait<'_>) -> Result<(), RequestError> {
+        if let WaitFor::Turn(me) = wait.watch {
+            self.has_waited.store(true, Ordering::Relaxed);
+            if let Some(own) = self.own_entry(*me)
+                && self.wait_in_overflow(wait.key, own, wait.until, wait.limit)?
+            {
+                return Ok(());
             }
         }
+        let known = self.snapshot_in_queue(wait.watch);
+        let mut waiting =
+            Waiting { backend: self, wait, connection: None, stream: None, known, is_at_head: false, own_key: None };
+        sleep_until_due(&mut waiting, wait)?;
+        waiting.connection.into_iter().for_each(|connection| self.client.idle.keep(connection));
+        Ok(())
     }
 
     /// Returns the snapshot from the moment when the caller joined the queue.
@@ -134,35 +165,14 @@ impl EtcdBackend {
     /// Sleeps until it is time to read the record again, or to act.
     fn sleep(
         &self,
-        mut connection: Connection,
+        connection: Connection,
         stream: &mut Option<WatchStream>,
-        wait: Wait<'_>,
+        wait: &Wait<'_>,
         snapshot: &Snapshot,
-        deadline: BootInstant,
+        plan: &WaitPlan,
+        mut wake: BootInstant,
     ) -> Result<WakeUp, RequestError> {
-        let Wait { key, watch, until } = wait;
-        let read_at = BootInstant::now();
-        let now = snapshot.now;
-        let plan = plan(&snapshot.current, now, watch, PATIENCE);
-        let Some(mut plan) = plan.filter(|_| until.is_none_or(|until| !until.left().is_zero())) else {
-            self.pool.keep(connection);
-            return Ok(WakeUp::Act);
-        };
-        if let Some(me) = plan.due(watch, now) {
-            let liveness_key = snapshot.liveness.get(&liveness_name(me)).copied();
-            let is_renewed = liveness_key
-                .map(|liveness_key| self.keep_alive(&mut connection, me, liveness_key, deadline))
-                .transpose()?;
-            if is_renewed != Some(true) {
-                self.pool.keep(connection);
-                return Ok(WakeUp::Act);
-            }
-            plan.signed = Some(now.after(WAITER_TTL));
-        }
-        // The head of the queue handles what is overdue. If the key was offered to a waiter, all others watch that
-        // offer, too: the waiters at the head may be frozen.
-        let is_offered = snapshot.current.queue.iter().any(|waiter| waiter.offered_at.is_some());
-        let mut wake = plan.wake((now, read_at), plan.watches || is_offered, Some(POLL_INTERVAL), until);
+        let (Wait { key, watch, .. }, deadline) = (*wait, wait.deadline());
         let others = plan.watches && !matches!(watch, WaitFor::Hold(_));
         // The watch must be on the member that answers requests. A member that is cut off from the cluster sends no
         // events.
@@ -173,7 +183,7 @@ impl EtcdBackend {
             *stream = Some(self.open_watch(&connection, key, watch, others, deadline)?);
         }
         // Meanwhile, another thread may use it to release the key.
-        self.pool.keep(connection);
+        self.client.idle.keep(connection);
         let Some(open_stream) = stream else { return Ok(WakeUp::Nothing) };
         let is_next = matches!(watch, WaitFor::Turn(me) if snapshot.current.standing(*me) == LevelState::Waiting(0));
         let mut is_at_head = false;

@@ -11,6 +11,7 @@ use super::wire::api::{self, Request};
 use super::wire::connection::{Connection, WatchConnection};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long a member may send nothing before it is asked whether it is alive.
@@ -35,7 +36,7 @@ impl EtcdObserver {
             Some(key) => (address.record_name(key), None),
             None => (address.keys_prefix(), Some(range_end(&address.keys_prefix()))),
         };
-        let until = backend.deadline();
+        let until = backend.until();
         let (probe, now) =
             backend.with_connection(until, |connection, until| connection.request(&cheap_request(address), until))?;
         let connection = backend.open(&probe.server, until)?;

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
-use super::wire::connection::{Connection, QueryResult};
+use super::read::cell;
+use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, LevelId, Record};
-use crate::store::engine::overflow::Access;
-use crate::store::engine::row::requests_key;
+use crate::store::engine::{Begun, Call, Server as _};
 
-/// How long a newcomer waits for the row of a key before it looks again whether there is an overflow queue.
+/// How long a newcomer waits for the row of a key before it checks again whether there is an overflow queue.
 const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// So many sessions of dlock are never many, however small the limit of the server is.
@@ -37,7 +36,7 @@ impl MysqlBackend {
     /// Returns whether half of the connections are in use, and many of these by dlock.
     ///
     /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
-    pub(super) fn has_many_holders(&self, until: BootInstant) -> Result<bool, RequestError> {
+    pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
         let Usage { is_half, mine, waiting, most, .. } = self.current_usage(until)?;
         let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
         if !is_half || !are_many(mine) {
@@ -51,52 +50,36 @@ impl MysqlBackend {
 
     /// Returns how many connections are in use, as an idle connection or a new one finds out.
     fn current_usage(&self, until: BootInstant) -> Result<Usage, RequestError> {
-        let look = |mut connection: Connection| {
-            let usage = usage(&mut connection, until)?;
-            self.idle.keep(connection);
-            Ok(usage)
-        };
-        self.idle.with(None, 0, || self.open(until), look)
+        self.with_connection(until, |connection| usage(connection, until))
     }
 
-    /// Locks the row of a key for `change`, and reads its record.
+    /// Locks the row of a key for a newcomer that has found it busy this often before.
     ///
     /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
     /// does not get the row at once leaves if too few connections are left. Holders and waiters stay.
-    pub(super) fn lock_row_unless_crowded<T>(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<Access<(Connection, Vec<QueryResult>), T>, RequestError> {
-        let is_newcomer =
-            !self.was_served.load(Ordering::Relaxed) && me.is_some_and(|me| requests_key(key, me, change));
-        let Some(me) = me.filter(|_| is_newcomer) else {
-            return self.lock_row(key, Some(until.left()), until).map(Access::Row);
-        };
-        let mut patience = None;
-        loop {
-            match self.lock_row(key, patience, until) {
-                Err(failure) if failure.is_locked_out() && !until.left().is_zero() => {
-                    if patience.is_none() && self.current_usage(until)?.is_crowded {
-                        self.idle.clear();
-                        return Err(RequestError::Server(ServerError::Crowded).unchanged());
-                    }
-                    if let Some(result) = self.join_overflow(key, me, until, change)? {
-                        return Ok(Access::Queued(result));
-                    }
-                    patience = Some(NEWCOMER_PATIENCE);
-                }
-                locked => return locked.map(Access::Row),
-            }
+    pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
+        let Call { key, until, .. } = *call;
+        match self.lock_row(call, (busy > 0).then_some(NEWCOMER_PATIENCE)) {
+            Err(failure) if failure.is_locked_out() && !until.left().is_zero() => {}
+            locked => return locked,
         }
+        if busy == 0 && self.current_usage(until)?.is_crowded {
+            self.client.make_room();
+            return Err(RequestError::Server(ServerError::Crowded));
+        }
+        self.with_connection(until, |connection| {
+            let [liveness, record] = self.statements.read(key);
+            let results = connection.execute(&["SELECT CONNECTION_ID()".into(), liveness, record], until)?;
+            let session = results.first().and_then(|result| result.number(0));
+            self.is_shared.store(!connection.is_session(session), Ordering::Relaxed);
+            self.parse_read(key, results.get(1..).unwrap_or_default()).map(Begun::Busy)
+        })
     }
 
     /// Returns an error if too few connections are left for another waiter.
     pub(super) fn check_room(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
         if usage(connection, until)?.is_crowded {
-            return Err(RequestError::Server(ServerError::Crowded).unchanged());
+            return Err(RequestError::Server(ServerError::Crowded));
         }
         Ok(())
     }
@@ -118,13 +101,13 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
     let number = |column: usize| limits.number(column).unwrap_or_default();
     let (limit, user_limit) = (number(0), number(1));
     let all = all.number(1).unwrap_or_default();
-    let cell = |row: &[Option<String>], column: usize| row.get(column).cloned().flatten().unwrap_or_default();
-    let me = sessions.rows.iter().find(|row| Some(cell(row, 0)) == limits.value(2).map(str::to_owned));
-    // Who may see the sessions of other users sees them here.
+    let me = sessions.rows.iter().find(|row| cell(row, 0) == limits.value(2));
+    // A user with the right sees the sessions of other users here, too.
     let user = me.map(|row| cell(row, 1));
     let own: Vec<_> = sessions.rows.iter().filter(|row| Some(cell(row, 1)) == user).collect();
     // Other programs may use the same login.
-    let waiting = own.iter().filter(|row| cell(row, 7).contains("GET_LOCK('dlock_")).count() as u64;
+    let waiting =
+        own.iter().filter(|row| cell(row, 7).is_some_and(|text| text.contains("GET_LOCK('dlock_"))).count() as u64;
     let mine = own.len() as u64;
     // A user may have a limit of its own.
     let is_used = |share: u64, of: u64| all * of >= limit * share || user_limit > 0 && mine * of >= user_limit * share;

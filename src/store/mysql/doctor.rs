@@ -10,6 +10,7 @@ use super::schema::literal;
 use super::wire::auth;
 use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
+use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding, FindingId};
 
@@ -67,12 +68,12 @@ const CHECKS: [Check; 10] = [
 ];
 
 impl MysqlBackend {
-    pub(super) fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.idle.take(None, 0).map_or_else(|| self.open(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&connection.server))?;
         if connection.roll_back(until) {
-            self.idle.keep(connection);
+            self.client.idle.keep(connection);
         }
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);
@@ -135,7 +136,7 @@ impl MysqlBackend {
             format!("DELETE FROM {liveness} WHERE FALSE"),
         ];
         match connection.execute(&tests, until) {
-            Err(failure) if failure.is_missing_table() => {
+            Err(failure) if failure.is_missing_store() => {
                 // The server checks the right first. No table of dlock has the second name, so this creates nothing.
                 let create = format!("CREATE TABLE {records} LIKE `{}_life_life`", table.prefix().replace('.', "`.`"));
                 let may_not_create = connection.execute(&[create], until).is_err_and(|failure| failure.is_denied());

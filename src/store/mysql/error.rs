@@ -13,7 +13,7 @@ pub(super) type RequestError = error::RequestError<ServerError>;
 
 /// An error that a server reports, or a reason why it is unsuitable.
 #[derive(Debug)]
-pub(super) enum ServerError {
+pub(in crate::store) enum ServerError {
     /// An error message of the server.
     Refused(SqlError),
     /// The server is read-only.
@@ -26,7 +26,7 @@ pub(super) enum ServerError {
 
 /// An error message of a server.
 #[derive(Clone, Debug)]
-pub(super) struct SqlError {
+pub(in crate::store) struct SqlError {
     pub(super) code: u16,
     pub(super) message: String,
     /// Whether the server was to commit a transaction.
@@ -34,10 +34,10 @@ pub(super) struct SqlError {
 }
 
 /// A transaction collided with another one and can be tried again at once: duplicate key, deadlock, the row has changed
-/// since it was read (MariaDB), a conflict in a cluster, and a deadlock at the gate.
+/// since it was read (MariaDB), a conflict in a cluster, and a deadlock at the turnstile.
 const COLLISIONS: [u16; 5] = [1062, 1213, 1020, 3101, 3058];
 
-/// The row stayed locked: the usual wait is over, the statement was not to wait, or others are at the gate; see
+/// The row stayed locked: the usual wait is over, the statement was not to wait, or others are at the turnstile; see
 /// [`super::schema::Statements::lock`].
 const LOCKED_OUT: [u16; 3] = [1205, 3572, 1690];
 
@@ -113,11 +113,6 @@ impl RequestError {
         INTERRUPTED.contains(&self.code())
     }
 
-    /// Returns whether a table does not exist.
-    pub(super) fn is_missing_table(&self) -> bool {
-        self.code() == 1146
-    }
-
     /// Returns whether the server does not know a system variable.
     pub(super) fn is_unknown_variable(&self) -> bool {
         self.code() == 1193
@@ -176,6 +171,11 @@ impl ClassifyError for ServerError {
 
     fn is_farewell(&self) -> bool {
         matches!(self, Self::Refused(error) if FAREWELLS.contains(&error.code))
+    }
+
+    fn is_missing_store(&self) -> bool {
+        // ER_NO_SUCH_TABLE
+        matches!(self, Self::Refused(error) if error.code == 1146)
     }
 
     fn is_definite(&self) -> bool {

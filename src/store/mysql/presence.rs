@@ -19,18 +19,19 @@ use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
 use crate::store::WaitFor;
+use crate::store::engine::{Remote as _, Wait};
 
 /// MySQL waits for whole seconds, which it rounds. It does not wait at all for less than this.
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(500);
 
 impl MysqlBackend {
-    /// Returns whether the server can wake the clients of this process. If not, they look at the record from time to time.
+    /// Returns whether the server can wake the clients of this process. If not, they read the record from time to time.
     pub(super) fn has_presence(&self) -> bool {
         !self.lacks_named_locks.load(Ordering::Relaxed) && !self.is_shared.load(Ordering::Relaxed)
     }
 
     /// Returns the name of the server's lock for which the clients that change a key queue, if it has such locks.
-    pub(super) fn gate(&self, key: &Key) -> Option<String> {
+    pub(super) fn turnstile(&self, key: &Key) -> Option<String> {
         (!self.lacks_named_locks.load(Ordering::Relaxed)).then(|| self.hashed_name(key.as_str()))
     }
 
@@ -89,20 +90,21 @@ impl MysqlBackend {
     pub(super) fn await_absence(
         &self,
         connection: &mut Connection,
-        (watch, level): (&WaitFor, LevelId),
-        (span, limit): (Duration, Duration),
+        wait: &Wait<'_>,
+        level: LevelId,
+        span: Duration,
         then: &[String],
     ) -> Result<(bool, Vec<QueryResult>), RequestError> {
         let (name, seconds) = (self.presence(level), span.as_secs_f64());
         // A waiter may have lost its own presence with an earlier session.
-        let own = if let WaitFor::Turn(me) = watch { Some(self.appear(*me)) } else { None };
+        let own = if let WaitFor::Turn(me) = wait.watch { Some(self.appear(*me)) } else { None };
         let asks = format!("SELECT GET_LOCK('{name}', {seconds:.3}) <=> 1 AND RELEASE_LOCK('{name}')");
         let statements: Vec<String> = own.into_iter().chain([asks]).chain(then.iter().cloned()).collect();
-        match connection.execute(&statements, BootInstant::now().after(span).after(limit)) {
+        match connection.execute(&statements, wait.deadline().after(span)) {
             // Two clients have a key each and wait for that of the other, or the chain of waits is too long. Or the server
             // limits the time of a statement.
             Err(failure) if failure.is_collision() || failure.is_interrupted() => {
-                Ok((failure.is_collision(), connection.execute(then, BootInstant::now().after(limit))?))
+                Ok((failure.is_collision(), connection.execute(then, wait.deadline())?))
             }
             results => {
                 let mut results = results?;
@@ -124,7 +126,7 @@ pub(super) fn evicted(before: &Record, after: &Record, me: Option<LevelId>) -> V
     levels.filter(|level| Some(*level) != me && is_evicted(level)).collect()
 }
 
-/// Returns the levels whose end concerns a client, the best one first. Returns none if it has to look by itself.
+/// Returns the levels whose end concerns a client, the best one first. Returns none if it has to poll.
 pub(super) fn awaited(record: &Record, watch: &WaitFor) -> Vec<LevelId> {
     let first_level = |holder: &Holder| Some(holder.levels.first()?.id);
     match watch {

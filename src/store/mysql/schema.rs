@@ -6,8 +6,9 @@
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
-use crate::store::engine::overflow::{self, BATCH_SIZE};
+use crate::store::engine::overflow::BATCH_SIZE;
 use crate::store::net::into_text;
+use crate::store::sql::rows::overflow_name;
 use crate::store::sql::table::Table;
 
 /// The server's clock in microseconds since the Unix epoch, when a statement begins. No time zone has an effect on it.
@@ -26,9 +27,9 @@ pub(super) const MAX_ENTRY: usize = 2200;
 /// Restores the usual time limit after a transaction.
 pub(super) const USUAL_TIMEOUT: &str = "SET SESSION wait_timeout = DEFAULT";
 
-/// Returns the statement that lets the next client at a gate pass; see [`Statements::lock`].
-pub(super) fn open_gate(gate: &str) -> String {
-    format!("DO RELEASE_LOCK('{gate}')")
+/// Returns the statement that lets the next client at a turnstile pass; see [`Statements::lock`].
+pub(super) fn leave_turnstile(turnstile: &str) -> String {
+    format!("DO RELEASE_LOCK('{turnstile}')")
 }
 
 /// Returns a text as a literal.
@@ -52,16 +53,17 @@ impl Statements {
     /// for so many seconds.
     ///
     /// Hundreds of clients that ask for the same row would keep all processors of the server busy. So they first queue for a
-    /// lock of the server with the name `gate`, which costs it nothing. A client that does not get it must not go on, so its
+    /// lock of the server with the name `turnstile`, which costs it nothing. A client that does not get it must not go on, so its
     /// statement fails: the number is too large. Only the row decides who changes the record.
     ///
     /// The clock and the liveness are read after the row is locked.
-    pub(super) fn lock(&self, key: &Key, gate: Option<&str>, patience: Option<u64>) -> Vec<String> {
+    pub(super) fn lock(&self, key: &Key, turnstile: Option<&str>, patience: Option<u64>) -> Vec<String> {
         let (seconds, wait) = patience.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
         let limits =
             format!("SET SESSION wait_timeout = {IDLE_SECONDS}, innodb_lock_wait_timeout = {}", seconds.max(1));
-        let pass =
-            gate.map(|gate| format!("SELECT 9223372036854775807 + IF(GET_LOCK('{gate}', {seconds}) <=> 1, 0, 1)"));
+        let pass = turnstile.map(|turnstile| {
+            format!("SELECT 9223372036854775807 + IF(GET_LOCK('{turnstile}', {seconds}) <=> 1, 0, 1)")
+        });
         // A proxy may have chosen a session with other settings.
         let begin = ["SET TRANSACTION ISOLATION LEVEL READ COMMITTED".into(), "START TRANSACTION READ WRITE".into()];
         [limits]
@@ -159,12 +161,12 @@ impl Statements {
     /// Reads the entries of an overflow queue.
     pub(super) fn overflow(&self, key: &Key) -> String {
         let Self { liveness, .. } = self;
-        format!("SELECT lease, until FROM {liveness} WHERE name = {}", literal(&overflow::name(key)))
+        format!("SELECT lease, until FROM {liveness} WHERE name = {}", literal(&overflow_name(key)))
     }
 
     /// Reads the numbers of an overflow queue's entries that are the same as this one, and that are older and alive.
     pub(super) fn place_in_overflow(&self, key: &Key, entry: &str) -> String {
-        let (Self { liveness, .. }, name, entry) = (self, literal(&overflow::name(key)), literal(entry));
+        let (Self { liveness, .. }, name, entry) = (self, literal(&overflow_name(key)), literal(entry));
         format!(
             "SELECT COALESCE(SUM(lease = {entry}), 0), COALESCE(SUM(lease < {entry} AND until > {CLOCK}), 0) FROM {liveness} \
              WHERE name = {name} AND lease <= {entry}"
@@ -179,7 +181,7 @@ impl Statements {
 
     /// Extends the life of an entry, if it is there.
     pub(super) fn renew_overflow(&self, key: &Key, entry: &str) -> String {
-        let (Self { liveness, .. }, name, entry) = (self, literal(&overflow::name(key)), literal(entry));
+        let (Self { liveness, .. }, name, entry) = (self, literal(&overflow_name(key)), literal(entry));
         let span = WAITER_TTL.as_micros();
         format!("UPDATE {liveness} SET until = {CLOCK} + {span} WHERE name = {name} AND lease = {entry}")
     }
@@ -187,7 +189,7 @@ impl Statements {
     /// Adds an entry to an overflow queue, unless it is there. A table without room for it refuses it.
     pub(super) fn join_overflow(&self, key: &Key, entry: &str, until: Timestamp) -> String {
         let (Self { liveness, .. }, until) = (self, until.micros());
-        let (name, entry) = (literal(&overflow::name(key)), literal(entry));
+        let (name, entry) = (literal(&overflow_name(key)), literal(entry));
         format!(
             "INSERT INTO {liveness} (name, lease, until) VALUES ({name}, {entry}, {until}) \
              ON DUPLICATE KEY UPDATE until = {until}"
@@ -196,7 +198,7 @@ impl Statements {
 
     /// Deletes entries of an overflow queue.
     pub(super) fn delete_overflow(&self, key: &Key, entries: &[String]) -> String {
-        let (Self { liveness, .. }, name) = (self, literal(&overflow::name(key)));
+        let (Self { liveness, .. }, name) = (self, literal(&overflow_name(key)));
         let entries = entries.iter().map(|entry| literal(entry)).collect::<Vec<_>>().join(", ");
         format!("DELETE FROM {liveness} WHERE name = {name} AND lease IN ({entries})")
     }

@@ -13,266 +13,168 @@ use std::time::Duration;
 
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
-use super::schema::{self, USUAL_TIMEOUT, open_gate};
-use super::wire::connection::{Connection, PRESENCE, QueryResult};
+use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
+use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
-use super::{MysqlBackend, Row, lock};
-use crate::clock::{BootInstant, jitter};
-use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::store::RecordBackend as _;
+use super::{MysqlBackend, Version};
+use crate::clock::BootInstant;
+use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
-use crate::store::engine::overflow::Access;
+use crate::store::engine::{Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
 
-/// The backoff after a lost race: a random part of this step, multiplied by the number of losses up to this maximum.
-const BACKOFF: (Duration, u32) = (Duration::from_millis(4), 16);
+impl Transactions for MysqlBackend {
+    const HAS_ROW_LOCKS: bool = true;
+    const WRITER: Option<&str> = Some(PRESENCE);
 
-impl MysqlBackend {
-    /// Applies `change` to the record of a key, and writes the result.
-    ///
-    /// `change` runs again if the transaction did not take effect. `me` is the caller's level, if it has one. It gets no
-    /// notification.
-    pub(super) fn change<T>(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<T, RequestError> {
-        let mut creates_tables = self.creates_tables;
-        let (mut losses, mut is_contended) = (0, false);
-        let mut back_off = || {
-            losses = BACKOFF.1.min(losses + 1);
-            std::thread::sleep(jitter(BACKOFF.0 * losses).min(until.left()));
-        };
-        loop {
-            match self.attempt(key, me, until, &mut change) {
-                Ok(Some(result)) => return Ok(result),
-                Ok(None) => {}
-                Err(failure) if failure.is_collision() || failure.is_interrupted() && !failure.is_ambiguous() => {
-                    log::debug!("{}; retrying", self.error(failure));
-                    back_off();
-                }
-                Err(RequestError::Contended) => {
-                    is_contended = true;
-                    back_off();
-                }
-                Err(failure)
-                    if failure.may_lack_named_locks() && !self.lacks_named_locks.swap(true, Ordering::Relaxed) =>
-                {
-                    log::debug!("{}; retrying without GET_LOCK", self.error(failure));
-                }
-                Err(failure) if failure.is_missing_table() && creates_tables => {
-                    self.create_tables(until)?;
-                    creates_tables = false;
-                }
-                // The tables are missing and must not be created, so the key has no record.
-                Err(failure) if failure.is_missing_table() && !self.creates_tables => {
-                    return Ok(change(&mut Record::new(key.clone()), &self.now()));
-                }
-                // Others have changed the record meanwhile, so this client only has to wait for its turn.
-                Err(failure) if failure.is_locked_out() && self.others_use_row(key, until).unwrap_or_default() => {
-                    return Err(RequestError::Contended.unchanged());
-                }
-                Err(failure) => return Err(failure),
-            }
-            if until.left().is_zero() {
-                return Err(if is_contended { RequestError::Contended } else { RequestError::Timeout }.unchanged());
-            }
+    fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
+        if call.is_newcomer {
+            self.lock_row_unless_crowded(call, busy)
+        } else {
+            self.lock_row(call, Some(call.until.left()))
         }
     }
 
-    /// Returns whether the record of a key has changed since the last call.
-    fn others_use_row(&self, key: &Key, until: BootInstant) -> Result<bool, RequestError> {
-        let results = self.execute(&[self.statements.version(key)], until)?;
-        let version = results.first().and_then(|result| result.value(0)).map(str::to_owned);
-        Ok(lock(&self.locked_rows).insert(key.clone(), version.clone()) != Some(version))
+    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        match Self::check_room(connection, until) {
+            // This process was stopped in the transaction. The commit notices that, too.
+            Err(failure) if failure.is_stale() => Ok(()),
+            checked => checked,
+        }
     }
 
-    /// Tries a change once.
-    ///
-    /// Returns `None` if it did not take effect, because this process was stopped in the transaction.
-    fn attempt<T>(
+    fn commit(
         &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<Option<T>, RequestError> {
-        if let Some(result) = self.release_unread(key, me, until, change)? {
-            return Ok(Some(result));
-        }
-        let (mut connection, results) = match self.lock_row_unless_crowded(key, me, until, change)? {
-            Access::Row(row) => row,
-            Access::Queued(result) => return Ok(Some(result)),
-        };
-        let server = connection.server.clone();
-        let give_up = |connection: Connection, failure: RequestError| {
-            self.keep_if_usable(connection, Some(&failure), until);
-            failure.at_server(&server).unchanged()
-        };
-        let row = match self.parse_locked_row(key, &results, &connection) {
-            Ok(row) => row,
-            Err(failure) => return Err(give_up(connection, failure)),
-        };
-        let now = row.snapshot.now;
-        let mut filled = row.snapshot.current.clone();
-        let mut overflow = match self.refill(&mut connection, (me, &mut filled), now, until) {
-            Ok(overflow) => overflow,
-            Err(failure) => return Err(give_up(connection, failure)),
-        };
-        let mut record = filled.clone();
-        let result = change(&mut record, &now);
-        let has_presence = self.has_presence();
-        let waits = |record: &Record| me.is_some_and(|me| matches!(record.standing(me), LevelState::Waiting(_)));
-        let was_in_overflow = me.is_some_and(|me| self.overflow_entries.get(key, me).is_some());
-        let joins = waits(&record) && !waits(&filled) && !was_in_overflow;
-        if joins && let Err(failure) = Self::check_room(&mut connection, until) {
-            let (is_stale, failure) = (failure.is_stale(), give_up(connection, failure));
-            // A process that was served may hold another key, and then needs its connection.
-            if is_stale || !self.was_served.load(Ordering::Relaxed) {
-                self.idle.clear();
-            }
-            return if is_stale { Ok(None) } else { Err(failure) };
-        }
-        if let Some(me) = me.filter(|_| self.has_overflow()) {
-            overflow.join_or_leave(&self.overflow_entries, me, (&filled, &mut record), now);
-            if overflow.own.is_some() {
-                // Even if the answer is lost, the entry may be there.
-                self.overflow_entries.note(key, me, &overflow);
-            }
-        }
-        let has_changed = record != row.snapshot.current;
-        let mut statements =
-            if has_changed { self.write_statements(key, me, &row, &record, until) } else { Vec::new() };
-        statements.extend(self.overflow_statements(key, &overflow));
-        if statements.is_empty() {
-            // Nothing was written, so the result does not depend on the rollback.
-            if connection.roll_back(until) {
-                self.idle.keep(connection);
-            }
-            return Ok(Some(result));
-        }
+        connection: &mut Connection,
+        write: &mut Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        let (Call { me, until, .. }, has_presence) = (*write.call, self.has_presence());
         let is_there = |record: &Record, waits: bool| me.filter(|me| waits || record.standing(*me) != LevelState::Gone);
-        let before = is_there(&row.snapshot.current, was_in_overflow);
-        let after = is_there(&record, overflow.own.is_some());
+        let before = is_there(&write.before.current, write.was_in_overflow);
+        let after = is_there(&write.after, write.overflow.own.is_some());
+        let (mut statements, version) = self.write_statements(write);
+        statements.extend(self.overflow_statements(write));
         // The clients that read the new record find this one present.
         statements.extend(after.filter(|_| has_presence).map(|me| self.appear(me)));
-        let (committed_at, clean_up) = add_commit(&mut statements, &connection);
+        let (committed_at, clean_up) = add_commit(&mut statements, connection);
         statements.extend(before.filter(|_| after.is_none() && has_presence).map(|me| self.disappear(me)));
         if connection.has_ended() {
-            return Ok(None);
+            // This process was stopped in the transaction.
+            return Ok(Swapped::Again);
         }
-        match connection.execute_some(&statements, until) {
-            Ok((results, _)) if results.len() > committed_at => {
-                connection.gate = None;
-                if has_changed && results[0].changed == 0 {
-                    self.idle.keep(connection);
-                    return if until.left().is_zero() { Ok(None) } else { Err(RequestError::Contended) };
-                }
-                if !clean_up.is_empty() {
-                    // The change has taken effect. A later one deletes the rows that stay after an error.
-                    let _ = connection.execute(&clean_up, until);
-                }
-                let mut ended = evicted(&row.snapshot.current, &record, me);
-                if after.is_some() {
-                    connection.is_present = has_presence && results[committed_at - 1].number(0) == Some(1);
-                } else if before.is_some() && results.last().and_then(|result| result.number(0)) != Some(1) {
-                    // Another session of this process has the presence, and may be waiting.
-                    ended.extend(me);
-                }
-                if !ended.is_empty() && has_presence {
-                    self.end_sessions(&mut connection, &ended, until);
-                }
-                let version = if row.snapshot.stored.is_some() { row.version + 1 } else { new_version(&row) };
-                self.idle.keep(connection);
-                self.was_served.store(true, Ordering::Relaxed);
-                if let Some(me) = me {
-                    self.overflow_entries.note(key, me, &overflow);
-                }
-                self.remember_written(me, record, version);
-                Ok(Some(result))
-            }
-            Ok((_, failure)) => {
-                let failure = failure.unwrap_or(RequestError::Protocol).at_commit().at_server(&server);
-                self.keep_if_usable(connection, Some(&failure), until);
-                if self.lacks_overflow(key, me, &failure) {
-                    return Ok(None);
-                }
-                Err(failure)
-            }
-            Err(failure) => Err(failure.at_server(&server)),
+        let (results, failure) = connection.execute_some(&statements, until)?;
+        if results.len() <= committed_at {
+            let failure = failure.unwrap_or(RequestError::Protocol).at_commit();
+            return if self.lacks_overflow(write.call, &failure) { Ok(Swapped::Again) } else { Err(failure) };
         }
+        connection.turnstile = None;
+        if write.changes_record() && results[0].changed == 0 {
+            return Ok(if until.left().is_zero() { Swapped::Again } else { Swapped::Lost });
+        }
+        if !clean_up.is_empty() {
+            // The change has taken effect. A later one deletes the rows that stay after an error.
+            let _ = connection.execute(&clean_up, until);
+        }
+        let mut ended = evicted(&write.before.current, &write.after, me);
+        if after.is_some() {
+            connection.is_present = has_presence && results[committed_at - 1].number(0) == Some(1);
+        } else if before.is_some() && results.last().and_then(|result| result.number(0)) != Some(1) {
+            // Another session of this process has the presence, and may be waiting.
+            ended.extend(me);
+        }
+        if !ended.is_empty() && has_presence {
+            self.end_sessions(connection, &ended, until);
+        }
+        Ok(Swapped::Written(Some(version)))
     }
 
-    /// Locks the row of a key, and reads its record, over an idle connection or a new one.
-    ///
-    /// Waits for the row for up to `patience`, or not at all.
-    pub(super) fn lock_row(
+    fn recover(
         &self,
-        key: &Key,
-        patience: Option<Duration>,
-        until: BootInstant,
-    ) -> Result<(Connection, Vec<QueryResult>), RequestError> {
-        let lock_on = |mut connection: Connection| {
+        call: &mut Call<'_>,
+        failure: RequestError,
+        _: &mut dyn FnMut(&mut Record, &dyn Clock),
+    ) -> Result<Pause, RequestError> {
+        if failure.is_collision() || failure.is_interrupted() && !failure.is_ambiguous() {
+            log::debug!("{}; retrying", self.error(failure));
+            return Ok(Pause::AFTER_COLLISION);
+        }
+        if failure.may_lack_named_locks() && !self.lacks_named_locks.swap(true, Ordering::Relaxed) {
+            log::debug!("{}; retrying without GET_LOCK", self.error(failure));
+            return Ok(Pause::NONE);
+        }
+        let others_use_row = || {
+            let found = self.execute(&[self.statements.version(call.key)], call.until);
+            found.is_ok_and(|found| {
+                self.locked_rows.has_changed(call.key, found.first().and_then(|result| result.value(0)))
+            })
+        };
+        Err(if failure.is_locked_out() && others_use_row() { RequestError::Contended.unchanged() } else { failure })
+    }
+}
+
+impl MysqlBackend {
+    /// Locks the row of a key, and reads its record. Waits for the row for up to `patience`, or not at all.
+    pub(super) fn lock_row(&self, call: &Call<'_>, patience: Option<Duration>) -> Result<Begun<Self>, RequestError> {
+        let Call { key, until, .. } = *call;
+        let (connection, snapshot) = self.take_connection(Self::WRITER, until, |connection| {
             // The server counts whole seconds. If this is too long, the client gives up first.
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
-            let gate = self.gate(key);
-            connection.gate.clone_from(&gate);
+            connection.turnstile = self.turnstile(key);
             let statements = if connection.is_galera {
                 self.statements.read_to_change(key)
             } else {
-                self.statements.lock(key, gate.as_deref(), patience)
+                self.statements.lock(key, connection.turnstile.as_deref(), patience)
             };
-            match connection.execute(&statements, until) {
-                Ok(results) => Ok((connection, results)),
-                Err(failure) => {
-                    let failure = failure.at_server(&connection.server).unchanged();
-                    self.keep_if_usable(connection, Some(&failure), until);
-                    Err(failure)
-                }
+            let results = connection.execute(&statements, until)?;
+            let [.., record, state, liveness] = &results[..] else { return Err(RequestError::Protocol) };
+            if !session::takes_writes(state, 2) {
+                return Err(RequestError::Server(ServerError::Replica));
             }
+            self.is_shared.store(!connection.is_session(state.number(1)), Ordering::Relaxed);
+            self.parse_rows(key, record.rows.first(), &liveness.rows, state.value(0))
+        })?;
+        Ok(Begun::Read(connection, snapshot))
+    }
+
+    /// Returns the statements that write a record, and the version that it then has.
+    fn write_statements(&self, write: &Write<'_, Version>) -> (Vec<String>, Version) {
+        let (key, version, limit) = (write.call.key, write.before.version, self.limit(write.call));
+        if !write.changes_record() {
+            return (Vec::new(), version);
+        }
+        if let Some((level, expiry)) = write.liveness_renewal() {
+            return (vec![self.statements.renew_liveness(key, level, expiry)], version);
+        }
+        // With the clock, a row that was deleted does not get an old version again.
+        let first_version = self.client.clock.now().micros();
+        let (statement, version) = if write.before.is_stored {
+            (self.statements.update(&write.after, version, limit), version + 1)
+        } else {
+            (self.statements.insert(&write.after, first_version, limit), first_version)
         };
-        self.idle.with(Some(PRESENCE), 0, || self.open(until), lock_on)
+        let gone = write.outdated_liveness();
+        let delete = (!gone.is_empty()).then(|| self.statements.delete_liveness(key, &gone));
+        ([statement].into_iter().chain(delete).collect(), version)
     }
 
-    /// Parses the results of [`super::schema::Statements::lock`] on this connection.
-    fn parse_locked_row(
-        &self,
-        key: &Key,
-        results: &[QueryResult],
-        connection: &Connection,
-    ) -> Result<Row, RequestError> {
-        let [.., record, state, liveness] = results else { return Err(RequestError::Protocol) };
-        if !session::takes_writes(state, 2) {
-            return Err(RequestError::Server(ServerError::Replica));
-        }
-        self.is_shared.store(!connection.is_session(state.number(1)), Ordering::Relaxed);
-        self.parse_row(key, record.rows.first().map(|row| &row[..]), &liveness.rows, state.number(0))
+    /// Returns the server's time at which the caller gives up.
+    fn limit(&self, call: &Call<'_>) -> Timestamp {
+        self.client.clock.now().after(call.until.left())
     }
 
-    /// Returns the statements that write a record.
-    fn write_statements(
+    /// Writes a release in one round trip, if the row still has the same version.
+    pub(super) fn release(
         &self,
-        key: &Key,
-        me: Option<LevelId>,
-        row: &Row,
-        record: &Record,
-        until: BootInstant,
-    ) -> Vec<String> {
-        let snapshot = &row.snapshot;
-        if let Some((level, expiry)) = me.and_then(|me| Some((me, snapshot.liveness_renewal(me, record)?))) {
-            return vec![self.statements.renew_liveness(key, level, expiry)];
+        connection: &mut Connection,
+        write: &Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        let update = self.statements.update(&write.after, write.before.version, self.limit(write.call));
+        let disappear = write.call.me.filter(|_| self.has_presence()).map(|me| self.disappear_if_changed(me));
+        match connection.execute(&[update].into_iter().chain(disappear).collect::<Vec<_>>(), write.call.until) {
+            Ok(results) if results.first().is_some_and(|result| result.changed > 0) => Ok(Swapped::Written(None)),
+            Err(failure) if !failure.is_locked_out() && !failure.is_collision() => Err(failure.at_commit()),
+            // Another client has changed the row or keeps it locked. The usual way finds out more.
+            _ => Ok(Swapped::Again),
         }
-        let limit = row.server_time.after(until.left());
-        let mut statements = vec![match snapshot.stored {
-            Some(_) => self.statements.update(record, row.version, limit),
-            None => self.statements.insert(record, new_version(row), limit),
-        }];
-        let gone: Vec<LevelId> = snapshot.outdated_liveness(record);
-        if !gone.is_empty() {
-            statements.push(self.statements.delete_liveness(key, &gone));
-        }
-        statements
     }
 
     /// Creates the tables if they do not exist.
@@ -280,7 +182,7 @@ impl MysqlBackend {
         let table = &self.address.table;
         let look = format!("SELECT 1 FROM {}, {} LIMIT 0", table.records(), table.liveness());
         match self.execute(&[look], until) {
-            Err(failure) if failure.is_missing_table() => {}
+            Err(failure) if failure.is_missing_store() => {}
             looked => return looked.map(drop),
         }
         match self.execute(&schema::creation(table), until) {
@@ -301,12 +203,6 @@ fn add_commit(statements: &mut Vec<String>, connection: &Connection) -> (usize, 
     }
     let committed_at = statements.len();
     statements.extend(["COMMIT".into(), USUAL_TIMEOUT.into()]);
-    statements.extend(connection.gate.as_deref().map(open_gate));
+    statements.extend(connection.turnstile.as_deref().map(leave_turnstile));
     (committed_at, Vec::new())
-}
-
-/// Returns the first version of a row that does not exist yet. With the clock, a row that was deleted does not get an old
-/// version again.
-fn new_version(row: &Row) -> u64 {
-    row.server_time.micros()
 }

@@ -12,6 +12,7 @@ use super::wire::connection::{Connection, Received, ServerInfo, plain};
 use super::{NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::DeadlineSocket;
 use crate::store::{Diagnosis, Finding, FindingId};
@@ -72,12 +73,12 @@ const CHECKS: [Check; 11] = [
 ];
 
 impl NatsBackend {
-    pub(super) fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.idle.take(None, 0).map_or_else(|| self.open(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
         let server = connection.server.clone();
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&server))?;
-        self.idle.keep(connection);
+        self.client.idle.keep(connection);
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);
         diagnosis.findings.extend(CHECKS.iter().filter_map(|check| check(&facts)));
@@ -129,14 +130,14 @@ impl NatsBackend {
         // The process ID tells this request from those of other clients.
         let request = format!("{{\"offset\":{}}}", std::process::id());
         let subject = self.address.bucket.stream_api("INFO");
-        let time = self.listen(AUDIT_SUBJECT, 0, until).and_then(|mut connection| {
+        let time = self.listen(AUDIT_SUBJECT, until).and_then(|mut connection| {
             connection.write(format!("PUB {subject} {}\r\n{request}\r\n", request.len()).as_bytes(), until)?;
             loop {
                 match connection.receive(until)? {
                     Received::Message { payload, .. } => {
                         let audit = serde_json::from_slice(&payload).ok();
                         if let Some(audit) = audit.filter(|audit: &Audit| audit.request == request) {
-                            self.idle.keep(connection);
+                            self.client.idle.keep(connection);
                             return schema::parse_time(&audit.timestamp)
                                 .ok_or(RequestError::Server(ServerError::NoTime));
                         }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use super::NatsBackend;
 use super::error::RequestError;
 use super::swap::parse_swap_reply;
-use super::value::{Snapshot, Value};
+use super::value::{Snapshot, Value, Version, swap_headers};
 use super::wire::connection::{Connection, Request, plain};
 use crate::clock::{BootInstant, jitter};
 use crate::message_code::log_info;
 use crate::model::{Key, LevelId, Record};
-use crate::store::engine::overflow::OverflowChange;
+use crate::store::engine::{Backoff, Call, Remote as _, Write};
 
 /// The number of subjects for the entries of one key.
 const SLOTS: u64 = 4096;
@@ -26,8 +26,8 @@ pub(super) const MAX_GAP: u64 = 32;
 /// The last word of the subject that has the number of the last entry.
 const END: &str = "end";
 
-/// The longest pause of a new client after others have taken the same slot once, and after many times.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(100));
+/// The backoff of a new client after another one has taken the same slot.
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(4), longest: Duration::from_millis(100) };
 
 /// Returns the number of an entry.
 pub(super) fn number(entry: &str) -> Option<u64> {
@@ -54,7 +54,7 @@ impl NatsBackend {
     }
 
     /// Writes a new entry behind the last one, and returns it with its number. Returns `None` if there is no free slot.
-    pub(super) fn add_entry(
+    pub(super) fn append_entry(
         &self,
         connection: &mut Connection,
         me: LevelId,
@@ -85,16 +85,13 @@ impl NatsBackend {
             let entry = numbered(next, entry.split_once(' ').map_or("", |(_, waiter)| waiter));
             if !is_taken {
                 // Even if the answer is lost, the entry may be there.
-                let own = Some((entry.clone(), snapshot.now));
-                let change = OverflowChange { own, ..OverflowChange::default() };
-                self.overflow_entries.note(&record.key, me, &change);
-                if self.write_entry(connection, snapshot, &entry, (sequence, end_sequence), until)? {
+                self.client.entries.insert(&record.key, me, entry.clone());
+                if self.write_entry(connection, snapshot, &entry, sequence, end_sequence, until)? {
                     return Ok(Some(entry));
                 }
-                self.overflow_entries.forget(&record.key, me);
+                self.client.entries.forget(&record.key, me);
             }
-            losses += 1;
-            std::thread::sleep(jitter((BACKOFF.0 * losses).min(BACKOFF.1)).min(until.left()));
+            BACKOFF.sleep(&mut losses, until);
         }
         Err(RequestError::Contended.unchanged())
     }
@@ -107,21 +104,22 @@ impl NatsBackend {
         connection: &mut Connection,
         snapshot: &Snapshot,
         entry: &str,
-        (in_slot, mut at_end): (u64, u64),
+        in_slot: u64,
+        mut at_end: u64,
         until: BootInstant,
     ) -> Result<bool, RequestError> {
         let (key, bucket, own) = (&snapshot.current.key, &self.address.bucket, number(entry).unwrap_or_default());
         let swap = |subject, entry: &str, sequence| {
-            let headers = snapshot.swap_headers(&bucket.stream(), sequence, None);
+            let headers = swap_headers(snapshot, &bucket.stream(), sequence, None);
             Request { headers, ..plain(subject, entry) }
         };
         // Even if the first write fails, there is an entry with this number.
         let end = |sequence| swap(bucket.publish_subject(&bucket.overflow(key, END)), &numbered(own, ""), sequence);
         let replies = connection.request(&[swap(self.slot(key, own), entry, in_slot), end(at_end)], until)?;
         // An old cluster may accept two competing writes.
-        let must_check = snapshot.stream_sequence.is_some();
+        let must_check = snapshot.version.stream.is_some();
         if parse_swap_reply(&replies[0])?.is_none()
-            || must_check && self.read_entries(connection, key, own..own + 1, until)? != [entry]
+            || must_check && self.read_numbers(connection, key, own..own + 1, until)? != [entry]
         {
             return Ok(false);
         }
@@ -147,7 +145,7 @@ impl NatsBackend {
     }
 
     /// Reads the entries with these numbers.
-    pub(super) fn read_entries(
+    pub(super) fn read_numbers(
         &self,
         connection: &mut Connection,
         key: &Key,
@@ -166,15 +164,11 @@ impl NatsBackend {
     }
 
     /// Shortens entries that have moved to the record. The next clients use their slots again, but only after many others.
-    pub(super) fn shorten_entries(
-        &self,
-        connection: &mut Connection,
-        key: &Key,
-        change: &OverflowChange,
-        until: BootInstant,
-    ) {
+    pub(super) fn shorten_entries(&self, connection: &mut Connection, write: &Write<'_, Version>) {
+        let Call { key, until, .. } = *write.call;
         let request = |number| plain(self.slot(key, number), numbered(number, ""));
-        let requests: Vec<Request> = change.gone.iter().filter_map(|entry| number(entry)).map(request).collect();
+        let requests: Vec<Request> =
+            write.overflow.gone.iter().filter_map(|entry| number(entry)).map(request).collect();
         if requests.is_empty() {
             return;
         }

@@ -12,7 +12,7 @@ pub(super) type RequestError = error::RequestError<ServerError>;
 
 /// An error that a server, or JetStream behind it, reports.
 #[derive(Debug)]
-pub(super) enum ServerError {
+pub(in crate::store) enum ServerError {
     /// A protocol error (`-ERR`), with its text.
     Protocol(String),
     /// The server sent no INFO message before TLS, although the URL demands TLS.
@@ -37,7 +37,7 @@ const NO_JETSTREAM: [u32; 2] = [10039, 10076];
 /// An error reply of JetStream (nats-server, `errors.json`).
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct ApiError {
+pub(in crate::store) struct ApiError {
     pub(super) code: u16,
     pub(super) err_code: u32,
     pub(super) description: String,

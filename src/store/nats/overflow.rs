@@ -9,18 +9,21 @@ use super::NatsBackend;
 use super::entries::{MAX_GAP, number, numbered};
 use super::error::RequestError;
 use super::transact::record_limit;
-use super::value::Snapshot;
+use super::value::{Snapshot, Version};
 use super::wire::connection::{Connection, plain};
 use crate::clock::{BootInstant, jitter};
-use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
-use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS, OverflowChange, needs_refill, refill_due};
+use crate::model::{LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
+use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
+use crate::store::engine::{Call, Overflow, Place, QueueLimits, Refill, Remote as _, Server as _, Wait, Write};
+
+const LIMITS: QueueLimits = QueueLimits::USUAL;
 
 /// The length of a queue from which on new clients go to the overflow queue. They compete with each other there, and not with
 /// the holders and waiters that change the record.
 const LONG_QUEUE: usize = 16;
 
 /// How many entries to read at once for display.
-const READ_BATCH: u64 = 256;
+const ENTRY_BATCH: u64 = 256;
 
 /// The longest time that a client needs to subscribe after its request, or after it has lost its connection.
 const RETURN_TIME: Duration = Duration::from_secs(5);
@@ -34,37 +37,44 @@ const MAX_BATCHES: usize = 4;
 /// How often the oldest waiters ask for the key, in case no other client moves them to the record.
 const HELP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the others look whether they are still waiting, and how much less often for each one ahead.
-const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::from_millis(100));
+/// How often the others check whether they are still waiting, and how much less often for each one ahead.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_secs(15), Duration::from_millis(100));
 
 /// The last words of the subjects that ask whether a client is there: before it moves to the record, and for display.
 const MOVES: &str = "moves";
 const SHOWN: &str = "shown";
 
-impl NatsBackend {
-    /// Moves the oldest waiters of the overflow queue to `record`, if that has room.
-    pub(super) fn refill(
+impl Overflow for NatsBackend {
+    type Queued = ();
+
+    const SHOWS_OVERFLOW_TO_WAITERS: bool = false;
+
+    fn queue_limits(&self) -> Option<QueueLimits> {
+        Some(LIMITS)
+    }
+
+    fn refill(
         &self,
         connection: &mut Connection,
-        (me, record): (Option<LevelId>, &mut Record),
-        now: Timestamp,
-        until: BootInstant,
-    ) -> Result<OverflowChange, RequestError> {
-        let mut change = OverflowChange::default();
+        call: &Call<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<Refill, RequestError> {
+        let (Call { me, until, .. }, now) = (*call, snapshot.now);
+        let Refill { mut record, mut change } = Refill::none(&snapshot.current);
         if let Some(me) = me {
-            record.has_overflow |= self.check_own_entry(connection, me, record, until)?;
+            record.has_overflow |= self.check_own_entry(connection, me, &record, until)?;
         }
         let silent_for = record.silent_at.map(|at| now.since(at)).filter(|span| *span < MAX_SILENCE);
         let mut count = 2 * MAX_GAP;
         for _ in 0..MAX_BATCHES {
-            if !needs_refill(record, now) {
+            if !LIMITS.needs_refill(&record, now) {
                 break;
             }
             let numbers = record.overflow_start..record.overflow_start + count;
-            let entries = self.read_entries(connection, &record.key, numbers.clone(), until)?;
+            let entries = self.read_numbers(connection, &record.key, numbers.clone(), until)?;
             // At first, only those that usually move are asked.
-            let asked = if count == READ_BATCH { entries.len() } else { entries.len().min(BATCH_SIZE) };
-            let listening = self.are_listening(connection, (&entries[..asked], MOVES), me, now, until)?;
+            let asked = if count == ENTRY_BATCH { entries.len() } else { entries.len().min(BATCH_SIZE) };
+            let listening = self.are_listening(connection, &entries[..asked], MOVES, me, now, until)?;
             let (mut moved, mut rest) = (Vec::new(), &entries[..]);
             let (mut size, mut is_full) = (record.encode().len(), false);
             let has_waiters = !record.clone().seen(&now).queue.is_empty();
@@ -89,7 +99,7 @@ impl NatsBackend {
                 size += entry.len();
                 moved.push((entry.clone(), now.after(expiry)));
             }
-            overflow::append(record, &moved, now);
+            overflow::append(&mut record, &moved, now);
             change
                 .left
                 .extend(moved.iter().filter_map(|(entry, _)| overflow::waiter(entry)).map(|waiter| waiter.lease));
@@ -100,11 +110,114 @@ impl NatsBackend {
             if is_full {
                 break;
             }
-            count = READ_BATCH;
+            count = ENTRY_BATCH;
         }
-        Ok(change)
+        Ok(Refill { record, change })
     }
 
+    fn add_overflow(
+        &self,
+        connection: &mut Connection,
+        record: &mut Record,
+        now: Timestamp,
+    ) -> Result<(), RequestError> {
+        let (mut next, mut is_last) = (record.overflow_start, false);
+        while !is_last {
+            let entries = self.read_numbers(connection, &record.key, next..next + ENTRY_BATCH, self.until())?;
+            let listening = self.are_listening(connection, &entries, SHOWN, None, now, self.until())?;
+            next += ENTRY_BATCH;
+            is_last = entries.last().and_then(|last| number(last)).is_none_or(|last| last + MAX_GAP < next);
+            let here = entries.into_iter().zip(listening).filter(|(_, is_listening)| *is_listening);
+            overflow::append(record, &here.map(|(entry, _)| (entry, now.after(WAITER_TTL))).collect::<Vec<_>>(), now);
+        }
+        Ok(())
+    }
+
+    fn prepare_entry(&self, connection: &mut Connection, write: &mut Write<'_, Version>) -> Result<(), RequestError> {
+        let Call { key, me, until, lost_races, .. } = *write.call;
+        let (Some(me), Some((entry, _))) = (me, &mut write.overflow.own) else {
+            let length = write.after.queue.len();
+            if length > write.filled.queue.len() && length >= LONG_QUEUE && !write.after.has_overflow {
+                write.after.has_overflow = true;
+                write.after.overflow_start = self.first_number(connection, &write.after, until)?;
+            }
+            return Ok(());
+        };
+        if !write.was_in_overflow {
+            // After a timeout, the server answers, but is busy with many clients that come at the same time.
+            let added = self.append_entry(connection, me, write.before, entry, until);
+            let Some(added) = added.map_err(RequestError::after_lost_writes)? else {
+                write.stay_in_record();
+                return Ok(());
+            };
+            *entry = added;
+            connection.announce(&self.address.bucket.changes_of(key), until)?;
+        }
+        if !write.was_in_overflow || lost_races > 0 {
+            // Others change the record, so only the first newcomer has to write it.
+            write.after.clone_from(&write.filled);
+            write.after.has_overflow = true;
+        }
+        if !write.before.current.has_overflow {
+            // The first entry may be missing, or the record was deleted and the bucket was purged.
+            let start = write.after.overflow_start;
+            let entries = self.read_numbers(connection, key, start..start + 2 * MAX_GAP, until)?;
+            write.after.overflow_start = number(entries.first().unwrap_or(entry)).unwrap_or(start);
+        }
+        Ok(())
+    }
+
+    fn find_entry(
+        &self,
+        connection: &mut Connection,
+        wait: &Wait<'_>,
+        entry: &str,
+        _: bool,
+        (): &mut (),
+    ) -> Result<Place, RequestError> {
+        let Some(Snapshot { current: record, now, .. }) = self.read(connection, wait.key, wait.deadline())? else {
+            return Ok(Place::Lost);
+        };
+        let Some(me) = overflow::waiter(entry) else { return Ok(Place::Lost) };
+        if record.standing(me.lease) != LevelState::Gone {
+            return Ok(Place::Moved);
+        }
+        let ahead =
+            number(entry).and_then(|own| own.checked_sub(record.overflow_start)).filter(|_| record.has_overflow);
+        // The queue was emptied when it came, or it seemed to be dead.
+        let Some(ahead) = ahead else { return Ok(Place::Lost) };
+        let is_short = LIMITS.needs_refill(&record, now);
+        let may_help = ahead < HELPERS || is_short || overflow::is_overtaken(me.asked_at, &record);
+        let longest = CHECK_INTERVAL.0 + CHECK_INTERVAL.1 * u32::try_from(ahead).unwrap_or(u32::MAX);
+        let pause = if may_help { HELP_INTERVAL } else { longest + jitter(longest / 2) };
+        // Most waiters of the record may be dead.
+        let room = LIMITS.refill_due(&record).filter(|_| !is_short);
+        let room = room.map(|due| due.since(now) + jitter(HELP_INTERVAL) + longest / 5);
+        Ok(Place::Waiting { ahead, may_help, pause: Some(room.unwrap_or(pause).min(pause)) })
+    }
+
+    fn sleep_in_overflow(
+        &self,
+        connection: &mut Connection,
+        _: &Wait<'_>,
+        _: &str,
+        _: u64,
+        mut wake: BootInstant,
+        (): &mut (),
+    ) -> Result<bool, RequestError> {
+        while let Some(subject) = connection.next_notification(wake)? {
+            if subject.ends_with(MOVES) {
+                // Another message follows, but it may be lost.
+                wake = wake.min(BootInstant::now().after(HELP_INTERVAL));
+            } else if !subject.ends_with(SHOWN) {
+                break;
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl NatsBackend {
     /// Returns whether the caller has an entry that still counts. Forgets it if not.
     fn check_own_entry(
         &self,
@@ -113,84 +226,34 @@ impl NatsBackend {
         record: &Record,
         until: BootInstant,
     ) -> Result<bool, RequestError> {
-        let Some(entry) = self.overflow_entries.get(&record.key, me) else { return Ok(false) };
+        let Some(entry) = self.client.entries.get(&record.key, me) else { return Ok(false) };
         let number = number(&entry).unwrap_or_default();
         // The answer to its write may have been lost, or the bucket was purged.
         let counts = number >= record.overflow_start
-            && self.read_entries(connection, &record.key, number..number + 1, until)?.contains(&entry);
+            && self.read_numbers(connection, &record.key, number..number + 1, until)?.contains(&entry);
         if !counts {
-            self.overflow_entries.forget(&record.key, me);
+            self.client.entries.forget(&record.key, me);
         }
         Ok(counts)
     }
 
-    /// Lets the caller join the overflow queue if the change from `before` to `after` adds it to a long queue.
-    ///
-    /// Others have changed the record `lost_swaps` times since this client has tried to join.
-    pub(super) fn join_overflow(
-        &self,
-        connection: &mut Connection,
-        (me, lost_swaps): (LevelId, u32),
-        snapshot: &Snapshot,
-        (before, after): (&Record, &mut Record),
-        (change, until): (&mut OverflowChange, BootInstant),
-    ) -> Result<(), RequestError> {
-        let key = before.key.clone();
-        let in_record = before.has_overflow.then(|| after.clone());
-        change.join_or_leave(&self.overflow_entries, me, (before, after), snapshot.now);
-        let Some((entry, _)) = &mut change.own else {
-            let has_joined = after.queue.len() > before.queue.len();
-            if has_joined && after.queue.len() >= LONG_QUEUE && !after.has_overflow {
-                after.has_overflow = true;
-                after.overflow_start = self.first_number(connection, after, until)?;
-            }
-            return Ok(());
-        };
-        let is_new = self.overflow_entries.get(&key, me).is_none();
-        if is_new {
-            let added = self.add_entry(connection, me, snapshot, entry, until);
-            // The server answers, but is busy with many clients that come at the same time.
-            let Some(added) = added.map_err(RequestError::after_lost_writes)? else {
-                // All slots are in use.
-                change.own = None;
-                after.clone_from(in_record.as_ref().unwrap_or(before));
-                return Ok(());
-            };
-            *entry = added;
-            connection.announce(&self.address.bucket.changes_of(&key), until)?;
-        }
-        if is_new || lost_swaps > 0 {
-            // Others change the record, so only the first newcomer has to write it.
-            after.clone_from(before);
-            after.has_overflow = true;
-        }
-        if !snapshot.current.has_overflow {
-            // The first entry may be missing, or the record was deleted and the bucket was purged.
-            let start = after.overflow_start;
-            let entries = self.read_entries(connection, &key, start..start + 2 * MAX_GAP, until)?;
-            let first = entries.first().or(change.own.as_ref().map(|(entry, _)| entry));
-            after.overflow_start = first.and_then(|entry| number(entry)).unwrap_or(start);
-        }
-        Ok(())
-    }
-
-    /// Removes the caller's entry after its client has left the queue. Returns whether another client has moved it to the record
-    /// at the same time.
+    /// Removes the caller's entry if it has left the queue. Returns whether another client has moved it to the record at the
+    /// same time.
     pub(super) fn withdraw(
         &self,
         connection: &mut Connection,
-        me: LevelId,
-        snapshot: &Snapshot,
-        until: BootInstant,
+        write: &Write<'_, Version>,
     ) -> Result<bool, RequestError> {
-        let key = &snapshot.current.key;
-        let Some(entry) = self.overflow_entries.get(key, me) else { return Ok(false) };
+        let Call { key, me, until, .. } = *write.call;
+        let has_left = |me: &LevelId| write.overflow.own.is_none() && write.after.standing(*me) == LevelState::Gone;
+        let Some(me) = me.filter(has_left) else { return Ok(false) };
+        let Some(entry) = self.client.entries.get(key, me) else { return Ok(false) };
         // No other client uses its slot before the record counts further.
         let number = number(&entry).unwrap_or_default();
         connection.request(&[plain(self.slot(key, number), numbered(number, ""))], until)?;
-        self.overflow_entries.forget(key, me);
+        self.client.entries.forget(key, me);
         connection.announce(&self.address.bucket.changes_of(key), until)?;
-        let now = self.read_snapshot(connection, key, false, until)?;
+        let now = self.read(connection, key, until)?;
         Ok(now.is_some_and(|now| now.current.standing(me) != LevelState::Gone))
     }
 
@@ -199,7 +262,8 @@ impl NatsBackend {
     fn are_listening(
         &self,
         connection: &mut Connection,
-        (entries, word): (&[String], &str),
+        entries: &[String],
+        word: &str,
         me: Option<LevelId>,
         now: Timestamp,
         until: BootInstant,
@@ -213,69 +277,5 @@ impl NatsBackend {
             answers.next() == Some(true) || is_new || Some(waiter.lease) == me
         };
         Ok(waiters.iter().map(|waiter| waiter.as_ref().is_some_and(&mut is_listening)).collect())
-    }
-
-    /// Adds the waiters of the overflow queue to a record, for display.
-    pub(super) fn add_overflow(&self, connection: &mut Connection, record: &mut Record) -> Result<(), RequestError> {
-        let (now, mut next) = (crate::store::RecordBackend::now(self), record.overflow_start);
-        let mut is_last = !record.has_overflow;
-        while !is_last {
-            let entries = self.read_entries(connection, &record.key, next..next + READ_BATCH, self.until())?;
-            let listening = self.are_listening(connection, (&entries, SHOWN), None, now, self.until())?;
-            next += READ_BATCH;
-            is_last = entries.last().and_then(|last| number(last)).is_none_or(|last| last + MAX_GAP < next);
-            let here = entries.into_iter().zip(listening).filter(|(_, is_listening)| *is_listening);
-            overflow::append(record, &here.map(|(entry, _)| (entry, now.after(WAITER_TTL))).collect::<Vec<_>>(), now);
-        }
-        Ok(())
-    }
-
-    /// Waits until the caller has moved from the overflow queue to the record or has to ask for the key, but not after
-    /// `until`. Returns whether it has to ask. Does nothing if it is not there.
-    pub(super) fn wait_in_overflow(
-        &self,
-        connection: &mut Connection,
-        key: &Key,
-        me: LevelId,
-        (until, limit): (Option<BootInstant>, Duration),
-    ) -> Result<bool, RequestError> {
-        let Some(entry) = self.overflow_entries.get(key, me) else { return Ok(false) };
-        let number = number(&entry).unwrap_or_default();
-        let mut could_help = false;
-        loop {
-            let Some(snapshot) = self.read_snapshot(connection, key, false, BootInstant::now().after(limit))? else {
-                return Ok(true);
-            };
-            let record = &snapshot.current;
-            if record.standing(me) != LevelState::Gone {
-                self.overflow_entries.forget(key, me);
-                return Ok(false);
-            }
-            let place = number.checked_sub(record.overflow_start).filter(|_| record.has_overflow);
-            // The queue was emptied when it came, or it seemed to be dead.
-            let Some(place) = place else { return Ok(true) };
-            let is_short = needs_refill(record, snapshot.now);
-            let is_overtaken = overflow::waiter(&entry).is_some_and(|own| overflow::is_overtaken(own.asked_at, record));
-            let may_help = place < HELPERS || is_short || is_overtaken;
-            if may_help && could_help || until.is_some_and(|until| until.left().is_zero()) {
-                return Ok(true);
-            }
-            could_help = may_help;
-            let longest = LOOK_INTERVAL.0 + LOOK_INTERVAL.1 * u32::try_from(place).unwrap_or(u32::MAX);
-            let pause = if may_help { HELP_INTERVAL } else { longest + jitter(longest / 2) };
-            // Most waiters of the record may be dead.
-            let room = refill_due(record).filter(|_| !is_short);
-            let room = room.map(|due| due.since(snapshot.now) + jitter(HELP_INTERVAL) + longest / 5);
-            let wake = BootInstant::now().after(room.unwrap_or(pause).min(pause));
-            let mut wake = until.map_or(wake, |until| until.min(wake));
-            while let Some(subject) = connection.next_notification(wake)? {
-                if subject.ends_with(MOVES) {
-                    // Another message follows, but it may be lost.
-                    wake = wake.min(BootInstant::now().after(HELP_INTERVAL));
-                } else if !subject.ends_with(SHOWN) {
-                    break;
-                }
-            }
-        }
     }
 }

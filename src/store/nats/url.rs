@@ -24,7 +24,7 @@ impl Address {
     /// # Errors
     /// Returns what is wrong with the URL, without any part that may be a password.
     pub fn parse(text: &str, here: &Path) -> Result<Self, String> {
-        let mut location = Location::read(text, "nats://HOST", (&PARAMETERS, &PATHS), here)?;
+        let mut location = Location::read(text, "nats://HOST", &PARAMETERS, &PATHS, here)?;
         let [nkey, creds] = ["nkey", "creds"].map(|name| location.take(name).map(PathBuf::from));
         let user = location.login.and_then(|login| login.split_once(':'));
         let user = user.map(|(user, password)| Ok::<_, String>((decode(user)?, Secret::new(decode(password)?))));

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::error::{ApiError, RequestError};
 use super::schema;
-use crate::model::{Key, LevelId, Record, RecordError, Timestamp};
+use crate::model::{Record, Timestamp};
+use crate::store::engine::{self, Liveness, parse_liveness};
 
 /// Headers of a value: the leader whose clock its timestamps refer to, and the time of that clock when the value was
 /// written, in microseconds.
@@ -27,28 +28,20 @@ pub(super) struct Value {
     pub(super) payload: Vec<u8>,
 }
 
-/// A record as it was read, with the server's time.
-pub(super) struct Snapshot {
+/// What a write of a record has to find unchanged.
+#[derive(Clone)]
+pub(in crate::store) struct Version {
     /// The sequence number of the message that holds the record, or zero if there is none.
     pub(super) sequence: u64,
+    /// The same for the liveness of its waiters.
+    pub(super) liveness: u64,
     /// The sequence number of the last message in the stream. It is only set if a write must compare the whole stream.
-    pub(super) stream_sequence: Option<u64>,
-    /// The stored record, or `None` if the key has none.
-    pub(super) stored: Option<Record>,
-    pub(super) current: Record,
-    pub(super) liveness: Liveness,
-    /// Whether the timestamps were converted from the clock of another leader.
-    pub(super) is_converted: bool,
-    pub(super) now: Timestamp,
+    pub(super) stream: Option<u64>,
+    /// The leader whose clock the timestamps refer to.
     pub(super) clock: String,
 }
 
-/// The liveness of the waiters for a key.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Liveness {
-    pub(super) expiries: HashMap<LevelId, Timestamp>,
-    pub(super) sequence: u64,
-}
+pub(super) type Snapshot = engine::Snapshot<Version>;
 
 impl Value {
     /// Parses the reply to a request for a message.
@@ -84,73 +77,34 @@ impl Value {
             payload: bytes(&message.data)?,
         }))
     }
-
-    pub(super) fn record(&self, key: &Key) -> Result<Record, RecordError> {
-        Record::decode(key, &self.payload)
-    }
 }
 
-impl Snapshot {
-    /// Returns the record as an operation would find it, or `None` if the key has none.
-    pub(super) fn into_record(self) -> Option<Record> {
-        let now = self.now;
-        self.stored.is_some().then(|| self.current.seen(&now))
-    }
-
-    /// Returns the headers of a write that replaces the message with this `sequence` number.
-    ///
-    /// The server refuses the write if the subject has changed since. With a `stream_sequence` it refuses the write if
-    /// any subject of the stream has changed.
-    pub(super) fn swap_headers(&self, stream: &str, sequence: u64, stream_sequence: Option<u64>) -> String {
-        let last = stream_sequence.map_or_else(String::new, |last| format!("Nats-Expected-Last-Sequence: {last}\r\n"));
-        format!(
-            "NATS/1.0\r\nNats-Expected-Stream: {stream}\r\nNats-Expected-Last-Subject-Sequence: {sequence}\r\n{last}\
-             {CLOCK_HEADER}: {}\r\n{TIME_HEADER}: {}\r\n\r\n",
-            self.clock,
-            self.now.micros()
-        )
-    }
+/// Returns the headers of a write that is based on a snapshot, and replaces the message with this `sequence` number.
+///
+/// The server refuses the write if the subject has changed since. With a `stream_sequence` it refuses the write if any
+/// subject of the stream has changed.
+pub(super) fn swap_headers(snapshot: &Snapshot, stream: &str, sequence: u64, stream_sequence: Option<u64>) -> String {
+    let last = stream_sequence.map_or_else(String::new, |last| format!("Nats-Expected-Last-Sequence: {last}\r\n"));
+    format!(
+        "NATS/1.0\r\nNats-Expected-Stream: {stream}\r\nNats-Expected-Last-Subject-Sequence: {sequence}\r\n{last}\
+         {CLOCK_HEADER}: {}\r\n{TIME_HEADER}: {}\r\n\r\n",
+        snapshot.version.clock,
+        snapshot.now.micros()
+    )
 }
 
-impl Liveness {
-    /// Reads the liveness of waiters from a message, and converts it to this `clock`.
-    pub(super) fn read(value: Option<&Value>, clock: &str, now: Timestamp) -> Self {
-        let Some(value) = value else { return Self::default() };
-        let offset = clock_offset(&value.headers, clock, now).unwrap_or_default();
-        let expiries: HashMap<String, serde_json::Value> = serde_json::from_slice(&value.payload).unwrap_or_default();
-        // Skip a malformed entry, so that it does not hide those of other waiters.
-        let entry = |(lease, until): (String, serde_json::Value)| {
-            Some((LevelId::parse(&lease).ok()?, Timestamp::from_micros(until.as_u64()?).moved(offset)))
-        };
-        Self { expiries: expiries.into_iter().filter_map(entry).collect(), sequence: value.sequence }
-    }
+/// Parses the liveness of waiters, and converts it to this `clock`. Returns the sequence number of its message, too.
+pub(super) fn read_liveness(reply: &[u8], clock: &str, now: Timestamp) -> Result<(Liveness, u64), RequestError> {
+    let Some(value) = Value::parse(reply)? else { return Ok(Default::default()) };
+    let offset = clock_offset(&value.headers, clock, now).unwrap_or_default();
+    let expiries = parse_liveness(&value.payload).into_iter().map(|(level, until)| (level, until.moved(offset)));
+    Ok((expiries.collect(), value.sequence))
+}
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let expiries: HashMap<String, u64> =
-            self.expiries.iter().map(|(level, until)| (level.secret(), until.micros())).collect();
-        json!(expiries).to_string().into_bytes()
-    }
-
-    /// Returns the entries that apply to the waiters in this record.
-    ///
-    /// An entry does not apply if the waiter has left the queue, or if its expiry in the record was set to an earlier
-    /// time.
-    pub(super) fn applicable(&self, record: &Record) -> HashMap<LevelId, Timestamp> {
-        let applies = |lease: &LevelId, until: &Timestamp| {
-            let waiter = record.queue.iter().find(|waiter| waiter.lease == *lease);
-            waiter.and_then(|waiter| waiter.until).is_some_and(|own| own >= *until)
-        };
-        self.expiries
-            .iter()
-            .filter(|(lease, until)| applies(lease, until))
-            .map(|(lease, until)| (*lease, *until))
-            .collect()
-    }
-
-    /// Returns whether some entries do not apply to this record any more.
-    pub(super) fn is_outdated_for(&self, record: &Record) -> bool {
-        self.applicable(record).len() < self.expiries.len()
-    }
+pub(super) fn encode_liveness(liveness: &Liveness) -> Vec<u8> {
+    let expiries: HashMap<String, u64> =
+        liveness.iter().map(|(level, until)| (level.secret(), until.micros())).collect();
+    json!(expiries).to_string().into_bytes()
 }
 
 /// Returns by how many microseconds the timestamps of a value must be moved if they refer to another clock than

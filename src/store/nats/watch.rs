@@ -7,6 +7,7 @@ use super::address::{Address, decode};
 use super::{Connection, NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long a server may be silent until it is checked with a PING.
@@ -25,7 +26,7 @@ impl Listener {
     pub(super) fn new(backend: &NatsBackend, key: Option<&Key>) -> Result<Self, RequestError> {
         let bucket = &backend.address.bucket;
         let subject = key.map_or_else(|| bucket.changes() + "*", |key| bucket.changes_of(key));
-        let connection = backend.listen(&subject, 0, backend.until())?;
+        let connection = backend.listen(&subject, backend.until())?;
         Ok(Self { connection, address: backend.address.clone() })
     }
 

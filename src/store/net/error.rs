@@ -79,6 +79,11 @@ pub(in crate::store) trait ClassifyError: Sized {
         false
     }
 
+    /// Returns whether the tables of the store are missing.
+    fn is_missing_store(&self) -> bool {
+        false
+    }
+
     /// Returns whether the error proves that the server changed nothing.
     fn is_definite(&self) -> bool;
 
@@ -110,6 +115,19 @@ impl<S: ClassifyError> RequestError<S> {
             Self::Io(error) => stream::is_end(error),
             Self::Server(reported) => reported.is_farewell(),
             _ => false,
+        }
+    }
+
+    /// Returns whether the tables of the store are missing.
+    pub(in crate::store) fn is_missing_store(&self) -> bool {
+        matches!(self.cause(), Self::Server(reported) if reported.is_missing_store())
+    }
+
+    /// Returns the result of a read, or `None` if the tables of the store are missing.
+    pub(in crate::store) fn unless_missing<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
+        match read {
+            Err(failure) if failure.is_missing_store() => Ok(None),
+            read => read.map(Some),
         }
     }
 
@@ -171,7 +189,7 @@ impl<S: ClassifyError> RequestError<S> {
 
     /// Adds the information that nothing was changed.
     pub(in crate::store) fn unchanged(self) -> Self {
-        Self::Unchanged(self.into())
+        if matches!(self, Self::Unchanged(_)) { self } else { Self::Unchanged(self.into()) }
     }
 
     /// Converts the error to that of the store at `address`.

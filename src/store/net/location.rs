@@ -48,7 +48,8 @@ impl<'a> Location<'a> {
     pub(in crate::store) fn read(
         text: &'a str,
         form: &str,
-        (known, paths): (&[&str], &[&str]),
+        known: &[&str],
+        paths: &[&str],
         here: &Path,
     ) -> Result<Self, String> {
         let kind =

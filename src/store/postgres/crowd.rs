@@ -6,13 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
-use super::wire::connection::{Connection, QueryResult, Statement, plain};
-use super::{PostgresBackend, lock};
+use super::wire::connection::{Connection, QueryResult, plain};
 use crate::clock::{BootInstant, jitter};
-use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::store::engine::overflow::Access;
-use crate::store::engine::row::requests_key;
+use crate::store::engine::{Begun, Call, Server as _};
+use crate::store::lock;
 
 /// Returns whether this user has at least half of its connections, and dlock a quarter and more than a few. A holder that
 /// gives up its connection may not get one again, so it does not make room for other programs.
@@ -40,44 +39,45 @@ const NEWCOMER_PATIENCE: Duration = Duration::from_millis(30);
 const CROWDED_SPAN: Duration = Duration::from_secs(5);
 
 impl PostgresBackend {
-    /// Locks the row of a key for `change`, and reads its record.
+    /// Locks the row of a key, and reads its record.
     ///
     /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
     /// does not get the row soon leaves if too few connections are left. Holders and waiters stay.
-    pub(super) fn lock_row_unless_crowded<T>(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<Access<(Connection, Vec<QueryResult>), T>, RequestError> {
-        let is_newcomer =
-            !self.was_served.load(Ordering::Relaxed) && me.is_some_and(|me| requests_key(key, me, change));
-        if let Some(me) = me.filter(|_| is_newcomer) {
-            match self.lock_row(key, false, NEWCOMER_PATIENCE, until) {
-                Err(failure) if failure.is_locked_out() => {
-                    let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], until)?;
-                    if is_true(results.first(), 0) && self.has_no_room(until)? {
-                        return Err(self.make_room());
-                    }
-                    self.note_row(key, results.last());
-                    if let Some(result) = self.join_overflow(key, me, until, change)? {
-                        return Ok(Access::Queued(result));
-                    }
-                }
-                locked => return locked.map(Access::Row),
-            }
+    pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>) -> Result<Begun<Self>, RequestError> {
+        let Call { key, until, .. } = *call;
+        // After a refusal, each second attempt does not lock the row for nothing. The others notice a key that is free now.
+        if self.was_refused.swap(false, Ordering::Relaxed) {
+            self.leave_if_crowded(until)?;
         }
-        self.lock_row(key, is_newcomer, until.left(), until).map(Access::Row)
+        match self.lock_row(call, false, if call.is_newcomer { NEWCOMER_PATIENCE } else { until.left() }) {
+            Err(failure) if failure.is_locked_out() && call.is_newcomer => {
+                let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], until)?;
+                if is_true(&results, 0) {
+                    self.leave_if_crowded(until)?;
+                }
+                self.note_row(key, &results);
+                self.with_connection(until, |connection| self.read_row(connection, key, until)).map(Begun::Busy)
+            }
+            locked => locked,
+        }
     }
 
-    /// Closes the connections of a client that may not join a queue, and returns the error for it.
-    pub(super) fn make_room(&self) -> RequestError {
-        // A process that was served may hold another key, and then needs its connection.
-        if !self.was_served.load(Ordering::Relaxed) {
-            self.idle.clear();
+    /// Returns an error, and closes the connections, if further waiters have to try again later.
+    fn leave_if_crowded(&self, until: BootInstant) -> Result<(), RequestError> {
+        if self.with_connection(until, |connection| usage(connection, until))?.has_no_room {
+            self.client.make_room();
+            return Err(RequestError::Server(ServerError::Crowded));
         }
-        RequestError::Server(ServerError::Crowded).unchanged()
+        Ok(())
+    }
+
+    /// Returns an error if too few connections are left for another waiter.
+    pub(super) fn check_room(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        if usage(connection, until)?.has_no_room {
+            self.was_refused.store(true, Ordering::Relaxed);
+            return Err(RequestError::Server(ServerError::Crowded));
+        }
+        Ok(())
     }
 
     /// Returns whether holders should disconnect between their heartbeats.
@@ -85,40 +85,29 @@ impl PostgresBackend {
         if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
             return Ok(true);
         }
-        let (has_many_holders, _) = usage(|statements| self.execute(statements, until))?;
+        let Usage { has_many_holders, .. } = self.with_connection(until, |connection| usage(connection, until))?;
         *lock(&self.crowded_until) =
             has_many_holders.then(|| BootInstant::now().after(CROWDED_SPAN + jitter(CROWDED_SPAN)));
         Ok(has_many_holders)
     }
-
-    /// Returns whether further waiters have to try again later.
-    pub(super) fn has_no_room(&self, until: BootInstant) -> Result<bool, RequestError> {
-        usage(|statements| self.execute(statements, until)).map(|(_, has_no_room)| has_no_room)
-    }
-
-    /// Returns whether a change adds `me` to a queue although too few connections are left.
-    pub(super) fn lacks_room(
-        connection: &mut Connection,
-        me: Option<LevelId>,
-        (before, after): (&Record, &Record),
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let joins = me.is_some_and(|me| {
-            before.standing(me) == LevelState::Gone && matches!(after.standing(me), LevelState::Waiting(_))
-        });
-        Ok(joins && usage(|statements| connection.execute(statements, until))?.1)
-    }
 }
 
-/// Returns the two values of [`USAGE`].
-fn usage<E>(mut execute: impl FnMut(&[Statement]) -> Result<Vec<QueryResult>, E>) -> Result<(bool, bool), E> {
-    if !is_true(execute(&[plain(IS_BUSY)])?.first(), 0) {
-        return Ok((false, false));
-    }
-    let results = execute(&[plain(USAGE)])?;
-    Ok((is_true(results.first(), 0), is_true(results.first(), 1)))
+/// The two values of [`USAGE`].
+#[derive(Default)]
+struct Usage {
+    has_many_holders: bool,
+    has_no_room: bool,
 }
 
-fn is_true(result: Option<&QueryResult>, column: usize) -> bool {
-    result.and_then(|result| result.value(column)) == Some("t")
+fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
+    if !is_true(&connection.execute(&[plain(IS_BUSY)], until)?, 0) {
+        return Ok(Usage::default());
+    }
+    let results = connection.execute(&[plain(USAGE)], until)?;
+    Ok(Usage { has_many_holders: is_true(&results, 0), has_no_room: is_true(&results, 1) })
+}
+
+/// Returns whether a column of the first result is true.
+fn is_true(results: &[QueryResult], column: usize) -> bool {
+    results.first().and_then(|result| result.value(column)) == Some("t")
 }

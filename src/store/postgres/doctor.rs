@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::PostgresBackend;
 use super::error::RequestError;
 use super::wire::connection::{Connection, plain, with};
+use crate::store::engine::{Remote as _, Server as _};
 use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest that it was tested with.
@@ -67,11 +68,11 @@ const CHECKS: [Check; 10] = [
 ];
 
 impl PostgresBackend {
-    pub(super) fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.idle.take(None, 0).map_or_else(|| self.open(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
         let facts = self.collect(&mut connection).map_err(|failure| failure.at_server(&connection.server))?;
-        self.idle.keep(connection);
+        self.client.idle.keep(connection);
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);
         diagnosis.findings.extend(CHECKS.iter().filter_map(|check| check(&facts)));
@@ -89,8 +90,8 @@ impl PostgresBackend {
         let is_standby = state.value(0) == Some("t");
         if !is_standby {
             // This tests whether notifications arrive.
-            let listening = self.listen(&self.channels.changes, 0, self.until())?;
-            self.idle.keep(listening);
+            let until = self.until();
+            self.with_connection(until, |connection| self.listen(connection, &self.channels.changes, until))?;
         }
         Ok(Facts {
             settings: settings.rows.iter().filter_map(pair).collect(),

@@ -14,7 +14,7 @@ pub(super) type RequestError = error::RequestError<ServerError>;
 
 /// An error that a server reports, or a reason why it is unsuitable.
 #[derive(Debug)]
-pub(super) enum ServerError {
+pub(in crate::store) enum ServerError {
     /// An error message of the server.
     Refused(SqlError),
     /// The server is a standby.
@@ -29,7 +29,7 @@ pub(super) enum ServerError {
 
 /// An error message of a server.
 #[derive(Clone, Debug)]
-pub(super) struct SqlError {
+pub(in crate::store) struct SqlError {
     /// SQLSTATE (PostgreSQL, appendix A).
     pub(super) code: String,
     pub(super) message: String,
@@ -38,7 +38,7 @@ pub(super) struct SqlError {
 
 /// What the server was doing when it reported an error. The same code can mean different things.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(in crate::store) enum Stage {
     Login,
     Statement,
     /// The last round trip of a transaction, which ends with `COMMIT`.
@@ -94,11 +94,6 @@ impl RequestError {
     /// `deadlock_detected`), or this process was stopped in it (`idle_in_transaction_session_timeout`).
     pub(super) fn allows_retry(&self) -> bool {
         ["40001", "40P01", "25P03"].contains(&self.code())
-    }
-
-    /// Returns whether a table is missing: `undefined_table` or `invalid_schema_name`.
-    pub(super) fn is_missing_table(&self) -> bool {
-        ["42P01", "3F000"].contains(&self.code())
     }
 
     /// Returns whether a standby refused to write.
@@ -169,6 +164,11 @@ impl ClassifyError for ServerError {
     fn is_farewell(&self) -> bool {
         // The server sends these before it closes the connection: admin_shutdown and idle_session_timeout.
         matches!(self, Self::Refused(error) if ["57P01", "57P05"].contains(&&*error.code))
+    }
+
+    /// Returns whether the error is `undefined_table` or `invalid_schema_name`.
+    fn is_missing_store(&self) -> bool {
+        matches!(self, Self::Refused(error) if ["42P01", "3F000"].contains(&&*error.code))
     }
 
     fn is_definite(&self) -> bool {

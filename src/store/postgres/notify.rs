@@ -10,14 +10,15 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::PostgresBackend;
 use super::error::RequestError;
-use super::look;
+use super::quiet_queue;
 use super::schema::{BEGIN, NOTIFY};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
-use crate::model::{Holder, Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
+use crate::model::{Holder, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::store::engine::notify::{self, LOOK, WATCHERS};
+use crate::store::engine::{Server as _, Write};
 use crate::store::sql::table::Table;
 
 /// The message that dlock sends to itself as a test.
@@ -70,18 +71,24 @@ impl Channels {
         name(&[&self.table, &level.secret()])
     }
 
-    /// Returns the statement that announces a change that the caller made, or `None` if it affects no other client.
-    pub(super) fn notifications(
+    /// Returns the statement that announces a write, or `None` if it affects no other client or notifies none.
+    pub(super) fn of_write(&self, write: &Write<'_, Version>) -> Option<Statement<'_>> {
+        let Write { call, before, after, overflow, .. } = write;
+        call.notifies.then(|| self.of_change(&before.current, after, &overflow.left, call.me, before.now))?
+    }
+
+    /// Returns the statement that announces a change by `me`, with which the waiters `left` have left the overflow queue.
+    pub(super) fn of_change(
         &self,
-        key: &Key,
         before: &Record,
-        (after, left): (&Record, &[LevelId]),
+        after: &Record,
+        left: &[LevelId],
         me: Option<LevelId>,
         now: Timestamp,
     ) -> Option<Statement<'_>> {
         let mut levels = notify::notifications(before, after, me)?;
         let is_long = after.queue.len() >= LONG_QUEUE;
-        let is_quiet = look::is_quiet(before, now);
+        let is_quiet = quiet_queue::is_quiet(before, now);
         let mut looks: Vec<LevelId> = left.to_vec();
         if is_quiet {
             let looks = |level: &LevelId| after.queue.iter().any(|waiter| waiter.lease == *level && waiter.reads_offer);
@@ -112,7 +119,7 @@ impl Channels {
         let has_changed = before.holders.iter().any(|hold| after.hold(hold.lease) != Some(hold));
         let is_new = after.has_overflow && !before.has_overflow;
         if !is_quiet && (!is_long || is_new || has_changed) {
-            messages.insert(self.changes.clone(), key.as_str().into());
+            messages.insert(self.changes.clone(), after.key.as_str().into());
         }
         (!messages.is_empty()).then(|| with(NOTIFY, [Value::Object(messages).to_string()]))
     }
@@ -150,38 +157,16 @@ fn unlisten(
 }
 
 impl PostgresBackend {
-    /// Returns a connection that listens on a channel, if notifications arrive at all. Leaves at least `reserved` idle
-    /// connections in the pool.
+    /// Lets a connection listen on a channel, if notifications arrive at all.
     pub(super) fn listen(
-        &self,
-        channel: &str,
-        reserved: usize,
-        until: BootInstant,
-    ) -> Result<Connection, RequestError> {
-        let listen = |connection| self.listen_on(connection, channel, until);
-        self.idle.with(Some(channel), reserved, || self.open(until), listen)
-    }
-
-    fn listen_on(
-        &self,
-        mut connection: Connection,
-        channel: &str,
-        until: BootInstant,
-    ) -> Result<Connection, RequestError> {
-        if self.must_poll() || connection.channels.contains(channel) {
-            return Ok(connection);
-        }
-        let server = connection.server.clone();
-        self.start_listening(&mut connection, channel, until).map_err(|failure| failure.at_server(&server))?;
-        Ok(connection)
-    }
-
-    fn start_listening(
         &self,
         connection: &mut Connection,
         channel: &str,
         until: BootInstant,
     ) -> Result<(), RequestError> {
+        if self.must_poll() || connection.channels.contains(channel) {
+            return Ok(());
+        }
         if !connection.channels.is_empty() {
             // The connection has passed the test before, and listens on one channel at a time.
             let mut statements: Vec<String> = connection.channels.iter().map(|old| format!("UNLISTEN {old}")).collect();
@@ -234,7 +219,7 @@ impl PostgresBackend {
         connection: &mut Connection,
         until: BootInstant,
     ) -> Result<Option<Connection>, RequestError> {
-        let mut other = self.idle.take(None, 0).map_or_else(|| self.open(until), Ok)?;
+        let mut other = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
         let mine = backend_pid(&connection.execute(&[plain(BACKEND_PID)], until)?);
         let others = other.execute(&[plain(BACKEND_PID)], until).map_err(|failure| failure.at_server(&other.server))?;
         let mine_again = backend_pid(&connection.execute(&[plain(BACKEND_PID)], until)?);

@@ -3,7 +3,6 @@
 //! The first round trip locks the row of a key and reads its record. The second one writes the changed record and
 //! commits. The server waits only briefly for the second one, so that a frozen client does not block others.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
@@ -12,21 +11,17 @@ use sha2::{Digest as _, Sha256};
 use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, LIMITS};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
-use super::{PostgresBackend, lock};
-use crate::clock::{BootInstant, jitter};
+use super::{PostgresBackend, Version};
+use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
-use crate::store::RecordBackend as _;
 use crate::store::api::error::shown;
-use crate::store::engine::overflow::{Access, OverflowChange};
-use crate::store::engine::row::Snapshot;
+use crate::store::engine::{Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::lock;
 use crate::store::net::into_text;
 
 /// How long the server waits for the next statement in a transaction.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
-
-/// The backoff after a lost race: a random part of this step, multiplied by the number of losses up to this maximum.
-const BACKOFF: (Duration, u32) = (Duration::from_millis(4), 16);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The maximum number of unconfirmed commits that are kept.
 const MAX_UNCONFIRMED: usize = 8;
@@ -34,9 +29,9 @@ const MAX_UNCONFIRMED: usize = 8;
 /// Takes an advisory lock, so that only one client at a time creates tables. The number is dlock's own.
 const CREATION_LOCK: &str = "SELECT pg_advisory_xact_lock(431350379371)";
 
-/// Takes the door of a key until the end of the transaction: an advisory lock for which newcomers queue if the row is busy,
-/// before they queue for the row. So the holder and the waiters of a key find few of them ahead.
-const DOOR: &str = "SELECT pg_advisory_xact_lock($1::bigint)";
+/// Takes an advisory lock for a key until the end of the transaction. Newcomers queue for it if the row is busy, before they
+/// queue for the row. So the holder and the waiters of a key find few of them ahead.
+const NEWCOMER_LOCK: &str = "SELECT pg_advisory_xact_lock($1::bigint)";
 
 /// A commit to which the server has not replied. It may have taken effect, or may still do so.
 pub(super) struct UnconfirmedCommit {
@@ -47,302 +42,172 @@ pub(super) struct UnconfirmedCommit {
     now: Timestamp,
 }
 
-impl PostgresBackend {
-    /// Applies `change` to the record of a key, and writes the result.
-    ///
-    /// `change` runs again if the transaction did not take effect. `me` is the caller's level, if it has one. It gets no
-    /// notification.
-    pub(super) fn change<T>(
+impl Transactions for PostgresBackend {
+    const HAS_ROW_LOCKS: bool = true;
+
+    fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
+        if busy == 0 { self.lock_row_unless_crowded(call) } else { self.lock_row(call, true, call.until.left()) }
+    }
+
+    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        self.check_room(connection, until)
+    }
+
+    fn commit(
         &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<T, RequestError> {
-        let mut creates_tables = self.creates_tables;
-        let mut notifies = true;
-        let mut losses = 0;
-        loop {
-            match self.attempt(key, me, until, notifies, &mut change) {
-                Ok(Some(result)) => {
-                    // This transaction locked the row after the unconfirmed commits of the level, so these are settled.
-                    lock(&self.unconfirmed)
-                        .retain(|unconfirmed| Some(unconfirmed.level) != me || unconfirmed.record.key != *key);
-                    return Ok(result);
-                }
-                Ok(None) => back_off(&mut losses, until),
-                Err(failure) if failure.allows_retry() => {
-                    log::debug!("{}; retrying", self.error(failure));
-                    back_off(&mut losses, until);
-                }
-                // Clients that get no notification look at the record from time to time.
-                Err(failure) if failure.is_full_queue() && notifies => {
-                    log_info!(NotNotified, "cannot notify others of changes to '{key}': {}", self.error(failure));
-                    notifies = false;
-                }
-                Err(failure) if failure.is_missing_table() && creates_tables => {
-                    self.create_tables(until)?;
-                    creates_tables = false;
-                }
-                // The tables are missing and must not be created, so the key has no record.
-                Err(failure) if failure.is_missing_table() && !self.creates_tables => {
-                    return Ok(change(&mut Record::new(key.clone()), &self.now()));
-                }
-                Err(failure) => {
-                    let may_have_pending = failure.is_timeout() || failure.is_locked_out();
-                    let has_reverted =
-                        me.filter(|_| may_have_pending).is_some_and(|me| self.revert_unconfirmed(key, me, &mut change));
-                    // An error of the commit does not tell whether the record was changed.
-                    let is_waiting = failure.is_locked_out() && matches!(failure, RequestError::Unchanged(_));
-                    if is_waiting && !has_reverted && self.others_use_row(key, until).unwrap_or_default() {
-                        return Err(RequestError::Contended.unchanged());
-                    }
-                    return Err(if has_reverted { failure.after_revert() } else { failure });
-                }
+        connection: &mut Connection,
+        write: &mut Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        if write.after.has_overflow && write.changes_record() {
+            write.after.told_at = Some(write.after.last_change());
+        }
+        let results =
+            connection.execute(&self.write_statements(write), write.call.until).map_err(RequestError::at_commit)?;
+        // An entry that has left the overflow queue by itself does not matter.
+        Ok(outcome(&results, write.changes_record().then_some(0)))
+    }
+
+    /// Keeps a connection whose commit got no reply, for [`Self::revert_unconfirmed`].
+    fn abandon(&self, connection: Connection, write: Write<'_, Version>, failure: &RequestError) {
+        match write.call.me {
+            Some(level) if failure.is_timeout() && lock(&self.unconfirmed).len() < MAX_UNCONFIRMED => {
+                let (record, now) = (write.after, write.before.now);
+                lock(&self.unconfirmed).push(UnconfirmedCommit { connection, level, record, now });
             }
-            if until.left().is_zero() {
-                return Err(RequestError::Timeout.unchanged());
-            }
+            _ => self.put_back(connection, Some(failure), write.call.until),
         }
     }
 
-    /// Returns whether other clients have locked the row of a key one after the other since the last call.
-    ///
-    /// If they have, this client only has to wait for its turn. Otherwise one client keeps the row.
-    fn others_use_row(&self, key: &Key, until: BootInstant) -> Result<bool, RequestError> {
-        let results = self.execute(&[self.last_transactions(key)], until)?;
-        Ok(self.note_row(key, results.first()))
+    fn recover(
+        &self,
+        call: &mut Call<'_>,
+        failure: RequestError,
+        change: &mut dyn FnMut(&mut Record, &dyn Clock),
+    ) -> Result<Pause, RequestError> {
+        let key = call.key;
+        if failure.allows_retry() {
+            log::debug!("{}; retrying", self.error(failure));
+            return Ok(Pause::AFTER_COLLISION);
+        }
+        // Clients that get no notification read the record from time to time.
+        if failure.is_full_queue() && std::mem::take(&mut call.notifies) {
+            log_info!(NotNotified, "cannot notify others of changes to '{key}': {}", self.error(failure));
+            return Ok(Pause::NONE);
+        }
+        let may_have_pending = failure.is_timeout() || failure.is_locked_out();
+        if call.me.is_some_and(|me| may_have_pending && self.revert_unconfirmed(key, me, change)) {
+            return Err(failure.after_revert());
+        }
+        // An error of the commit does not tell whether the record was changed.
+        let is_waiting = failure.is_locked_out() && matches!(failure, RequestError::Unchanged(_));
+        let others_use_row =
+            || self.execute(&[self.last_transactions(key)], call.until).is_ok_and(|found| self.note_row(key, &found));
+        Err(if is_waiting && others_use_row() { RequestError::Contended.unchanged() } else { failure })
     }
 
+    /// Forgets the unconfirmed commits of the caller. Its transaction has locked the row after them, so they are settled.
+    fn finish(&self, call: &Call<'_>) {
+        lock(&self.unconfirmed).retain(|commit| Some(commit.level) != call.me || commit.record.key != *call.key);
+    }
+}
+
+impl PostgresBackend {
     /// Returns the statement whose result [`Self::note_row`] takes.
     pub(super) fn last_transactions(&self, key: &Key) -> Statement<'_> {
         with(&self.statements.last_transactions, [key.as_str().into()])
     }
 
-    /// Notes which transactions used the row of a key last. Returns whether these are others than at the last call.
-    pub(super) fn note_row(&self, key: &Key, transactions: Option<&QueryResult>) -> bool {
-        let now = transactions.and_then(|result| result.value(0)).map(str::to_owned);
-        lock(&self.locked_rows).insert(key.clone(), now.clone()) != Some(now)
+    /// Notes which transactions used the row of a key last, from the last result. Returns whether these are new ones.
+    pub(super) fn note_row(&self, key: &Key, results: &[QueryResult]) -> bool {
+        self.locked_rows.has_changed(key, results.last().and_then(|result| result.value(0)))
     }
 
-    /// Tries a change once.
-    ///
-    /// Returns `None` if it did not take effect, because another client created the row at the same time.
-    fn attempt<T>(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        until: BootInstant,
-        notifies: bool,
-        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<Option<T>, RequestError> {
-        if self.was_refused.swap(false, Ordering::Relaxed) && self.has_no_room(until)? {
-            // Each second attempt does not lock the row for nothing. The others notice a key that is free now.
-            return Err(self.make_room());
-        }
-        if let Some(result) = self.release_unread(key, me, until, notifies, change)? {
-            return Ok(Some(result));
-        }
-        let (mut connection, results) = match self.lock_row_unless_crowded(key, me, until, change)? {
-            Access::Row(row) => row,
-            Access::Queued(result) => return Ok(Some(result)),
-        };
-        let server = connection.server.clone();
-        let snapshot = match self.parse_locked_row(key, &results) {
-            Ok(snapshot) => snapshot,
-            Err(failure) => {
-                if connection.roll_back(until) {
-                    self.idle.keep(connection);
-                }
-                return Err(failure.at_server(&server).unchanged());
-            }
-        };
-        let mut filled = snapshot.current.clone();
-        let mut overflow = match self.refill(&mut connection, (me, &mut filled), snapshot.now, until) {
-            Ok(overflow) => overflow,
-            Err(failure) => {
-                let failure = failure.at_server(&server).unchanged();
-                self.keep_if_usable(connection, &failure, until);
-                return Err(failure);
-            }
-        };
-        let mut record = filled.clone();
-        let result = change(&mut record, &snapshot.now);
-        let was_in_overflow = me.is_some_and(|me| self.overflow_entries.get(key, me).is_some());
-        let newcomer = me.filter(|_| !was_in_overflow);
-        let lacks_room = Self::lacks_room(&mut connection, newcomer, (&filled, &record), until);
-        if lacks_room.map_err(|failure| failure.at_server(&server).unchanged())? {
-            self.was_refused.store(true, Ordering::Relaxed);
-            if connection.roll_back(until) {
-                self.idle.keep(connection);
-            }
-            return Err(self.make_room().at_server(&server));
-        }
-        if let Some(me) = me {
-            self.join_or_leave_overflow(me, (&filled, &mut record), snapshot.now, &mut overflow);
-            if overflow.own.is_some() {
-                // Even if the answer is lost, the entry may be there.
-                self.overflow_entries.note(key, me, &overflow);
-            }
-        }
-        if record.has_overflow && record != snapshot.current {
-            record.told_at = Some(record.last_change());
-        }
-        let statements = self.write_statements(key, me, &snapshot, (&record, &overflow), notifies);
-        if statements.is_empty() {
-            // Nothing was written, so the result does not depend on the rollback.
-            if connection.roll_back(until) {
-                self.idle.keep(connection);
-            }
-            return Ok(Some(result));
-        }
-        match connection.execute(&statements, until) {
-            Ok(results) => {
-                self.idle.keep(connection);
-                // An entry that has left the overflow queue by itself does not matter.
-                let written = record == snapshot.current || results.first().is_some_and(|result| result.changed() > 0);
-                let committed = results.last().is_some_and(|result| result.tag == "COMMIT");
-                self.was_served.store(true, Ordering::Relaxed);
-                if written && committed {
-                    self.remember_written(me, &record);
-                    if let Some(me) = me {
-                        self.overflow_entries.note(key, me, &overflow);
-                    }
-                }
-                Ok((written && committed).then_some(result))
-            }
-            Err(failure) => Err(self.commit_failed(connection, me, (record, snapshot.now), failure, until)),
-        }
-    }
-
-    /// Keeps a connection on which a commit has failed for as long as that is unclear or the connection is of use.
-    ///
-    /// `written` is the record that the commit was to write, and the server's time. Returns the error for the caller.
-    pub(super) fn commit_failed(
-        &self,
-        mut connection: Connection,
-        me: Option<LevelId>,
-        written: (Record, Timestamp),
-        failure: RequestError,
-        until: BootInstant,
-    ) -> RequestError {
-        let server = connection.server.clone();
-        match (&failure, me) {
-            (RequestError::Timeout, Some(level)) if lock(&self.unconfirmed).len() < MAX_UNCONFIRMED => {
-                let (record, now) = written;
-                lock(&self.unconfirmed).push(UnconfirmedCommit { connection, level, record, now });
-            }
-            (RequestError::Timeout, _) => {}
-            _ if connection.roll_back(until) => self.idle.keep(connection),
-            _ => {}
-        }
-        failure.at_commit().at_server(&server)
-    }
-
-    /// Locks the row of a key, and reads its record, over an idle connection or a new one.
+    /// Locks the row of a key, and reads its record. With `queues`, it takes the [`NEWCOMER_LOCK`] first.
     ///
     /// Fails with a lock timeout if the row stays locked for `patience`.
     pub(super) fn lock_row(
         &self,
-        key: &Key,
-        is_newcomer: bool,
+        call: &Call<'_>,
+        queues: bool,
         patience: Duration,
-        until: BootInstant,
-    ) -> Result<(Connection, Vec<QueryResult>), RequestError> {
-        let lock = |connection| self.lock_row_on(connection, key, is_newcomer, patience, until);
-        self.idle.with(None, 0, || self.open(until), lock)
+    ) -> Result<Begun<Self>, RequestError> {
+        let (connection, snapshot) = self.take_connection(None, call.until, |connection| {
+            let name = call.key.as_str().to_owned();
+            // The server must report a row that stays locked before the time of the operation is over, also after two waits.
+            let limit = call.until.left() * 9 / if queues { 20 } else { 10 };
+            let lock_limit = limit * 9 / 10;
+            let mut statements = vec![plain(BEGIN), limits(patience.min(lock_limit), limit)];
+            statements.extend(queues.then(|| with(NEWCOMER_LOCK, [self.lock_number(call.key).to_string()])));
+            statements.push(with(&self.statements.lock, [name.clone()]));
+            // `patience` is only for the row. The write may have to wait too, for example while an index is built.
+            statements.push(with(&self.statements.clock_and_liveness, [name, millis(lock_limit)]));
+            let results = connection.execute(&statements, call.until)?;
+            let [_, _, .., row, clock] = &results[..] else { return Err(RequestError::Protocol) };
+            connection.set_backend_process(clock.value(2));
+            let cells = [row.value(0), clock.value(0), clock.value(1)].map(|cell| cell.map(str::to_owned));
+            self.parse_row(call.key, &cells.into(), None)
+        })?;
+        Ok(Begun::Read(connection, snapshot))
     }
 
-    fn lock_row_on(
-        &self,
-        mut connection: Connection,
-        key: &Key,
-        is_newcomer: bool,
-        patience: Duration,
-        until: BootInstant,
-    ) -> Result<(Connection, Vec<QueryResult>), RequestError> {
-        let name = key.as_str().to_owned();
-        // The server must report a row that stays locked before the time of the operation is over. A newcomer waits twice.
-        let limit = until.left() * 9 / if is_newcomer { 20 } else { 10 };
-        let lock_limit = limit * 9 / 10;
-        let mut statements =
-            vec![plain(BEGIN), with(LIMITS, [millis(patience.min(lock_limit)), millis(limit), millis(IDLE_TIMEOUT)])];
-        statements.extend(is_newcomer.then(|| with(DOOR, [self.door(key).to_string()])));
-        statements.push(with(&self.statements.lock, [name.clone()]));
-        // `patience` is only for the row. The write may have to wait too, for example while an index is built.
-        statements.push(with(&self.statements.clock_and_liveness, [name, millis(lock_limit)]));
-        match connection.execute(&statements, until) {
-            Ok(results) => {
-                connection.set_backend_process(results.last().and_then(|result| result.value(2)));
-                Ok((connection, results))
-            }
-            Err(failure) => {
-                let failure = failure.at_server(&connection.server).unchanged();
-                self.keep_if_usable(connection, &failure, until);
-                Err(failure)
-            }
-        }
-    }
-
-    /// Returns the number of a key's [`DOOR`]. If two keys have the same, their newcomers only wait for each other.
-    fn door(&self, key: &Key) -> i64 {
+    /// Returns the number of a key's [`NEWCOMER_LOCK`]. If two keys have the same, their newcomers only wait for each other.
+    fn lock_number(&self, key: &Key) -> i64 {
         let digest = Sha256::digest(format!("{}\0{key}", self.address.table.prefix()));
         i64::from_be_bytes(*digest.first_chunk().expect("it has 32 bytes"))
     }
 
-    fn parse_locked_row(&self, key: &Key, results: &[QueryResult]) -> Result<Snapshot, RequestError> {
-        let [_, _, .., row, clock] = results else { return Err(RequestError::Protocol) };
-        let now = clock.value(0).and_then(|micros| micros.parse().ok()).ok_or(RequestError::Protocol)?;
-        self.parse_snapshot(key, row.value(0), Timestamp::from_micros(now), clock.value(1))
-    }
-
-    /// Returns the statements that write a record and commit it, or none if it has not changed.
-    fn write_statements(
-        &self,
-        key: &Key,
-        me: Option<LevelId>,
-        snapshot: &Snapshot,
-        (record, overflow): (&Record, &OverflowChange),
-        notifies: bool,
-    ) -> Vec<Statement<'_>> {
-        let mut statements = self.overflow_statements(key, overflow);
-        if *record == snapshot.current {
-            if !statements.is_empty() {
-                statements.push(plain("COMMIT"));
+    /// Returns the statements that store a change of a locked row and commit it. The first one writes the record.
+    fn write_statements(&self, write: &Write<'_, Version>) -> Vec<Statement<'_>> {
+        let key = write.call.key;
+        if let Some((level, until)) = write.liveness_renewal().filter(|_| write.changes_record()) {
+            return vec![self.renewal(key.as_str().into(), level.secret(), until), plain("COMMIT")];
+        }
+        let mut statements = self.overflow_statements(write);
+        if write.changes_record() {
+            let statement = if write.before.is_stored { &self.statements.update } else { &self.statements.insert };
+            statements.insert(0, with(statement, [key.as_str().into(), text(&write.after)]));
+            let gone: Vec<String> = write.outdated_liveness().into_iter().map(LevelId::secret).collect();
+            if !gone.is_empty() {
+                statements.push(with(&self.statements.delete_liveness, [key.as_str().into(), json!(gone).to_string()]));
             }
-            return statements;
-        }
-        if let Some((level, until)) = me.and_then(|me| Some((me, snapshot.liveness_renewal(me, record)?))) {
-            let renewal = with(
-                &self.statements.renew_liveness,
-                [key.as_str().into(), level.secret(), until.micros().to_string()],
-            );
-            return vec![renewal, plain("COMMIT")];
-        }
-        let statement = if snapshot.stored.is_some() { &self.statements.update } else { &self.statements.insert };
-        statements.insert(0, with(statement, [key.as_str().into(), text(record)]));
-        let gone: Vec<String> = snapshot.outdated_liveness(record).into_iter().map(LevelId::secret).collect();
-        if !gone.is_empty() {
-            statements.push(with(&self.statements.delete_liveness, [key.as_str().into(), json!(gone).to_string()]));
-        }
-        if notifies {
-            let before = &snapshot.current;
-            statements.extend(self.channels.notifications(key, before, (record, &overflow.left), me, snapshot.now));
+            statements.extend(self.channels.of_write(write));
         }
         statements.push(plain("COMMIT"));
         statements
+    }
+
+    /// Returns the statement that stores until when a waiter counts as alive, in the record or in the overflow queue.
+    pub(super) fn renewal(&self, name: String, waiter: String, until: Timestamp) -> Statement<'_> {
+        with(&self.statements.renew_liveness, [name, waiter, until.micros().to_string()])
+    }
+
+    /// Replaces a record in one round trip, if it is still the same.
+    pub(super) fn replace(
+        &self,
+        connection: &mut Connection,
+        write: &Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        let limit = write.call.until.left() * 9 / 10;
+        let mut statements =
+            vec![plain(BEGIN), limits(limit, limit), self.replacement(&write.before.current, &write.after)];
+        statements.extend(self.channels.of_write(write));
+        statements.push(plain("COMMIT"));
+        match connection.execute(&statements, write.call.until) {
+            // Another client keeps the row locked. The usual way finds out more.
+            Err(failure) if failure.is_locked_out() => Ok(Swapped::Again),
+            results => Ok(outcome(&results.map_err(RequestError::at_commit)?, Some(2))),
+        }
+    }
+
+    fn replacement(&self, before: &Record, after: &Record) -> Statement<'_> {
+        with(&self.statements.replace, [before.key.as_str().into(), text(before), text(after)])
     }
 
     /// Reverts the unconfirmed commits of a level that gives up its place.
     ///
     /// The server may still execute such a commit, and then no client would release the lease that it grants. So a
     /// statement that removes the level follows on the same connection. Returns whether there was such a commit.
-    fn revert_unconfirmed<T>(
-        &self,
-        key: &Key,
-        level: LevelId,
-        change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> bool {
+    fn revert_unconfirmed(&self, key: &Key, level: LevelId, change: &mut dyn FnMut(&mut Record, &dyn Clock)) -> bool {
         let mut has_reverted = false;
         let unconfirmed = std::mem::take(&mut *lock(&self.unconfirmed));
         for UnconfirmedCommit { connection, level: owner, record, now } in unconfirmed {
@@ -354,9 +219,8 @@ impl PostgresBackend {
                 lock(&self.unconfirmed).push(UnconfirmedCommit { connection, level: owner, record, now });
                 continue;
             }
-            let mut statements =
-                vec![with(&self.statements.replace, [key.as_str().into(), text(&record), text(&reverted)])];
-            statements.extend(self.channels.notifications(key, &record, (&reverted, &[]), Some(level), self.now()));
+            let mut statements = vec![self.replacement(&record, &reverted)];
+            statements.extend(self.channels.of_change(&record, &reverted, &[], Some(level), self.client.clock.now()));
             connection.send_last(&statements);
             has_reverted = true;
         }
@@ -388,18 +252,24 @@ impl PostgresBackend {
     }
 }
 
+/// Returns the outcome of a transaction in which the statement at the index `write` has to change a row.
+fn outcome(results: &[QueryResult], write: Option<usize>) -> Swapped<Version> {
+    let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed() > 0));
+    let is_committed = results.last().is_some_and(|result| result.tag == "COMMIT");
+    if is_written && is_committed { Swapped::Written(Some(None)) } else { Swapped::Lost }
+}
+
+/// Returns the statement that limits the wait for a lock, and the time of each statement.
+fn limits(lock: Duration, statement: Duration) -> Statement<'static> {
+    with(LIMITS, [millis(lock), millis(statement), millis(IDLE_TIMEOUT)])
+}
+
 /// Returns a duration for [`LIMITS`].
-pub(super) fn millis(span: Duration) -> String {
+fn millis(span: Duration) -> String {
     // Zero would mean no limit, and the server accepts no greater number than this.
     span.as_millis().clamp(1, 0x7fff_ffff).to_string()
 }
 
-/// Sleeps for a random time, which grows with each lost race.
-fn back_off(losses: &mut u32, until: BootInstant) {
-    std::thread::sleep(jitter(BACKOFF.0 * *losses).min(until.left()));
-    *losses = BACKOFF.1.min(*losses + 1);
-}
-
-pub(super) fn text(record: &Record) -> String {
+fn text(record: &Record) -> String {
     into_text(record.encode())
 }

@@ -1,3 +1,5 @@
 //! What the backends for SQL databases share.
 
+pub(super) mod rows;
 pub(super) mod table;
+pub(super) mod versions;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::packet::{ERROR, Fields};
 use crate::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
-use crate::store::mysql::schema::{USUAL_TIMEOUT, open_gate};
+use crate::store::mysql::schema::{USUAL_TIMEOUT, leave_turnstile};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, Stream};
@@ -51,8 +51,8 @@ pub(in crate::store) struct Connection {
     /// The number of the next packet. It restarts with each command.
     sequence: u8,
     state: State,
-    /// The gate that this session may have closed in its last transaction; see [`crate::store::mysql::schema::Statements::lock`].
-    pub(in crate::store) gate: Option<String>,
+    /// The turnstile that this session may have entered in its last transaction; see [`crate::store::mysql::schema::Statements::lock`].
+    pub(in crate::store) turnstile: Option<String>,
     /// Whether this session keeps the presence of a client; see [`crate::store::mysql::presence`].
     pub(in crate::store) is_present: bool,
     /// The id of the session, as the server or a proxy reported it before the login.
@@ -99,7 +99,7 @@ impl Connection {
             buffered,
             sequence: 0,
             state: State::Unusable,
-            gate: None,
+            turnstile: None,
             is_present: false,
             session: 0,
             took_writes: false,
@@ -247,13 +247,13 @@ impl Connection {
 
     /// Rolls back a transaction that was not committed. Returns whether the connection can be used again.
     pub(in crate::store) fn roll_back(&mut self, until: BootInstant) -> bool {
-        let gate = self.gate.take();
+        let turnstile = self.turnstile.take();
         if self.state == State::Unusable {
             return false;
         }
         let mut statements = vec!["ROLLBACK".into(), USUAL_TIMEOUT.into()];
-        statements.extend(gate.iter().map(|gate| open_gate(gate)));
-        (self.state == State::Idle && gate.is_none()) || self.execute(&statements, until).is_ok()
+        statements.extend(turnstile.iter().map(|turnstile| leave_turnstile(turnstile)));
+        (self.state == State::Idle && turnstile.is_none()) || self.execute(&statements, until).is_ok()
     }
 }
 

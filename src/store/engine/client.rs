@@ -1,0 +1,163 @@
+//! What a process remembers of a store between its requests.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+
+use super::overflow::OwnEntries;
+use super::snapshot::Snapshot;
+use crate::clock::BootInstant;
+use crate::model::{Key, LevelId, Timestamp};
+use crate::store::lock;
+use crate::store::net::pool::{Pool, PooledConnection};
+
+/// How long a process that ends waits for the threads that watch its leases.
+const LAST_WORDS: Duration = Duration::from_millis(50);
+
+/// The state of a backend with connections of the type `C`, and with records whose versions have the type `V`.
+pub(in crate::store) struct Client<C, V> {
+    pub(super) identity: String,
+    pub(super) description: String,
+    /// Whether a change of a key creates missing tables or buckets.
+    pub(in crate::store) creates_store: bool,
+    /// The time limit of an operation, unless the caller sets another one.
+    pub(super) timeout: Duration,
+    pub(in crate::store) idle: Pool<C>,
+    pub(in crate::store) clock: ServerClock,
+    pub(in crate::store) entries: OwnEntries,
+    pub(in crate::store) watchers: Watchers,
+    /// The records that holders of this process have written last.
+    pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
+    /// Whether the server has taken a change of this process.
+    was_served: AtomicBool,
+}
+
+/// A record after a write of this process.
+pub(super) struct Written<V> {
+    pub(super) snapshot: Snapshot<V>,
+    pub(super) at: BootInstant,
+}
+
+impl<C: PooledConnection, V> Client<C, V> {
+    /// Creates the state for a store with this `identity`, and this `description` in messages.
+    pub(in crate::store) fn new(identity: String, description: String, creates_store: bool, timeout: Duration) -> Self {
+        Self {
+            identity,
+            description,
+            creates_store,
+            timeout,
+            idle: Pool::default(),
+            clock: ServerClock::default(),
+            entries: OwnEntries::default(),
+            watchers: Watchers::default(),
+            written: Mutex::default(),
+            was_served: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn was_served(&self) -> bool {
+        self.was_served.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_served(&self) {
+        self.was_served.store(true, Ordering::Relaxed);
+    }
+
+    /// Closes the connections of a client that may not join a queue.
+    pub(in crate::store) fn make_room(&self) {
+        // A process that was served may hold another key, and then needs its connection.
+        if !self.was_served() {
+            self.idle.clear();
+        }
+    }
+}
+
+/// What a process knows of the server's time.
+#[derive(Default)]
+pub(in crate::store) struct ServerClock {
+    last: Mutex<Option<Reading>>,
+    /// A time that tests set for the lock rules.
+    fixed: Mutex<Option<Timestamp>>,
+}
+
+/// A time that a server has reported.
+struct Reading {
+    /// The name of the clock, if the store has several.
+    source: String,
+    time: Timestamp,
+    received_at: BootInstant,
+}
+
+impl ServerClock {
+    /// Remembers a time that the server has just reported, and returns it.
+    pub(in crate::store) fn note(&self, time: Timestamp) -> Timestamp {
+        self.note_from(String::new(), time)
+    }
+
+    /// Does the same for a store with several clocks.
+    pub(in crate::store) fn note_from(&self, source: String, time: Timestamp) -> Timestamp {
+        *lock(&self.last) = Some(Reading { source, time, received_at: BootInstant::now() });
+        time
+    }
+
+    /// Returns the name of the clock that was read last, and its time now. It is behind by the time that the reply took.
+    pub(in crate::store) fn estimate(&self) -> Option<(String, Timestamp)> {
+        let now = |last: &Reading| last.time.after(BootInstant::now().since(last.received_at));
+        lock(&self.last).as_ref().map(|last| (last.source.clone(), now(last)))
+    }
+
+    /// Returns the estimated time. It is zero until a record was read; without records there are no ages to compute.
+    pub(in crate::store) fn now(&self) -> Timestamp {
+        self.estimate().map_or_else(Timestamp::default, |(_, time)| time)
+    }
+
+    /// Returns the time for the lock rules if the server's time is `time`.
+    pub(in crate::store) fn for_rules(&self, time: Timestamp) -> Timestamp {
+        lock(&self.fixed).unwrap_or(time)
+    }
+
+    /// Sets a fixed time for the lock rules, or returns to the server's clock with `None`.
+    pub(in crate::store) fn fix(&self, time: Option<Timestamp>) {
+        *lock(&self.fixed) = time;
+    }
+}
+
+/// The threads that watch a lease of this process. Only they can close their connections.
+#[derive(Default)]
+pub(in crate::store) struct Watchers {
+    state: Mutex<WatchState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct WatchState {
+    count: usize,
+    is_closed: bool,
+}
+
+impl Watchers {
+    /// Ends all waits, and calls `interrupt` for those that sleep in a read. Waits until no watcher has a connection.
+    pub(in crate::store) fn close(&self, interrupt: impl FnOnce()) {
+        lock(&self.state).is_closed = true;
+        interrupt();
+        self.changed.notify_all();
+        drop(self.changed.wait_timeout_while(lock(&self.state), LAST_WORDS, |state| state.count > 0));
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        lock(&self.state).is_closed
+    }
+
+    pub(super) fn add(&self, change: isize) {
+        let mut state = lock(&self.state);
+        state.count = state.count.saturating_add_signed(change);
+        self.changed.notify_all();
+    }
+
+    /// Sleeps for this time, or until the store is closed. Returns whether it is.
+    pub(in crate::store) fn sleep(&self, span: Duration) -> bool {
+        let slept = self.changed.wait_timeout_while(lock(&self.state), span, |state| !state.is_closed);
+        slept.is_ok_and(|(state, _)| state.is_closed)
+    }
+}

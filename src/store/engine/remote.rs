@@ -1,0 +1,216 @@
+//! Makes a [`RecordBackend`] of a store on a server: sets the time limits and converts the errors.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::client::Client;
+use super::transact::Call;
+use super::wait::Wait;
+use crate::clock::{self, BootInstant};
+use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::store::net::error::{ClassifyError, RequestError};
+use crate::store::net::pool::PooledConnection;
+use crate::store::{
+    Capabilities, Changed, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
+    WaitFor,
+};
+
+/// How often an observer reads the records if the server does not announce their changes.
+const OBSERVER_POLL: Duration = Duration::from_secs(1);
+
+/// Why a request of the backend `B` failed.
+pub(in crate::store) type Failure<B> = RequestError<<B as Remote>::Reported>;
+
+/// A store on a server.
+pub(in crate::store) trait Remote: Send + Sync + Sized {
+    /// The errors that the server itself reports.
+    type Reported: ClassifyError;
+    type Connection: PooledConnection;
+    /// What tells one state of a record from the next.
+    type Version;
+
+    /// The shortest lease that the server grants.
+    const LEAST_TTL: Duration = Duration::ZERO;
+
+    fn client(&self) -> &Client<Self::Connection, Self::Version>;
+
+    /// Converts a failure to an error for the user.
+    fn error(&self, failure: Failure<Self>) -> StoreError;
+
+    /// Uses the credentials of `url` for new connections. Returns `false` if it names another kind of store.
+    fn replace_credentials(&self, url: &StoreUrl) -> bool;
+
+    /// Returns the keys that have a record.
+    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, Failure<Self>>;
+
+    /// Asks the server for its time.
+    fn read_clock(&self) -> Result<Timestamp, Failure<Self>>;
+
+    /// See [`Store::examine`](crate::store::Store::examine).
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, Failure<Self>>;
+
+    /// Returns the server's time without a request.
+    fn estimate_time(&self) -> Timestamp {
+        self.client().clock.now()
+    }
+
+    /// Returns the resolution of the server's clock.
+    fn resolution(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Creates the tables or the bucket if they are missing.
+    #[expect(unused_variables, reason = "there is nothing to create")]
+    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, Failure<Self>> {
+        self.read_clock().map(|_| SetupOutcome::NotNeeded)
+    }
+
+    /// Returns the commands with which an administrator can prepare the store.
+    fn setup_script(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns an observer of one key, or of all keys.
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
+        Ok(Box::new(PollingObserver { key: key.cloned(), next: BootInstant::now().after(OBSERVER_POLL) }))
+    }
+
+    /// Ends the sessions with a server that would otherwise report them as abandoned.
+    fn disconnect(&self) {}
+
+    /// Returns the end of an operation that begins now and has no time limit of its own.
+    fn until(&self) -> BootInstant {
+        BootInstant::now().after(self.client().timeout)
+    }
+}
+
+/// The operations that take several requests. The engine has them for each [`Server`](super::Server).
+pub(in crate::store) trait Operations: Remote {
+    /// Applies `change` to the record of a key, and writes the result. `change` runs again if that did not take effect.
+    fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, Failure<Self>>;
+
+    /// Reads the records of keys. Without `is_whole`, the end of a long queue may be missing.
+    fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<Self>>;
+
+    /// Waits until the caller has to act, or until its time is over.
+    fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<Self>>;
+}
+
+/// Reads the record of one key.
+fn read_one(backend: &impl Operations, key: &Key, is_whole: bool) -> Inspected {
+    let records = backend.read_records(std::slice::from_ref(key), is_whole);
+    records.map_err(|failure| backend.error(failure))?.pop().unwrap_or(Ok(None))
+}
+
+impl<B: Operations> RecordBackend for B {
+    fn identity(&self) -> &str {
+        &self.client().identity
+    }
+
+    fn describe(&self) -> String {
+        self.client().description.clone()
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        if self.replace_credentials(url) {
+            // An open session keeps the rights of its user, who may have lost them.
+            self.client().idle.clear();
+        }
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: B::LEAST_TTL }
+    }
+
+    fn transact<T>(
+        &self,
+        key: &Key,
+        me: Option<LevelId>,
+        within: Option<Duration>,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, StoreError> {
+        let call = Call::new(key, me, BootInstant::now().after(within.unwrap_or(self.client().timeout)));
+        self.change(call, change).map_err(|failure| self.error(failure))
+    }
+
+    fn transact_for_new_lease<T>(
+        &self,
+        key: &Key,
+        me: LevelId,
+        within: Duration,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, StoreError> {
+        let mut call = Call::new(key, Some(me), BootInstant::now().after(within));
+        call.is_newcomer = !self.client().was_served();
+        self.change(call, change).map_err(|failure| self.error(failure))
+    }
+
+    fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        read_one(self, key, true)
+    }
+
+    fn read_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        read_one(self, key, false)
+    }
+
+    fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        self.read_records(keys, true).map_err(|failure| self.error(failure))
+    }
+
+    fn now(&self) -> Timestamp {
+        self.estimate_time()
+    }
+
+    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
+        self.read_clock().map_err(|failure| self.error(failure))
+    }
+
+    fn clock_grain(&self) -> Duration {
+        self.resolution()
+    }
+
+    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.diagnose(silence).map_err(|failure| self.error(failure))
+    }
+
+    fn set_up(&self) -> Result<SetupOutcome, StoreError> {
+        self.create_store(self.until()).map_err(|failure| self.error(failure))
+    }
+
+    fn set_up_script(&self) -> Option<String> {
+        self.setup_script()
+    }
+
+    fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {
+        self.list_keys(scope).map_err(|failure| self.error(failure))
+    }
+
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
+        self.observer(key).map_err(|failure| self.error(failure))
+    }
+
+    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        self.wait(Wait::new(key, watch, timeout, self.client().timeout)).map_err(|failure| self.error(failure))
+    }
+
+    fn close(&self) {
+        self.disconnect();
+    }
+}
+
+/// An observer that lets its caller read the records again from time to time.
+struct PollingObserver {
+    key: Option<Key>,
+    next: BootInstant,
+}
+
+impl Observer for PollingObserver {
+    fn next(&mut self, _: &[Record], timeout: Option<Duration>) -> Result<Changed, StoreError> {
+        clock::sleep(self.next.left().min(timeout.unwrap_or(Duration::MAX)));
+        if !self.next.left().is_zero() {
+            return Ok(Changed::Keys(BTreeSet::new()));
+        }
+        self.next = BootInstant::now().after(OBSERVER_POLL);
+        Ok(self.key.clone().map_or(Changed::Any, |key| Changed::Keys([key].into())))
+    }
+}

@@ -1,0 +1,141 @@
+//! The single calls that every server has, and the use of its connections.
+
+use super::overflow::Overflow;
+use super::plan::Write;
+use super::remote::{Failure, Operations, Remote};
+use super::snapshot::Snapshot;
+use super::transact::{self, Call, Transactions};
+use super::wait::{self, Wait, Waits};
+use crate::clock::BootInstant;
+use crate::model::{Clock, Key, Record};
+use crate::store::Inspected;
+use crate::store::net::error::RequestError;
+use crate::store::net::socket::Endpoint;
+
+/// The result of a write.
+pub(in crate::store) enum Swapped<V> {
+    /// It has taken effect. If the new version is known, a holder can release the key without a read.
+    Written(Option<V>),
+    /// It has not, because another client has changed the record.
+    Lost,
+    /// It has not, for a reason that the next attempt does not have.
+    Again,
+}
+
+/// The result of a read of one record; `None` if there is nothing to change or to wait for.
+pub(in crate::store) type Read<S> = Result<Option<Snapshot<<S as Remote>::Version>>, Failure<S>>;
+
+/// A server that keeps one record for each key.
+pub(in crate::store) trait Server: Remote {
+    /// The most records that one request reads.
+    const READ_BATCH: usize = usize::MAX;
+
+    /// Opens a connection and logs in.
+    fn connect(&self, until: BootInstant) -> Result<Self::Connection, Failure<Self>>;
+
+    /// Returns the server at the other end of a connection.
+    fn endpoint(connection: &Self::Connection) -> &Endpoint;
+
+    /// Reads the record of a key with the server's time.
+    ///
+    /// Returns `None` if the store is not set up. A backend with row locks may also do so for a key without a record.
+    fn read(&self, connection: &mut Self::Connection, key: &Key, until: BootInstant) -> Read<Self>;
+
+    /// Writes a record on the condition that it still has the version that was read.
+    ///
+    /// Only a reply of the server decides. Without one this returns an error, since the write may yet take effect.
+    fn swap(
+        &self,
+        connection: &mut Self::Connection,
+        write: &mut Write<'_, Self::Version>,
+    ) -> Result<Swapped<Self::Version>, Failure<Self>>;
+
+    /// Reads the records of keys. Each key has a result of its own, so that a malformed record does not hide the others.
+    fn read_many(
+        &self,
+        connection: &mut Self::Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, Failure<Self>> {
+        let read = |key| match self.read(connection, key, until) {
+            Err(failure) if !matches!(failure, RequestError::Invalid(_)) => Err(failure),
+            read => Ok(read),
+        };
+        keys.iter().map(read).collect()
+    }
+
+    /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.
+    #[expect(unused_variables, reason = "only a rollback takes time")]
+    fn put_back(&self, connection: Self::Connection, failure: Option<&Failure<Self>>, until: BootInstant) {
+        if failure.is_none() {
+            self.client().idle.keep(connection);
+        }
+    }
+
+    /// Runs `work` on an idle connection, preferably one with this `channel`, or on a new one. Returns the connection, too.
+    ///
+    /// `work` may run twice, so it must be read-only or idempotent.
+    fn take_connection<T>(
+        &self,
+        channel: Option<&str>,
+        until: BootInstant,
+        mut work: impl FnMut(&mut Self::Connection) -> Result<T, Failure<Self>>,
+    ) -> Result<(Self::Connection, T), Failure<Self>> {
+        let work = |mut connection| match work(&mut connection) {
+            Ok(done) => Ok((connection, done)),
+            Err(failure) => Err(self.give_up(connection, failure, until)),
+        };
+        self.client().idle.with(channel, 0, || self.connect(until), work)
+    }
+
+    /// Runs `work` like [`Self::take_connection`], and returns the connection to the pool.
+    fn with_connection<T>(
+        &self,
+        until: BootInstant,
+        work: impl FnMut(&mut Self::Connection) -> Result<T, Failure<Self>>,
+    ) -> Result<T, Failure<Self>> {
+        let (connection, done) = self.take_connection(None, until, work)?;
+        self.put_back(connection, None, until);
+        Ok(done)
+    }
+
+    /// Ends the use of a connection after a failure, and adds its server to the failure.
+    fn give_up(&self, connection: Self::Connection, failure: Failure<Self>, until: BootInstant) -> Failure<Self> {
+        let failure = failure.at_server(Self::endpoint(&connection));
+        self.put_back(connection, Some(&failure), until);
+        failure
+    }
+}
+
+impl<S: Transactions + Waits + Overflow> Operations for S {
+    fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, Failure<S>> {
+        transact::change(self, call, change)
+    }
+
+    fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<S>> {
+        let mut records = Vec::with_capacity(keys.len());
+        for batch in keys.chunks(S::READ_BATCH) {
+            let until = self.until();
+            records.extend(self.with_connection(until, |connection| {
+                let mut records = Vec::with_capacity(batch.len());
+                for read in self.read_many(connection, batch, until)? {
+                    let mut record =
+                        read.map(|snapshot| snapshot?.into_record()).map_err(|failure| self.error(failure));
+                    if let Ok(Some(record)) = &mut record
+                        && record.has_overflow
+                        && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
+                    {
+                        self.add_overflow(connection, record, self.client().clock.for_rules(self.estimate_time()))?;
+                    }
+                    records.push(record);
+                }
+                Ok(records)
+            })?);
+        }
+        Ok(records)
+    }
+
+    fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<S>> {
+        wait::wait(self, wait)
+    }
+}

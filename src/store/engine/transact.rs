@@ -1,0 +1,315 @@
+//! Changes a record: reads it, applies the lock rules, writes it, and repeats that until it has taken effect.
+
+use std::time::Duration;
+
+use super::backoff::{Backoff, Pause};
+use super::client::Written;
+use super::overflow::{Overflow, Refill};
+use super::plan::{Queueing, Write, plan};
+use super::precedence;
+use super::remote::{Failure, Remote};
+use super::server::{Server, Swapped};
+use super::snapshot::Snapshot;
+use crate::clock::BootInstant;
+use crate::model::{Clock, Key, LevelId, LevelState, Record};
+use crate::store::lock;
+use crate::store::net::error::{ClassifyError, RequestError};
+
+/// One change of a record, and what has happened to it so far.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct Call<'a> {
+    pub(in crate::store) key: &'a Key,
+    /// The caller's level, if it has one. It gets no notification.
+    pub(in crate::store) me: Option<LevelId>,
+    pub(in crate::store) until: BootInstant,
+    /// Whether the caller requests a new lease, and the server has not taken any change of its process yet.
+    pub(in crate::store) is_newcomer: bool,
+    /// Whether the write notifies other clients.
+    pub(in crate::store) notifies: bool,
+    /// How often other clients have written first.
+    pub(in crate::store) lost_races: u32,
+    /// How often the caller has backed off.
+    pub(in crate::store) backoffs: u32,
+}
+
+impl<'a> Call<'a> {
+    pub(super) const fn new(key: &'a Key, me: Option<LevelId>, until: BootInstant) -> Self {
+        Self { key, me, until, is_newcomer: false, notifies: true, lost_races: 0, backoffs: 0 }
+    }
+}
+
+/// The result of one attempt.
+pub(in crate::store) enum Attempt<T> {
+    Done(T),
+    /// Another client has written first.
+    Lost(Pause),
+    /// The attempt had no effect for another reason.
+    Failed(Pause),
+}
+
+/// Makes attempts until one takes effect, one returns an error, or the time of the call is over.
+pub(in crate::store) fn repeat<'a, T, R: ClassifyError>(
+    call: &mut Call<'a>,
+    mut attempt: impl FnMut(&mut Call<'a>) -> Result<Attempt<T>, RequestError<R>>,
+) -> Result<T, RequestError<R>> {
+    loop {
+        let pause = match attempt(call)? {
+            Attempt::Done(result) => return Ok(result),
+            Attempt::Lost(pause) => {
+                call.lost_races += 1;
+                pause
+            }
+            Attempt::Failed(pause) => pause,
+        };
+        if !pause.sleep(&mut call.backoffs, call.until) {
+            return Err(if call.lost_races > 0 { RequestError::Contended } else { RequestError::Timeout }.unchanged());
+        }
+    }
+}
+
+/// The result of [`Transactions::begin`].
+pub(in crate::store) enum Begun<S: Remote> {
+    /// The record was read on this connection, which has locked its row if the server has row locks.
+    Read(S::Connection, Snapshot<S::Version>),
+    /// A newcomer has not got the row soon. It may join an overflow queue without it, if the record names one.
+    Busy(Option<Snapshot<S::Version>>),
+    /// The store is not set up and must not be created, so the key has no record.
+    NoStore,
+}
+
+/// How a server puts changes in order. The defaults are those of compare-and-swap.
+#[expect(unused_variables, reason = "compare-and-swap needs none of this")]
+pub(in crate::store) trait Transactions: Server {
+    /// Whether [`Self::begin`] locks the record until [`Self::commit`]. No client then needs precedence over others.
+    const HAS_ROW_LOCKS: bool = false;
+
+    /// The channel of the connection that should make the changes of this process.
+    const WRITER: Option<&str> = None;
+
+    /// Reads the record for a change. `busy` is how often this has returned [`Begun::Busy`] in this attempt.
+    fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, Failure<Self>> {
+        let read = |connection: &mut _| self.read(connection, call.key, call.until);
+        let (connection, snapshot) = self.take_connection(Self::WRITER, call.until, read)?;
+        Ok(snapshot.map_or(Begun::NoStore, |snapshot| Begun::Read(connection, snapshot)))
+    }
+
+    /// Returns an error if the server has too few connections left for another waiter.
+    fn admit_waiter(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<(), Failure<Self>> {
+        Ok(())
+    }
+
+    /// Writes the record that [`Self::begin`] has read on this connection.
+    fn commit(
+        &self,
+        connection: &mut Self::Connection,
+        write: &mut Write<'_, Self::Version>,
+    ) -> Result<Swapped<Self::Version>, Failure<Self>> {
+        self.swap(connection, write)
+    }
+
+    /// Ends the use of a connection on which a write has failed. The write may yet take effect.
+    fn abandon(&self, connection: Self::Connection, write: Write<'_, Self::Version>, failure: &Failure<Self>) {
+        self.put_back(connection, Some(failure), write.call.until);
+    }
+
+    /// Returns the pause before the next attempt after a failed one, or the error for the caller. `change` is the caller's change.
+    fn recover(
+        &self,
+        call: &mut Call<'_>,
+        failure: Failure<Self>,
+        change: &mut dyn FnMut(&mut Record, &dyn Clock),
+    ) -> Result<Pause, Failure<Self>> {
+        // The server has answered before, so a timeout only means that the time was too short for another attempt.
+        Err(if call.lost_races > 0 { failure.after_lost_writes() } else { failure })
+    }
+
+    /// Notes that a change has taken effect, or needed no write.
+    fn finish(&self, call: &Call<'_>) {}
+
+    /// Returns whether a holder may still rely on the version that its own write has given the record `age` ago.
+    fn is_reliable(&self, version: &Self::Version, age: Duration) -> bool {
+        true
+    }
+
+    /// Returns the backoff after a write of this version was lost.
+    fn backoff(&self, version: &Self::Version) -> Backoff {
+        if Self::HAS_ROW_LOCKS { Backoff::ROW_LOCK } else { Backoff::SWAP }
+    }
+}
+
+/// Applies `change` to the record of a key, and writes the result.
+pub(super) fn change<S: Transactions + Overflow, T>(
+    server: &S,
+    mut call: Call<'_>,
+    mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> Result<T, Failure<S>> {
+    let mut has_created = false;
+    let result = repeat(&mut call, |call| {
+        let failure = match attempt(server, call, &mut change) {
+            Err(failure) => failure,
+            attempted => return attempted,
+        };
+        if !failure.is_missing_store() || has_created {
+            let recovery = server.recover(call, failure, &mut |record, clock| drop(change(record, clock)))?;
+            return Ok(Attempt::Failed(recovery));
+        }
+        if !server.client().creates_store {
+            return Ok(Attempt::Done(without_store(server, call, &mut change)));
+        }
+        server.create_store(call.until)?;
+        has_created = true;
+        Ok(Attempt::Failed(Pause::NONE))
+    })?;
+    server.finish(&call);
+    Ok(result)
+}
+
+/// Returns the result of a change in a store that does not exist.
+fn without_store<T>(server: &impl Remote, call: &Call<'_>, change: &mut impl FnMut(&mut Record, &dyn Clock) -> T) -> T {
+    change(&mut Record::new(call.key.clone()), &server.estimate_time())
+}
+
+/// Tries a change once.
+fn attempt<S: Transactions + Overflow, T>(
+    server: &S,
+    call: &Call<'_>,
+    change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> Result<Attempt<T>, Failure<S>> {
+    if let Some(attempt) = release_unread(server, call, change)? {
+        return Ok(attempt);
+    }
+    let (started, until) = (BootInstant::now(), call.until);
+    let mut busy = 0;
+    let (mut connection, snapshot) = loop {
+        match server.begin(call, busy).map_err(RequestError::unchanged)? {
+            Begun::Read(connection, snapshot) => break (connection, snapshot),
+            Begun::NoStore => return Ok(Attempt::Done(without_store(server, call, change))),
+            Begun::Busy(snapshot) => {
+                let joined = snapshot.map(|snapshot| join_without_lock(server, call, &snapshot, change)).transpose()?;
+                if let Some(result) = joined.flatten() {
+                    return Ok(Attempt::Done(result));
+                }
+                busy += 1;
+            }
+        }
+    };
+    let refill = match server.refill(&mut connection, call, &snapshot) {
+        Ok(refill) => refill,
+        Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
+    };
+    let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
+    if write.joins_queue
+        && let Err(failure) = server.admit_waiter(&mut connection, until)
+    {
+        let failure = server.give_up(connection, failure, until).unchanged();
+        server.client().make_room();
+        return Err(failure);
+    }
+    if let Err(failure) = server.prepare_entry(&mut connection, &mut write) {
+        return Err(server.give_up(connection, failure, until));
+    }
+    if write.is_empty() {
+        // Nothing is written, so the result does not depend on the rollback.
+        server.put_back(connection, None, until);
+        return Ok(Attempt::Done(result));
+    }
+    Ok(match store(server, connection, write, S::commit)? {
+        Swapped::Written(_) => Attempt::Done(result),
+        Swapped::Again => Attempt::Failed(Pause::NONE),
+        Swapped::Lost => {
+            let took = BootInstant::now().since(started);
+            let pause = precedence::pause(call.me, &snapshot.current, took, call.lost_races + 1);
+            let backoff = Pause::Backoff(server.backoff(&snapshot.version));
+            Attempt::Lost(pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Pause::Exactly))
+        }
+    })
+}
+
+fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
+    let own_entry = call.me.and_then(|me| server.client().entries.get(call.key, me));
+    Queueing { limits: server.queue_limits(), own_entry, reads_offer: S::READS_OFFER }
+}
+
+/// Sends a write with `send`, and remembers what it has done for the caller.
+fn store<S: Transactions>(
+    server: &S,
+    mut connection: S::Connection,
+    mut write: Write<'_, S::Version>,
+    send: impl FnOnce(&S, &mut S::Connection, &mut Write<'_, S::Version>) -> Result<Swapped<S::Version>, Failure<S>>,
+) -> Result<Swapped<()>, Failure<S>> {
+    let (client, call) = (server.client(), write.call);
+    if write.overflow.own.is_some() {
+        // Even if the reply is lost, the entry may be there.
+        client.entries.note(call, &write.overflow);
+    }
+    let swapped = match send(server, &mut connection, &mut write) {
+        Ok(swapped) => swapped,
+        Err(failure) => {
+            let failure = failure.at_server(S::endpoint(&connection));
+            server.abandon(connection, write, &failure);
+            return Err(failure);
+        }
+    };
+    server.put_back(connection, None, call.until);
+    let version = match swapped {
+        Swapped::Written(version) => version,
+        Swapped::Lost => return Ok(Swapped::Lost),
+        Swapped::Again => return Ok(Swapped::Again),
+    };
+    client.note_served();
+    client.entries.note(call, &write.overflow);
+    if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {
+        lock(&client.written).insert((call.key.clone(), me), Written { snapshot, at: BootInstant::now() });
+    }
+    Ok(Swapped::Written(None))
+}
+
+/// Releases a key in one round trip, on the condition that the record is still as the caller has written it.
+///
+/// Returns `None` if the change is no release, or if the record has to be read first.
+fn release_unread<S: Transactions, T>(
+    server: &S,
+    call: &Call<'_>,
+    change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> Result<Option<Attempt<T>>, Failure<S>> {
+    let (client, Some(me)) = (server.client(), call.me) else { return Ok(None) };
+    let Some(Written { mut snapshot, at }) = lock(&client.written).remove(&(call.key.clone(), me)) else {
+        return Ok(None);
+    };
+    snapshot.now = client.clock.for_rules(server.estimate_time());
+    let (write, result) = plan(call, &snapshot, Refill::none(&snapshot.current), Queueing::default(), change);
+    if write.after.standing(me) != LevelState::Gone
+        || !server.is_reliable(&snapshot.version, BootInstant::now().since(at))
+    {
+        return Ok(None);
+    }
+    // A server that has restarted without its data has closed the connection.
+    let Some(connection) = client.idle.take(S::WRITER, 0) else { return Ok(None) };
+    Ok(match store(server, connection, write, S::swap)? {
+        Swapped::Written(_) => Some(Attempt::Done(result)),
+        Swapped::Lost => Some(Attempt::Lost(Pause::NONE)),
+        Swapped::Again => None,
+    })
+}
+
+/// Adds a newcomer to the overflow queue without locking the row of the key. Returns `None` if there is no such queue.
+///
+/// If the last waiter leaves the overflow queue at the same time, this one notices that it is among the oldest there.
+fn join_without_lock<S: Overflow, T>(
+    server: &S,
+    call: &Call<'_>,
+    snapshot: &Snapshot<S::Version>,
+    change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> Result<Option<T>, Failure<S>> {
+    let (write, result) = plan(call, snapshot, Refill::none(&snapshot.current), queueing(server, call), change);
+    if !snapshot.current.has_overflow || write.overflow.own.is_none() {
+        return Ok(None);
+    }
+    // Even if the reply is lost, the entry may be there.
+    server.client().entries.note(call, &write.overflow);
+    let has_joined = server.add_entry(&write)?;
+    if has_joined {
+        server.client().note_served();
+    }
+    Ok(has_joined.then_some(result))
+}

@@ -1,0 +1,289 @@
+//! Waits until a record may have changed in a way that matters to the caller.
+//!
+//! The wait ends with a notification, or at a time that the record names. Without notifications, the caller polls.
+
+use std::time::Duration;
+
+use super::overflow::{self, Overflow};
+use super::precedence::PATIENCE;
+use super::remote::Failure;
+use super::server::{Read, Server};
+use super::snapshot::Snapshot;
+use super::transact::Transactions;
+use super::wait_plan::{WaitPlan, plan};
+use crate::clock::{self, BootInstant};
+use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL};
+use crate::store::WaitFor;
+use crate::store::net::error::RequestError;
+
+/// How often a client reads the record if nothing notifies it. An offered key passes to the next waiter after a second.
+pub(in crate::store) const POLL: Duration = Duration::from_millis(600);
+
+/// How often the waiters at the head of a queue do so. There are few of them.
+pub(in crate::store) const POLL_AT_HEAD: Duration = Duration::from_millis(100);
+
+/// One wait of a caller.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct Wait<'a> {
+    pub(in crate::store) key: &'a Key,
+    pub(in crate::store) watch: &'a WaitFor,
+    /// The end of the wait.
+    pub(in crate::store) until: Option<BootInstant>,
+    /// How long each request may take.
+    pub(in crate::store) limit: Duration,
+}
+
+impl<'a> Wait<'a> {
+    pub(super) fn new(key: &'a Key, watch: &'a WaitFor, timeout: Option<Duration>, request_timeout: Duration) -> Self {
+        // A holder has to send heartbeats, so its requests must not outlast the wait.
+        let limit = timeout.filter(|_| matches!(watch, WaitFor::Hold(_))).unwrap_or(request_timeout);
+        Self { key, watch, until: timeout.map(|timeout| BootInstant::now().after(timeout)), limit }
+    }
+
+    /// Returns the end of a request that begins now.
+    pub(in crate::store) fn deadline(&self) -> BootInstant {
+        BootInstant::now().after(self.limit)
+    }
+
+    pub(in crate::store) fn is_over(&self) -> bool {
+        self.until.is_some_and(|until| until.left().is_zero())
+    }
+
+    /// Returns `wake`, or the end of the wait if that is earlier.
+    pub(in crate::store) fn at_most(&self, wake: BootInstant) -> BootInstant {
+        self.until.map_or(wake, |until| until.min(wake))
+    }
+
+    pub(in crate::store) const fn is_of_holder(&self) -> bool {
+        matches!(self.watch, WaitFor::Hold(_))
+    }
+}
+
+/// What a client does after a sleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) enum Woken {
+    /// It reads the record again.
+    Read,
+    /// It returns to its caller.
+    Act,
+}
+
+/// The steps of one wait.
+pub(in crate::store) trait Sleeper {
+    type Snapshot;
+    type Error;
+
+    /// How long a waiter that is offered the key leaves time to those ahead of it.
+    const PATIENCE: Duration;
+
+    /// Returns the record and the time of a snapshot.
+    fn view(snapshot: &Self::Snapshot) -> (&Record, Timestamp);
+
+    /// Reads the record. Returns `None` if there is none.
+    fn read(&mut self) -> Result<Option<Self::Snapshot>, Self::Error>;
+
+    /// Extends the liveness of the waiter `me`. Returns `false` if only a new request for the key can do that.
+    fn renew(&mut self, snapshot: &Self::Snapshot, me: LevelId, expiry: Timestamp) -> Result<bool, Self::Error>;
+
+    /// Returns whether the caller has to wake at the times that the record names, although others are ahead of it.
+    fn must_watch(&mut self, snapshot: &Self::Snapshot) -> bool;
+
+    /// Sleeps until something concerns the caller, but not after `wake`.
+    fn sleep(&mut self, snapshot: &Self::Snapshot, plan: &WaitPlan, wake: BootInstant) -> Result<Woken, Self::Error>;
+}
+
+/// Reads the record and sleeps in turn, until the caller has to act or its time is over.
+pub(in crate::store) fn sleep_until_due<S: Sleeper>(sleeper: &mut S, wait: &Wait<'_>) -> Result<(), S::Error> {
+    while let Some(snapshot) = sleeper.read()? {
+        let ((record, now), read_at) = (S::view(&snapshot), BootInstant::now());
+        let Some(mut plan) = plan(record, now, wait.watch, S::PATIENCE).filter(|_| !wait.is_over()) else { break };
+        if let Some(me) = plan.due(wait.watch, now) {
+            plan.signed = Some(now.after(WAITER_TTL));
+            if !sleeper.renew(&snapshot, me, now.after(WAITER_TTL))? {
+                break;
+            }
+        }
+        let must_watch = sleeper.must_watch(&snapshot) || plan.watches;
+        let wake = plan.pause(now, must_watch).map(|pause| wait.at_most(read_at.after(pause)));
+        let wake = wake.or(wait.until).unwrap_or_else(|| read_at.after(WAITER_TTL));
+        if sleeper.sleep(&snapshot, &plan, wake)? == Woken::Act {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// How the clients of a server wait. By default they poll.
+#[expect(unused_variables, reason = "polling needs none of this")]
+pub(in crate::store) trait Waits: Server {
+    /// What a client remembers during one wait.
+    type Waiting: Default;
+
+    /// The longest time that a request of a holder may take, so that it can send its next heartbeat.
+    const HOLDER_LIMIT: Duration = Duration::MAX;
+
+    /// Whether a wait goes on with a new connection if the server closes the old one.
+    ///
+    /// Otherwise it ends with an error, so that a holder renews its lease at once: the server may have lost its data.
+    const RECONNECTS: bool = false;
+
+    /// Returns whether holders are so many that they should disconnect between their heartbeats.
+    fn has_many_holders(&self, until: BootInstant) -> Result<bool, Failure<Self>> {
+        Ok(false)
+    }
+
+    /// Returns the channel of the notifications for a wait.
+    fn channel(&self, wait: &Wait<'_>) -> Option<String> {
+        None
+    }
+
+    /// Subscribes to a channel.
+    fn subscribe(
+        &self,
+        connection: &mut Self::Connection,
+        channel: &str,
+        wait: &Wait<'_>,
+    ) -> Result<(), Failure<Self>> {
+        Ok(())
+    }
+
+    /// Reads the record during a wait.
+    fn read_waiting(
+        &self,
+        connection: &mut Self::Connection,
+        wait: &Wait<'_>,
+        state: &mut Self::Waiting,
+    ) -> Read<Self> {
+        self.read(connection, wait.key, wait.deadline())
+    }
+
+    /// See [`Sleeper::renew`].
+    fn renew_liveness(
+        &self,
+        connection: &mut Self::Connection,
+        snapshot: &Snapshot<Self::Version>,
+        me: LevelId,
+        expiry: Timestamp,
+        until: BootInstant,
+    ) -> Result<bool, Failure<Self>> {
+        Ok(false)
+    }
+
+    /// See [`Sleeper::must_watch`]. Each client also does so after its first read.
+    fn must_watch(&self, record: &Record, state: &mut Self::Waiting) -> bool {
+        false
+    }
+
+    /// See [`Sleeper::sleep`].
+    fn sleep(
+        &self,
+        connection: &mut Self::Connection,
+        sleep: &Sleep<'_, Self::Version>,
+        state: &mut Self::Waiting,
+    ) -> Result<Woken, Failure<Self>> {
+        let is_at_head = sleep.plan.watches && !sleep.wait.is_of_holder();
+        clock::sleep(sleep.wake.left().min(if is_at_head { POLL_AT_HEAD } else { POLL }));
+        Ok(Woken::Read)
+    }
+}
+
+/// One sleep between two reads.
+pub(in crate::store) struct Sleep<'a, V> {
+    pub(in crate::store) wait: &'a Wait<'a>,
+    pub(in crate::store) snapshot: &'a Snapshot<V>,
+    pub(in crate::store) plan: &'a WaitPlan,
+    /// The latest end of the sleep.
+    pub(in crate::store) wake: BootInstant,
+    pub(in crate::store) is_first: bool,
+}
+
+/// A wait on one connection to a server.
+struct OnConnection<'a, S: Waits> {
+    server: &'a S,
+    connection: &'a mut S::Connection,
+    wait: &'a Wait<'a>,
+    state: S::Waiting,
+    is_first: bool,
+}
+
+impl<S: Waits + Transactions> Sleeper for OnConnection<'_, S> {
+    type Snapshot = Snapshot<S::Version>;
+    type Error = Failure<S>;
+
+    const PATIENCE: Duration = if S::HAS_ROW_LOCKS { Duration::ZERO } else { PATIENCE };
+
+    fn view(snapshot: &Self::Snapshot) -> (&Record, Timestamp) {
+        (&snapshot.current, snapshot.now)
+    }
+
+    fn read(&mut self) -> Read<S> {
+        if self.server.client().watchers.is_closed() {
+            return Ok(None);
+        }
+        self.server.read_waiting(self.connection, self.wait, &mut self.state)
+    }
+
+    fn renew(&mut self, snapshot: &Self::Snapshot, me: LevelId, expiry: Timestamp) -> Result<bool, Self::Error> {
+        self.server.renew_liveness(self.connection, snapshot, me, expiry, self.wait.deadline())
+    }
+
+    fn must_watch(&mut self, snapshot: &Self::Snapshot) -> bool {
+        self.server.must_watch(&snapshot.current, &mut self.state) || self.is_first
+    }
+
+    fn sleep(&mut self, snapshot: &Self::Snapshot, plan: &WaitPlan, wake: BootInstant) -> Result<Woken, Self::Error> {
+        let sleep = Sleep { wait: self.wait, snapshot, plan, wake, is_first: std::mem::take(&mut self.is_first) };
+        self.server.sleep(self.connection, &sleep, &mut self.state)
+    }
+}
+
+/// Waits on a connection of its own until the caller has to act, or until its time is over.
+pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wait<'_>) -> Result<(), Failure<S>> {
+    let (client, is_holder) = (server.client(), wait.is_of_holder());
+    if is_holder {
+        wait.limit = wait.limit.min(S::HOLDER_LIMIT);
+        if let Some(until) = wait.until
+            && server.has_many_holders(until)?
+        {
+            // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
+            client.idle.clear();
+            clock::sleep(until.left());
+            return Ok(());
+        }
+    }
+    let channel = server.channel(&wait);
+    let work = |mut connection| {
+        if let Err(failure) = channel.iter().try_for_each(|channel| server.subscribe(&mut connection, channel, &wait)) {
+            return Err(server.give_up(connection, failure, wait.deadline()));
+        }
+        // The pool repeats this only after the outer error.
+        let waited = wait_on(server, connection, &wait);
+        if S::RECONNECTS { waited.map(Ok) } else { Ok(waited) }
+    };
+    client.watchers.add(isize::from(is_holder));
+    // A holder leaves a connection in the pool, which it needs when its command ends.
+    let result = client.idle.with(channel.as_deref(), usize::from(is_holder), || server.connect(wait.deadline()), work);
+    client.watchers.add(-isize::from(is_holder));
+    result?
+}
+
+/// Waits in the overflow queue and then in the record. Returns the connection to the pool.
+fn wait_on<S: Waits + Transactions + Overflow>(
+    server: &S,
+    mut connection: S::Connection,
+    wait: &Wait<'_>,
+) -> Result<(), Failure<S>> {
+    let waited = overflow::wait(server, &mut connection, wait).and_then(|woken| {
+        let mut sleeper =
+            OnConnection { server, connection: &mut connection, wait, state: S::Waiting::default(), is_first: true };
+        if woken == Woken::Act { Ok(()) } else { sleep_until_due(&mut sleeper, wait) }
+    });
+    match waited {
+        _ if server.client().watchers.is_closed() => Err(RequestError::Invalid("the store was closed".into())),
+        Ok(()) => {
+            server.put_back(connection, None, wait.deadline());
+            Ok(())
+        }
+        Err(failure) => Err(server.give_up(connection, failure, wait.deadline())),
+    }
+}

@@ -1,0 +1,65 @@
+//! Reads records without locking their rows.
+
+use std::collections::HashMap;
+
+use super::error::RequestError;
+use super::wire::connection::{Connection, QueryResult};
+use super::{MysqlBackend, Version};
+use crate::clock::BootInstant;
+use crate::model::{Key, LevelId, Timestamp};
+use crate::store::engine::{Read, Snapshot};
+use crate::store::sql::rows::{self, Row};
+
+impl MysqlBackend {
+    pub(super) fn read_rows(
+        &self,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        let results = RequestError::unless_missing(connection.execute(&self.statements.read_many(keys), until))?;
+        let mut results = results.into_iter().flatten().map(|result| result.rows);
+        let (liveness, records) = (results.next().unwrap_or_default(), results.next().unwrap_or_default());
+        let mut waiters: HashMap<String, Vec<Row>> = HashMap::new();
+        for row in liveness {
+            waiters.entry(cell(&row, 2).unwrap_or_default().into()).or_default().push(row);
+        }
+        let by_name: HashMap<&str, &Row> = records.iter().filter_map(|row| Some((cell(row, 3)?, row))).collect();
+        let read = |key: &Key| {
+            let liveness = waiters.get(key.as_str()).map_or(&[][..], |rows| rows);
+            by_name.get(key.as_str()).map(|row| self.parse_rows(key, Some(row), liveness, cell(row, 2))).transpose()
+        };
+        Ok(keys.iter().map(read).collect())
+    }
+
+    /// Parses the results of [`Statements::read`](super::schema::Statements::read).
+    pub(super) fn parse_read(&self, key: &Key, results: &[QueryResult]) -> Read<Self> {
+        let [liveness, record] = results else { return Err(RequestError::Protocol) };
+        record.rows.first().map(|row| self.parse_rows(key, Some(row), &liveness.rows, cell(row, 2))).transpose()
+    }
+
+    /// Parses the rows of a key: its record with the version, if there is one, and the liveness of the waiters.
+    pub(super) fn parse_rows(
+        &self,
+        key: &Key,
+        record: Option<&Row>,
+        liveness: &[Row],
+        time: Option<&str>,
+    ) -> Result<Snapshot<Version>, RequestError> {
+        let now = self.client.clock.for_rules(self.client.clock.note(rows::time(time)?));
+        let stored = rows::record(&self.address.table, key, record.and_then(|row| cell(row, 0)))?;
+        let version = record.and_then(|row| cell(row, 1)?.parse().ok()).unwrap_or_default();
+        // Skip a malformed row, so that it does not hide those of other waiters.
+        let expiry = |row: &Row| {
+            Some((
+                LevelId::parse(cell(row, 0)?).ok()?,
+                Timestamp::from_micros(cell(row, 1)?.parse().unwrap_or_default()),
+            ))
+        };
+        Ok(Snapshot::new(key, stored, liveness.iter().filter_map(expiry).collect(), now, version))
+    }
+}
+
+pub(super) fn cell(row: &Row, column: usize) -> Option<&str> {
+    row.get(column)?.as_deref()
+}

@@ -1,0 +1,58 @@
+//! Parses the rows of the two tables of a store.
+
+use super::table::Table;
+use crate::message_code::log_warn;
+use crate::model::{Key, Record, Timestamp};
+use crate::store::api::error::no_record;
+use crate::store::engine::Entry;
+use crate::store::net::error::RequestError;
+
+/// A row of a result. A cell is `None` for NULL.
+pub(in crate::store) type Row = Vec<Option<String>>;
+
+/// What precedes a key in the name of its overflow queue. No key has this character.
+const OVERFLOW_MARK: char = '\u{1}';
+
+/// Returns the name under which the table of the liveness has the overflow queue of a key.
+pub(in crate::store) fn overflow_name(key: &Key) -> String {
+    format!("{OVERFLOW_MARK}{key}")
+}
+
+/// Returns the key that a row belongs to, also one of an overflow queue.
+pub(super) fn key_of(name: &str) -> Option<Key> {
+    Key::parse(name.trim_start_matches(OVERFLOW_MARK)).ok()
+}
+
+/// Parses the entries of an overflow queue.
+pub(in crate::store) fn entries(rows: &[Row]) -> Vec<Entry> {
+    let parse = |row: &Row| {
+        let [Some(entry), Some(until)] = &row[..] else { return None };
+        Some((entry.clone(), Timestamp::from_micros(until.parse().ok()?)))
+    };
+    rows.iter().filter_map(parse).collect()
+}
+
+/// Parses the server's time in microseconds.
+pub(in crate::store) fn time<S>(cell: Option<&str>) -> Result<Timestamp, RequestError<S>> {
+    cell.and_then(|micros| micros.parse().ok()).map(Timestamp::from_micros).ok_or(RequestError::Protocol)
+}
+
+/// Parses the record of a key, if it has one.
+pub(in crate::store) fn record<S>(
+    table: &Table,
+    key: &Key,
+    cell: Option<&str>,
+) -> Result<Option<Record>, RequestError<S>> {
+    let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in table '{}'", table.prefix()), &why));
+    cell.map(|text| Record::decode(key, text.as_bytes()).map_err(invalid)).transpose()
+}
+
+/// Parses the keys in the first column, and warns of other names.
+pub(in crate::store) fn keys(table: &Table, rows: Vec<Row>) -> Vec<Key> {
+    let parse = |name: String| {
+        let warn =
+            |why: &_| log_warn!(ForeignEntry, "'{name}' in table '{}' is not a valid key: {why}", table.prefix());
+        Key::parse(&name).inspect_err(warn).ok()
+    };
+    rows.into_iter().filter_map(|row| row.into_iter().next()?).filter_map(parse).collect()
+}
