@@ -40,7 +40,7 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 35] = [
+const FOLDERS: [&str; 36] = [
     "child",
     "cli",
     "codes",
@@ -59,6 +59,7 @@ const FOLDERS: [&str; 35] = [
     "store",
     "store/api",
     "store/engine",
+    "store/engine/simulation",
     "store/etcd",
     "store/etcd/wire",
     "store/file",

@@ -4,6 +4,8 @@ pub mod clock;
 pub(crate) mod mutex;
 pub mod process;
 pub mod signal;
+#[cfg(test)]
+pub(crate) mod simulated_time;
 pub mod stdio;
 pub mod sys;
 mod time_source;

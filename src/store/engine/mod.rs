@@ -19,6 +19,8 @@ mod plan;
 pub(super) mod precedence;
 mod remote;
 mod server;
+#[cfg(test)]
+mod simulation;
 mod snapshot;
 mod transact;
 mod wait;

@@ -1,0 +1,236 @@
+//! A store in memory: a server with compare-and-swap and overflow queues, and the backend for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::network::Network;
+use super::{Bug, checks};
+use crate::clock::BootInstant;
+use crate::model::{Key, Record, Timestamp, WAITER_TTL};
+use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
+use crate::store::engine::{
+    Client, Entry, Liveness, Overflow, Place, QueueLimits, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait,
+    Waits, Write,
+};
+use crate::store::net::error::{self, ClassifyError};
+use crate::store::net::pool::PooledConnection;
+use crate::store::net::socket::Endpoint;
+use crate::store::{Diagnosis, ErrorKind, Scope, StoreError, StoreUrl};
+
+pub(super) type RequestError = error::RequestError<NoError>;
+
+/// What the server has for a key.
+#[derive(Clone, Debug)]
+pub(super) struct Stored {
+    pub(super) record: Record,
+    /// The overflow queue, in the order of arrival.
+    pub(super) entries: Vec<Entry>,
+    version: u64,
+}
+
+/// The server.
+pub(super) struct Tables {
+    pub(super) keys: BTreeMap<Key, Stored>,
+    /// The resolution of its clock.
+    pub(super) grain: Duration,
+    pub(super) bug: Option<Bug>,
+}
+
+impl Tables {
+    fn now(&self) -> Timestamp {
+        let (elapsed, grain) = (BootInstant::now().as_duration().as_micros(), self.grain.as_micros());
+        let shown = Duration::from_micros((elapsed / grain * grain).try_into().unwrap_or(u64::MAX));
+        Timestamp::from_micros(1_700_000_000_000_000).after(shown)
+    }
+
+    /// Replaces the record and changes its entries, if it still has this `version`. Returns the new version.
+    fn swap(&mut self, record: Record, version: u64, gone: &[String], own: Option<Entry>) -> Option<u64> {
+        let empty = Stored { record: Record::new(record.key.clone()), entries: Vec::new(), version: 0 };
+        let before = self.keys.get(&record.key).unwrap_or(&empty);
+        if before.version != version && self.bug != Some(Bug::SwapIgnoresVersion) {
+            return None;
+        }
+        let mut entries = before.entries.clone();
+        entries.retain(|(entry, _)| !gone.contains(entry));
+        if let Some(own) = own {
+            match entries.iter_mut().find(|(entry, _)| *entry == own.0) {
+                Some(known) => *known = own,
+                None => entries.push(own),
+            }
+        }
+        let after = Stored { record, entries, version: before.version + 1 };
+        checks::write(before, &after, self.now());
+        let version = after.version;
+        self.keys.insert(after.record.key.clone(), after);
+        Some(version)
+    }
+
+    fn entries(&mut self, key: &Key) -> &mut [Entry] {
+        self.keys.get_mut(key).map_or(&mut [], |stored| &mut stored.entries)
+    }
+}
+
+/// The backend of one process.
+pub(super) struct MemoryBackend {
+    client: Client<Connection, u64>,
+    network: Arc<Network>,
+    grain: Duration,
+    bug: Option<Bug>,
+}
+
+impl MemoryBackend {
+    pub(super) fn new(network: Arc<Network>, grain: Duration, bug: Option<Bug>, timeout: Duration) -> Self {
+        Self { client: Client::new("memory:".into(), "memory".into(), true, timeout), network, grain, bug }
+    }
+}
+
+impl Remote for MemoryBackend {
+    type Reported = NoError;
+    type Connection = Connection;
+    type Version = u64;
+
+    fn client(&self) -> &Client<Connection, u64> {
+        &self.client
+    }
+
+    fn error(&self, failure: RequestError) -> StoreError {
+        failure.into_store_error(&"memory")
+    }
+
+    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+        false
+    }
+
+    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+        self.network.request(self.until(), |tables| tables.keys.keys().cloned().collect())
+    }
+
+    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+        Ok(self.client.clock.note(self.network.request(self.until(), |tables| tables.now())?))
+    }
+
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        Ok(Diagnosis::default())
+    }
+
+    fn resolution(&self) -> Duration {
+        if self.bug == Some(Bug::CoarseClockPassesForExact) { Duration::ZERO } else { self.grain }
+    }
+}
+
+impl Server for MemoryBackend {
+    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
+        self.network.request(until, |_| Connection(Endpoint::Unix("memory".into())))
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.0
+    }
+
+    fn read(&self, _: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let asked = key.clone();
+        let (stored, now) = self.network.request(until, move |tables| {
+            (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
+        })?;
+        let (record, version) = stored.unzip();
+        Ok(Some(Snapshot::new(key, record, Liveness::new(), self.client.clock.note(now), version.unwrap_or(0))))
+    }
+
+    fn swap(&self, _: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {
+        let (record, version) = (write.after.clone(), write.before.version);
+        let (gone, own) = (write.overflow.gone.clone(), write.overflow.own.clone());
+        match self.network.request(write.call.until, move |tables| tables.swap(record, version, &gone, own)) {
+            Err(_) if self.bug == Some(Bug::LostReplyMeansNo) => Ok(Swapped::Lost),
+            swapped => Ok(swapped?.map_or(Swapped::Lost, |version| Swapped::Written(Some(version)))),
+        }
+    }
+}
+
+impl Transactions for MemoryBackend {}
+
+impl Waits for MemoryBackend {
+    type Waiting = ();
+}
+
+impl Overflow for MemoryBackend {
+    type Queued = ();
+
+    /// Returns limits that a few clients reach.
+    fn queue_limits(&self) -> Option<QueueLimits> {
+        Some(QueueLimits { full: 3, short: 1, ..QueueLimits::USUAL })
+    }
+
+    fn read_entries(
+        &self,
+        _: &mut Connection,
+        key: &Key,
+        after: Option<&str>,
+        until: BootInstant,
+    ) -> Result<Vec<Entry>, RequestError> {
+        let key = key.clone();
+        let mut entries = self.network.request(until, move |tables| tables.entries(&key).to_vec())?;
+        if self.bug == Some(Bug::NewestEntryComesFirst) {
+            entries.reverse();
+        }
+        let Some(after) = after else { return Ok(entries) };
+        let start = entries.iter().position(|(entry, _)| entry == after).map_or(0, |last| last + 1);
+        Ok(entries.into_iter().skip(start).take(BATCH_SIZE).collect())
+    }
+
+    fn find_entry(
+        &self,
+        _: &mut Connection,
+        wait: &Wait<'_>,
+        entry: &str,
+        renews: bool,
+        (): &mut (),
+    ) -> Result<Place, RequestError> {
+        let (key, own) = (wait.key.clone(), entry.to_owned());
+        self.network.request(wait.deadline(), move |tables| {
+            let (now, entries) = (tables.now(), tables.entries(&key));
+            let Some(at) = entries.iter().position(|(entry, _)| *entry == own) else { return Place::Moved };
+            if renews {
+                entries[at].1 = now.after(WAITER_TTL);
+            }
+            let ahead = entries[..at].iter().filter(|(_, until)| *until > now).count() as u64;
+            Place::Waiting { ahead, may_help: ahead < HELPERS, pause: None }
+        })
+    }
+}
+
+pub(super) struct Connection(Endpoint);
+
+impl PooledConnection for Connection {
+    fn is_usable(&mut self) -> bool {
+        true
+    }
+}
+
+/// The errors that the server reports: none.
+#[derive(Debug)]
+pub(super) enum NoError {}
+
+impl ClassifyError for NoError {
+    type Address = &'static str;
+
+    const SERVER: &str = "memory";
+    const PROTOCOL: &str = "any protocol";
+    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
+
+    fn without_password(_: &&'static str, message: &str) -> String {
+        message.into()
+    }
+
+    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
+        self
+    }
+
+    fn is_definite(&self) -> bool {
+        true
+    }
+
+    fn meaning(self, _: &&'static str) -> (ErrorKind, String) {
+        match self {}
+    }
+}

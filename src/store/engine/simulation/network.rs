@@ -1,0 +1,88 @@
+//! The way between the clients and the server. It delays and loses messages, and freezes clients.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use super::memory::{RequestError, Tables};
+use super::{FAULTS_END, below, up_to};
+use crate::clock::{BootInstant, sleep};
+use crate::store::lock;
+
+/// The longest time that a message usually takes.
+const LATENCY: Duration = Duration::from_millis(20);
+
+/// The longest freeze of a client, and the longest delay of a late request. It is longer than all leases and signs of life.
+const MAX_DELAY: Duration = Duration::from_secs(40);
+
+type LateRequest = Box<dyn FnOnce(&mut Tables) + Send>;
+
+pub(super) struct Network {
+    tables: Mutex<Tables>,
+    /// The requests whose clients have given up, each with the time of its arrival.
+    late: Mutex<Vec<(BootInstant, LateRequest)>>,
+    /// Each kind of fault hits one in this many requests.
+    rarity: u64,
+}
+
+impl Network {
+    pub(super) fn new(tables: Tables, rarity: u64) -> Self {
+        Self { tables: Mutex::new(tables), late: Mutex::default(), rarity }
+    }
+
+    /// Returns whether a fault occurs now.
+    pub(super) fn fails(&self) -> bool {
+        BootInstant::now() < FAULTS_END && below(self.rarity) == 0
+    }
+
+    /// Sends a request, and waits for its reply until `until`.
+    pub(super) fn request<T>(
+        &self,
+        until: BootInstant,
+        request: impl FnOnce(&mut Tables) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.freeze_sometimes();
+        if until.left().is_zero() || self.fails() {
+            return silence(until);
+        }
+        if self.fails() {
+            lock(&self.late).push((until.after(some_delay()), Box::new(|tables| drop(request(tables)))));
+            return silence(until);
+        }
+        sleep(up_to(LATENCY));
+        let reply = {
+            let mut tables = lock(&self.tables);
+            for (_, late) in lock(&self.late).extract_if(.., |(arrival, _)| arrival.left().is_zero()) {
+                late(&mut tables);
+            }
+            request(&mut tables)
+        };
+        if self.fails() {
+            // A connection that breaks leaves time for another attempt.
+            return if below(2) == 0 {
+                silence(until)
+            } else {
+                Err(RequestError::Io(std::io::ErrorKind::UnexpectedEof.into()))
+            };
+        }
+        sleep(up_to(LATENCY));
+        self.freeze_sometimes();
+        Ok(reply)
+    }
+
+    fn freeze_sometimes(&self) {
+        if self.fails() {
+            sleep(some_delay());
+        }
+    }
+}
+
+/// Waits in vain for a reply.
+fn silence<T>(until: BootInstant) -> Result<T, RequestError> {
+    sleep(until.left());
+    Err(RequestError::Timeout)
+}
+
+/// Returns a delay. Short ones are as likely as long ones.
+fn some_delay() -> Duration {
+    up_to(MAX_DELAY / (1 << below(8)))
+}

@@ -1,0 +1,131 @@
+//! A simulated process: it requests a key, holds it and releases it again and again, as `dlock run` would.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::memory::MemoryBackend;
+use super::network::Network;
+use super::{FAULTS_END, LAST_SERVICE, below, checks, pick, up_to};
+use crate::clock::{BootInstant, Deadline, sleep};
+use crate::model::{
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, OwnerInfo, Released, Renewed, WAITER_TTL, WaitMode,
+};
+use crate::os::simulated_time::random;
+use crate::store::{RecordStore, Store as _, WaitFor};
+
+/// The time limit of an operation.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+
+const TTL: Duration = Duration::from_secs(5);
+
+pub(super) struct Process {
+    pub(super) store: RecordStore<MemoryBackend>,
+    pub(super) network: Arc<Network>,
+    pub(super) key: Key,
+}
+
+/// The process has died, or the simulation is over.
+struct Ended;
+
+impl Process {
+    /// Makes runs while there are faults, and one more that waits for as long as it takes.
+    pub(super) fn run(&self) {
+        loop {
+            sleep(up_to(Duration::from_secs(8)));
+            let is_last = BootInstant::now() >= FAULTS_END;
+            let patience = pick(&[Some(Duration::ZERO), Some(up_to(Duration::from_secs(10))), None, None]);
+            if self.run_once(patience.filter(|_| !is_last)).is_ok() && is_last || is_over() {
+                return;
+            }
+        }
+    }
+
+    fn run_once(&self, patience: Option<Duration>) -> Result<(), Ended> {
+        let lease = LeaseId::new(u128::from(random()).to_le_bytes());
+        let modes = [Mode::Exclusive, Mode::Exclusive, Mode::Shared, Mode::Slots(NonZeroU32::MIN.saturating_add(1))];
+        let request = AcquireRequest {
+            lease,
+            level: lease,
+            mode: pick(&modes),
+            ttl: Some(TTL),
+            patience: if patience == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
+            if_fence: None,
+            proposal: None,
+            min_hold: Duration::ZERO,
+            max_reentry: 0,
+            attended: true,
+            info: OwnerInfo::default(),
+        };
+        let asked = self.acquire(&request, patience.map(|patience| BootInstant::now().after(patience)))?;
+        let deadline = asked.map(|asked| self.hold(&request, asked)).transpose()?;
+        checks::give_up(lease);
+        let mut is_known = true;
+        loop {
+            self.live()?;
+            match self.store.release(&self.key, lease, Some(CommandExit::default()), TIMEOUT) {
+                Ok(Released::NotYours) if is_known && deadline.is_some_and(|deadline| !deadline.left().is_zero()) => {
+                    checks::fail("a holder that is told within its deadline that it has lost its lease");
+                }
+                Ok(_) => return Ok(()),
+                Err(error) => is_known &= !error.maybe_done,
+            }
+        }
+    }
+
+    /// Waits for the key. Returns the time from which its lease counts, or `None` if the process has given up.
+    fn acquire(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<Option<BootInstant>, Ended> {
+        // A request without a reply may be the one that was granted.
+        let mut asked = BootInstant::now();
+        loop {
+            self.live()?;
+            match self.store.acquire(&self.key, request, TIMEOUT) {
+                Ok(AcquireResult::Granted(_)) => return Ok(Some(asked)),
+                Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
+                _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
+                Ok(AcquireResult::Queued(_)) => {
+                    let timeout = until.unwrap_or(LAST_SERVICE).left();
+                    // After an error, the next request finds out what has happened.
+                    let _ = self.store.await_change(&self.key, &WaitFor::Turn(request.level), Some(timeout));
+                    asked = BootInstant::now();
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Relies on a lease and renews it for a while. Returns its last deadline.
+    fn hold(&self, request: &AcquireRequest, asked: BootInstant) -> Result<BootInstant, Ended> {
+        let deadline_of = |asked| Deadline::of_lease(asked, TTL.saturating_sub(self.store.clock_grain())).moment();
+        let mut deadline = deadline_of(asked);
+        for renewals in (0..=below(3)).rev() {
+            if deadline.left().is_zero() {
+                break;
+            }
+            checks::claim(request.lease, request.mode, deadline);
+            sleep(up_to(TTL / 4));
+            self.live()?;
+            let asked = BootInstant::now();
+            match (renewals > 0).then(|| self.store.renew(&self.key, request.level, TTL, TIMEOUT)) {
+                Some(Ok(Renewed::Until(_))) if !deadline.left().is_zero() => deadline = deadline_of(asked),
+                Some(Ok(Renewed::NotYours)) if !deadline.left().is_zero() => {
+                    checks::fail("a holder that is told within its deadline that it has lost its lease");
+                }
+                _ => {}
+            }
+        }
+        Ok(deadline)
+    }
+
+    /// Lets the process die from time to time. The next run then belongs to another one.
+    fn live(&self) -> Result<(), Ended> {
+        if is_over() || self.network.fails() { Err(Ended) } else { Ok(()) }
+    }
+}
+
+fn is_over() -> bool {
+    if LAST_SERVICE.left().is_zero() {
+        checks::fail("a live waiter that is not served after the faults have ended");
+    }
+    checks::has_failed()
+}
