@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::doctor::read;
 use crate::support::etcd::client::{ask, put_often};
+use crate::support::etcd::proxy::Proxy;
 use crate::support::etcd::{Cluster, ETCD, Server, on_both, shared_cluster};
 use crate::support::{Store, has, wait_for};
 
@@ -68,6 +69,25 @@ fn doctor_finds_a_full_database_and_an_unused_login() {
         assert!(findings.contains(words), "{findings}");
     }
     assert!(!findings.contains("t0p"), "{findings}");
+}
+
+#[test]
+fn doctor_learns_the_same_through_the_json_gateway() {
+    on_both(|program| {
+        let server = Server::start(program, &["--quota-backend-bytes", "1000000"]);
+        let filling = "x".repeat(100_000);
+        wait_for("the database to be full", || !server.etcdctl(&["put", "filling", &filling]).status.success());
+        let proxy = Proxy::to(&server.host);
+        proxy.refuse_http_2();
+        let with_login = |url: &str| Store::new().at_url(&url.replace("//", "//locks:t0p@"));
+        let (_, by_grpc) = doctor(&with_login(&server.url()));
+        let (findings, facts) = doctor(&with_login(&proxy.url(&server.url())));
+        for fact in ["version", "members", "leader", "alarms", "database"] {
+            assert!(facts[fact].is_string() && facts[fact] == by_grpc[fact], "{facts} {by_grpc}");
+        }
+        assert_eq!(facts["alarms"], "NOSPACE");
+        assert!(findings.contains("authentication is disabled, but the URL names a user"), "{findings}");
+    });
 }
 
 fn hosts_of_two_clusters_are_rejected_as_a_store() {
