@@ -18,13 +18,6 @@ use crate::model::{Event, MAX_EVENTS, Record};
 /// Old events are deleted once in this many grants.
 const PRUNE_INTERVAL: u64 = 8;
 
-/// Returns the record as it is stored, without its events.
-pub(super) fn without_events(record: &Record) -> Record {
-    let mut stored = record.clone();
-    stored.events.clear();
-    stored
-}
-
 /// Returns the operations that store the events of a change, which replaces `snapshot` by `record`.
 ///
 /// Each grant is an event, so entries that are more than [`MAX_EVENTS`] grants old can go.

@@ -7,16 +7,15 @@
 
 use super::EtcdBackend;
 use super::clock::PRECISION;
-use super::snapshot::Snapshot;
 use crate::model::{Holder, Timestamp};
 
 /// The value of the liveness key if the recorded end is by the clock of a host.
 const NO_DATE: &str = "no date";
 
 impl EtcdBackend {
-    /// Returns the value for the liveness key of a minimum hold time or a pause that is written after `snapshot`.
-    pub(super) fn min_hold_value(&self, snapshot: &Snapshot) -> String {
-        if self.knows_time() { snapshot.term.to_string() } else { NO_DATE.into() }
+    /// Returns the value for the liveness key of a minimum hold time or a pause that is written in this Raft term.
+    pub(super) fn min_hold_value(&self, term: u64) -> String {
+        if self.knows_time() { term.to_string() } else { NO_DATE.into() }
     }
 }
 

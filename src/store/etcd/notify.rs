@@ -1,13 +1,14 @@
 //! Notifications about changes: a new value in the liveness key of another level.
 
+use super::EtcdBackend;
 use super::address::{END_SUFFIX, liveness_name};
 use super::offer;
 use super::snapshot::{Snapshot, liveness_names};
-use super::transact::RecordWriter;
 use super::wire::api::{self, Compare, Operation};
 use super::wire::connection::Connection;
+use crate::clock::BootInstant;
 use crate::message_code::log_info;
-use crate::model::{LevelId, LevelState, Record};
+use crate::model::{Key, LevelId, LevelState, Record};
 use crate::store::engine::Remote as _;
 use crate::store::engine::notify::{self, ACT};
 
@@ -18,21 +19,16 @@ pub(super) struct Notification {
     condition: Option<Compare>,
 }
 
-impl RecordWriter<'_> {
+impl EtcdBackend {
     /// Sends the notifications that had no room in the transaction. A waiter that misses one notices the change later.
-    pub(super) fn notify(&self, connection: &mut Connection, rest: Vec<Notification>) {
+    pub(super) fn notify(&self, connection: &mut Connection, key: &Key, rest: Vec<Notification>, until: BootInstant) {
         let requests: Vec<_> = rest
             .into_iter()
             .map(|notification| api::conditional(notification.condition, notification.operation))
             .collect();
-        let sent = if requests.is_empty() { Ok(()) } else { connection.request_all(&requests, self.until).map(drop) };
+        let sent = if requests.is_empty() { Ok(()) } else { connection.request_all(&requests, until).map(drop) };
         if let Err(failure) = sent {
-            log_info!(
-                NotNotified,
-                "'{}' was changed, but not all clients were notified: {}",
-                self.key,
-                self.backend.error(failure)
-            );
+            log_info!(NotNotified, "'{key}' was changed, but not all clients were notified: {}", self.error(failure));
         }
     }
 }

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::EtcdBackend;
 use super::address::liveness_name;
-use super::events::without_events;
-use super::snapshot::{LivenessKey, Snapshot};
+use super::snapshot::{LivenessKey, Snapshot, without_events};
 use super::wire::answer::{Event, Header};
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
 use crate::store::engine::notify::ACT;

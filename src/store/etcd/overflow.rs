@@ -16,13 +16,13 @@ use std::time::Duration;
 use super::address::{liveness_name, range_end};
 use super::error::RequestError;
 use super::lease::{random_id, renew_lease};
-use super::snapshot::Snapshot;
+use super::snapshot::{Snapshot, without_events};
 use super::transact::{RecordWriter, WriteOutcome};
 use super::wait::TURN_DELAY;
 use super::wire::answer::{Kv, Range, Refusal};
 use super::wire::api::{self, Operation};
 use super::wire::connection::{Connection, WatchConnection};
-use super::{EtcdBackend, events, lock};
+use super::{EtcdBackend, lock};
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Mode, Record, WAITER_TTL, Waiter};
 use crate::store::engine::notify::{LOOK, WATCHERS};
@@ -369,7 +369,7 @@ impl EtcdBackend {
                 ahead += 1;
             }
         }
-        let encoded = events::without_events(&record).encode();
+        let encoded = without_events(&record).encode();
         operations.push(api::put(&self.address.record_name(&record.key), &encoded, None));
         operations
     }

@@ -28,7 +28,7 @@ use super::min_hold::MinHold;
 use super::wire::answer::{Kv, Range};
 use super::wire::api;
 use super::wire::connection::Connection;
-use super::{EtcdBackend, events, lock};
+use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::store::api::error::no_record;
@@ -111,7 +111,7 @@ impl Snapshot {
             lease_ends.extend(new_key.end.map(|end| (new_key.name.clone(), end)));
             liveness.insert(new_key.name, LivenessKey { revision, lease: new_key.lease });
         }
-        let record = events::without_events(record);
+        let record = without_events(record);
         Self {
             revision,
             written: revision,
@@ -414,4 +414,11 @@ pub(super) fn liveness_names(record: &Record) -> impl Iterator<Item = String> + 
             .chain(hold.hold_until.map(|_| min_hold_name(hold.lease)))
     });
     holds.chain(record.queue.iter().map(|waiter| liveness_name(waiter.lease)))
+}
+
+/// Returns the record as it is stored, without its events.
+pub(super) fn without_events(record: &Record) -> Record {
+    let mut stored = record.clone();
+    stored.events.clear();
+    stored
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::address::{liveness_name, min_hold_name, range_end};
 use super::error::RequestError;
 use super::notify::{Notification, cleanup, notifications};
-use super::snapshot::{Snapshot, WrittenLiveness};
+use super::snapshot::{Snapshot, WrittenLiveness, without_events};
 use super::wire::answer::{Done, Range, Refusal};
 use super::wire::api::{self, Compare, Operation, Request};
 use super::wire::connection::{Committed, Connection};
@@ -234,7 +234,7 @@ impl RecordWriter<'_> {
         }
         let address = &self.backend.address;
         let (name, prefix) = (address.record_name(self.key), address.key_prefix(self.key));
-        let mut success = vec![api::put(&name, &events::without_events(record).encode(), None)];
+        let mut success = vec![api::put(&name, &without_events(record).encode(), None)];
         success.extend(events::store_events(&address.events_prefix(self.key), snapshot, record));
         let (mut new_key, mut until) = (None, None);
         let mut grants = Vec::new();
@@ -266,7 +266,7 @@ impl RecordWriter<'_> {
             let lease = self.new_lease(me, span)?;
             grants.extend(lease.grant);
             let name = format!("{prefix}{}", min_hold_name(hold));
-            success.push(api::put(&name, self.backend.min_hold_value(snapshot).as_bytes(), Some(lease.id)));
+            success.push(api::put(&name, self.backend.min_hold_value(snapshot.term).as_bytes(), Some(lease.id)));
             success.push(self.lease_end(span).put(&name));
         }
         let mut others: Vec<Notification> = notifications(&prefix, snapshot, record, self.me);
@@ -275,7 +275,7 @@ impl RecordWriter<'_> {
         success.extend(others.into_iter().map(|notification| notification.operation));
         let written = self.swap(connection, &grants, api::revision_is(&name, snapshot.written), success)?;
         if let WriteOutcome::Written(revision) = written {
-            self.notify(connection, rest);
+            self.backend.notify(connection, self.key, rest, self.until);
             self.confirm(revision, until);
             // The snapshot lacks the liveness key of a minimum hold, so it is not cached then.
             let is_simple = |me: &LevelId| hold_of(*me, record).is_none_or(|hold| hold.hold_until.is_none());

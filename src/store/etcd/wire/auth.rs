@@ -3,11 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::api;
-use super::connection::{Connection, parse};
-use crate::clock::BootInstant;
 use crate::store::etcd::address::{Address, Credentials};
-use crate::store::etcd::error::RequestError;
 use crate::store::lock;
 use crate::store::net::tls::Tls;
 
@@ -47,49 +43,18 @@ impl Login {
         self.is_doubted.store(!(was_doubted && after_timeout), Ordering::Relaxed);
     }
 
-    fn token(&self) -> Option<String> {
+    pub(super) fn token(&self) -> Option<String> {
         lock(&self.token).clone()
     }
-}
 
-impl Connection {
-    /// Logs in, unless a connection to another member has done so. Returns the token, if the URL has credentials.
-    pub(in crate::store) fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        match self.login().token().filter(|_| !self.login().is_doubted.load(Ordering::Relaxed)) {
-            None => self.log_in(until),
-            token => Ok(token),
-        }
+    /// Returns the token, unless the next request is to log in again.
+    pub(super) fn trusted_token(&self) -> Option<String> {
+        self.token().filter(|_| !self.is_doubted.load(Ordering::Relaxed))
     }
 
-    /// Returns a new token in place of one that the cluster rejected. Returns `None` if the URL has no credentials.
-    pub(in crate::store) fn renew_token(
-        &mut self,
-        rejected: Option<&str>,
-        until: BootInstant,
-    ) -> Result<Option<String>, RequestError> {
-        match self.login().token() {
-            // Another thread has logged in meanwhile.
-            Some(token) if Some(&*token) != rejected => Ok(Some(token)),
-            _ => self.log_in(until),
-        }
-    }
-
-    fn log_in(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        let Some(Credentials { user, password }) = self.login().credentials.clone() else { return Ok(None) };
-        let request = api::authenticate(&user, password.expose());
-        let token = match self.exchange(&[&request.call], None, until)?.pop() {
-            Some(Ok(answer)) => {
-                let token = parse(&request, Ok(answer))?.token;
-                let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-                is_valid.then_some(token).ok_or(RequestError::Protocol)?
-            }
-            // Without authentication, no token is needed.
-            Some(Err(refusal)) if refusal.is_auth_disabled() => String::new(),
-            Some(Err(refusal)) => return Err(RequestError::from(refusal).unchanged()),
-            None => return Err(RequestError::Protocol),
-        };
-        *lock(&self.login().token) = Some(token.clone());
-        self.login().is_doubted.store(false, Ordering::Relaxed);
-        Ok(Some(token))
+    /// Keeps the token of a new login.
+    pub(super) fn accept(&self, token: String) {
+        *lock(&self.token) = Some(token);
+        self.is_doubted.store(false, Ordering::Relaxed);
     }
 }

@@ -10,11 +10,13 @@ use prost::Message;
 use serde::de::DeserializeOwned;
 
 use super::answer::{Done, Refusal, Txn, WatchMessage};
-use super::api::{Call, Request, Watch};
+use super::api::{self, Call, Request, Watch};
 use super::auth::Login;
 use super::gateway::{Gateway, parse_streamed};
 use super::grpc::Grpc;
+use super::transport::{Answer, Reply, Transport};
 use crate::clock::BootInstant;
+use crate::store::etcd::address;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::credentials::Credentials;
 use crate::store::net::pool::PooledConnection;
@@ -27,12 +29,6 @@ const MAX_LOGINS: u32 = 3;
 
 /// How many times in a row a server may refuse to begin with any of the requests.
 const MAX_REFUSALS: u32 = 3;
-
-/// The largest body of an answer in bytes: the records of many keys, or one batch of changes.
-pub(in crate::store) const MAX_BODY: usize = 128 << 20;
-
-/// What to ask for to get an answer with a date. It needs no login.
-pub(in crate::store) const DATE_PATH: &str = "/version";
 
 /// How long to wait for the time of a member that has answered a request.
 const DATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,55 +61,6 @@ pub(in crate::store) struct Connection {
     date: Option<(String, BootInstant)>,
     /// A second connection, on which the member was asked for the time. Answers of gRPC have no date.
     clock: Option<(Gateway, BootInstant)>,
-}
-
-/// A protocol to exchange requests with a member.
-pub(in crate::store) trait Transport {
-    /// Waits until the server has named its limits, if the protocol has any.
-    fn await_settings(&mut self, _until: BootInstant) -> Result<(), RequestError> {
-        Ok(())
-    }
-
-    /// Sends the first requests in one go, and returns their answers.
-    ///
-    /// An answer is `None` if the request has had no effect and is to be sent again. So are the requests after the last answer.
-    fn exchange(
-        &mut self,
-        requests: &[&Call],
-        token: Option<&str>,
-        until: BootInstant,
-    ) -> Result<Vec<Option<Reply>>, RequestError>;
-
-    /// Starts watches. The connection cannot be used for anything else after that.
-    ///
-    /// Returns `false` if the server has not begun with the request.
-    fn watch(&mut self, creations: &[Watch], token: Option<&str>, until: BootInstant) -> Result<bool, RequestError>;
-
-    /// Returns the next message of the watches, or `None` if there is none before `until`.
-    fn next_message(&mut self, until: BootInstant) -> Result<Option<WatchMessage>, RequestError>;
-
-    /// Returns whether the connection is open, and no unexpected data has arrived.
-    fn is_usable(&mut self) -> bool;
-
-    /// Returns whether the server has said that it takes no more requests on this connection.
-    fn is_closing(&self) -> bool;
-
-    /// Sends a request whose answer has a date, if the server also serves plain HTTP on this connection.
-    fn request_date(&mut self, until: BootInstant) -> Result<(), RequestError>;
-
-    /// Takes the date of the last answer.
-    fn take_date(&mut self) -> Option<String>;
-
-    fn stream(&mut self) -> &mut Stream;
-}
-
-/// The answer to a request, or the server's refusal.
-pub(in crate::store) type Reply = Result<Answer, Refusal>;
-
-/// An answer that is not decoded yet.
-pub(in crate::store) enum Answer {
-    Protobuf(Vec<u8>),
-    Json(Vec<u8>),
 }
 
 /// The answers to a transaction, and to the grants of its leases.
@@ -342,11 +289,49 @@ fn date_deadline(until: BootInstant) -> BootInstant {
     BootInstant::now().after(DATE_TIMEOUT.min(until.left() / 2))
 }
 
+impl Connection {
+    /// Logs in, unless a connection to another member has done so. Returns the token, if the URL has credentials.
+    pub(in crate::store) fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
+        match self.login().trusted_token() {
+            None => self.log_in(until),
+            token => Ok(token),
+        }
+    }
+
+    /// Returns a new token in place of one that the cluster rejected. Returns `None` if the URL has no credentials.
+    pub(in crate::store) fn renew_token(
+        &mut self,
+        rejected: Option<&str>,
+        until: BootInstant,
+    ) -> Result<Option<String>, RequestError> {
+        match self.login().token() {
+            // Another thread has logged in meanwhile.
+            Some(token) if Some(&*token) != rejected => Ok(Some(token)),
+            _ => self.log_in(until),
+        }
+    }
+
+    fn log_in(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
+        let Some(address::Credentials { user, password }) = self.login().credentials.clone() else { return Ok(None) };
+        let request = api::authenticate(&user, password.expose());
+        let token = match self.exchange(&[&request.call], None, until)?.pop() {
+            Some(Ok(answer)) => {
+                let token = parse(&request, Ok(answer))?.token;
+                let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+                is_valid.then_some(token).ok_or(RequestError::Protocol)?
+            }
+            // Without authentication, no token is needed.
+            Some(Err(refusal)) if refusal.is_auth_disabled() => String::new(),
+            Some(Err(refusal)) => return Err(RequestError::from(refusal).unchanged()),
+            None => return Err(RequestError::Protocol),
+        };
+        self.login().accept(token.clone());
+        Ok(Some(token))
+    }
+}
+
 /// Decodes the answer to `request`.
-pub(super) fn parse<A: Message + Default + DeserializeOwned>(
-    request: &Request<A>,
-    reply: Reply,
-) -> Result<A, RequestError> {
+fn parse<A: Message + Default + DeserializeOwned>(request: &Request<A>, reply: Reply) -> Result<A, RequestError> {
     match reply? {
         Answer::Protobuf(bytes) => A::decode(&*bytes).map_err(|_| RequestError::Protocol),
         Answer::Json(text) if request.call.method.is_streamed() => parse_streamed(&text),

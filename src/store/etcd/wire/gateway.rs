@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use super::answer::{Refusal, Streamed, WatchMessage};
 use super::api::{Body as _, Call, Method, WATCH, Watch};
-use super::connection::{Answer, DATE_PATH, MAX_BODY, Reply, Transport};
+use super::transport::{Answer, DATE_PATH, MAX_BODY, Reply, Transport};
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::{BufferedStream, Stream};

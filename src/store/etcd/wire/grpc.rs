@@ -9,9 +9,9 @@ use prost::Message as _;
 
 use super::answer::{Refusal, WatchMessage};
 use super::api::{Body as _, Call, GRANT, Method, WATCH, Watch};
-use super::connection::{Answer, DATE_PATH, Reply, Transport};
 use super::hpack;
 use super::http2::{Http2, Response};
+use super::transport::{Answer, DATE_PATH, Reply, Transport};
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::{BufferedStream, Stream};

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use super::connection::MAX_BODY;
 use super::hpack;
+use super::transport::MAX_BODY;
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::BufferedStream;

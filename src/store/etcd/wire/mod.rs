@@ -9,3 +9,4 @@ pub(super) mod grpc;
 pub(super) mod hpack;
 pub(super) mod http2;
 mod json;
+pub(super) mod transport;
