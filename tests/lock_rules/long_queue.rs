@@ -29,13 +29,6 @@ const START: Timestamp = Timestamp::from_micros(4_000_000_000_000_000);
 /// How many offers are missed at most. Each takes a second, and after five NATS doubts waiters that do not listen.
 const MAX_MISSES: usize = 4;
 
-/// The length of the head of the queue, and the number of releases between two waiters that leave it without the key.
-///
-/// On etcd, a release moves waiters to the record if it leaves 7 or 3 there. If the queue skips both lengths, the oldest
-/// waiter moves itself after some seconds of real time, and newcomers may pass it meanwhile.
-const HEAD: usize = 16;
-const RELEASES_BETWEEN_LOSSES: usize = 5;
-
 /// How the clients of a sequence reach the store.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Clients {
@@ -85,7 +78,6 @@ struct Comparison<'a, B> {
     now: Timestamp,
     arrivals: usize,
     misses: usize,
-    releases_since_loss: usize,
 }
 
 impl<B: RecordBackend> Comparison<'_, B> {
@@ -93,28 +85,21 @@ impl<B: RecordBackend> Comparison<'_, B> {
         // The time of a request gives its place in an overflow queue.
         self.now = self.now.after(Duration::from_micros(10));
         let queue: Vec<LevelId> = self.model.queue.iter().map(|waiter| waiter.lease).collect();
-        let may_lose = self.releases_since_loss >= RELEASES_BETWEEN_LOSSES;
         match (step, &queue[..]) {
             (Step::Arrive, _) => self.arrive()?,
             (Step::Repeat(index), [_, ..]) => self.acquire(*index.get(&queue))?,
-            (Step::Leave(index), [_, ..]) if may_lose || index.index(queue.len()) >= HEAD => {
-                self.release(*index.get(&queue))?;
-                if index.index(queue.len()) < HEAD {
-                    self.releases_since_loss = 0;
-                }
-            }
+            (Step::Leave(index), [_, ..]) => self.release(*index.get(&queue))?,
             (Step::Wake, [first, ..]) if self.clients == Clients::Separate => self.wake(*first)?,
             (Step::HandOver | Step::Wake, [first, ..]) => {
                 self.release_holder()?;
                 self.acquire(*first)?;
             }
-            (Step::Miss, [first, second, ..]) if may_lose && self.misses < MAX_MISSES => {
+            (Step::Miss, [first, second, ..]) if self.misses < MAX_MISSES => {
                 self.release_holder()?;
                 self.now = self.now.after(OFFER);
                 self.acquire(*second)?;
                 self.present.remove(first);
                 self.misses += 1;
-                self.releases_since_loss = 0;
             }
             _ => {}
         }
@@ -171,7 +156,6 @@ impl<B: RecordBackend> Comparison<'_, B> {
     }
 
     fn release_holder(&mut self) -> TestCaseResult {
-        self.releases_since_loss += 1;
         self.release(self.model.holders[0].lease)
     }
 
@@ -244,7 +228,6 @@ pub(crate) fn agree<B: RecordBackend>(
             now: START,
             arrivals: 0,
             misses: 0,
-            releases_since_loss: 0,
         };
         for _ in 0..=WAITERS {
             both.execute(&Step::Arrive)?;

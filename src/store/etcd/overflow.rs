@@ -33,7 +33,8 @@ const FULL_QUEUE: usize = 8;
 /// The length of a record's queue from which on a waiter may have to go to the overflow queue: if others wait there, or if
 /// other clients add themselves to the record at the same time.
 ///
-/// Holders that leave a queue of this length read the overflow queue. So do those that have waited and leave none.
+/// Holders that leave a queue of this length read the overflow queue. So do those that have waited and leave none, and
+/// each client before it makes the queue shorter than this.
 const LONG_QUEUE: usize = 3;
 
 /// How many waiters move to the record at once. Each takes two of the operations of a transaction.
@@ -94,11 +95,11 @@ impl EtcdBackend {
             return Ok(false);
         }
         if self.own_entry(me).is_none() {
-            let length = live_waiters(before);
-            if length < LONG_QUEUE {
+            if before.current.queue.len() < LONG_QUEUE {
                 return Ok(false);
             }
-            if length < FULL_QUEUE && !has_lost {
+            let length = live_waiters(before);
+            if length < LONG_QUEUE || length < FULL_QUEUE && !has_lost {
                 // The waiters of the overflow queue came earlier than this one, and stay ahead of it.
                 let prefix = self.address.overflow_prefix(&after.key);
                 let oldest = connection.request(&api::names_in(&prefix, &range_end(&prefix), 1), until)?;
@@ -287,7 +288,7 @@ impl EtcdBackend {
         let Some(oldest) = oldest.kvs.first() else { return Ok(None) };
         let is_oldest = oldest.key() == name;
         if is_oldest {
-            self.refill(connection, key, own.level, until)?;
+            self.refill(connection, key, Some(own.level), until)?;
         }
         Ok(Some(is_oldest))
     }
@@ -317,36 +318,36 @@ impl EtcdBackend {
         has_released && is_due && is_noted || shares
     }
 
-    /// Moves the oldest waiters of the overflow queue to the record, if that has room.
+    /// Moves the oldest waiters of the overflow queue to the record, if that has room. Returns whether any have moved.
     pub(super) fn refill(
         &self,
         connection: &mut Connection,
         key: &Key,
-        me: LevelId,
+        me: Option<LevelId>,
         until: BootInstant,
-    ) -> Result<(), RequestError> {
+    ) -> Result<bool, RequestError> {
         let prefix = self.address.overflow_prefix(key);
         let oldest = api::first(&prefix, &range_end(&prefix), BATCH_SIZE);
         for _ in 0..ATTEMPTS {
             let entries = connection.request(&oldest, until)?;
             if entries.kvs.is_empty() {
-                return Ok(());
+                return Ok(false);
             }
-            let snapshot = self.read_snapshot(connection, key, Some(me), until)?;
+            let snapshot = self.read_snapshot(connection, key, me, until)?;
             // Waiters of version 0.1.0 are only in the record, and would otherwise keep it full.
             let is_mixed = snapshot.current.queue.iter().any(|waiter| !waiter.reads_offer);
             if live_waiters(&snapshot) >= if is_mixed { FULL_QUEUE * 3 } else { FULL_QUEUE } {
-                return Ok(());
+                return Ok(false);
             }
             let writer =
                 RecordWriter { backend: self, key, me: None, until, spare_lease: None, may_arrive_late: false };
             let operations = self.moves(&snapshot, &entries);
             let condition = api::revision_is(&self.address.record_name(key), snapshot.written);
             if matches!(writer.swap(connection, &[], condition, operations)?, WriteOutcome::Written(_)) {
-                return Ok(());
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Returns the operations that move the waiters in `entries` to the record.
@@ -402,6 +403,11 @@ impl EtcdBackend {
         }
         Ok(())
     }
+}
+
+/// Returns whether newcomers would no longer read the overflow queue after this change, and so could pass its waiters.
+pub(super) fn hides_overflow(before: &Record, after: &Record) -> bool {
+    before.queue.len() >= LONG_QUEUE && after.queue.len() < LONG_QUEUE
 }
 
 /// Returns the number of waiters in the record that are alive.

@@ -14,7 +14,7 @@ use super::wire::answer::{Done, Range, Refusal};
 use super::wire::api::{self, Compare, Operation, Request};
 use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
-use super::{events, offer};
+use super::{events, offer, overflow};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
@@ -149,6 +149,14 @@ impl Swaps<'_> {
                 return Ok(Attempt::Done(answer));
             }
         }
+        if overflow::hides_overflow(&snapshot.current, &record) {
+            match backend.refill(connection, key, me, until) {
+                Ok(true) => return Ok(Attempt::Lost(Pause::Exactly(Duration::ZERO))),
+                // If the server refuses that, the oldest waiter moves itself later.
+                Err(failure) if failure.refusal().is_none() => return Err(failure.unchanged()),
+                _ => {}
+            }
+        }
         // A grant without an answer may still take effect unless its lease is revoked.
         if writer.revoke_unconfirmed(connection, &record).map_err(RequestError::unchanged)? {
             return Ok(Attempt::Lost(pause(call, &snapshot.current, &record, Duration::ZERO)));
@@ -162,7 +170,7 @@ impl Swaps<'_> {
         }
         let WriteOutcome::Conflict(read) = written? else {
             writer.revoke_lease(connection, snapshot, &record);
-            if let Some(me) = me.filter(|_| backend.may_refill(me, &snapshot.current, &record))
+            if backend.may_refill(me, &snapshot.current, &record)
                 && let Err(failure) = backend.refill(connection, key, me, until)
             {
                 // The oldest waiter moves itself.
