@@ -93,6 +93,19 @@ pub struct AcquireArgs {
     /// A note for others, shown by status (or DLOCK_NOTE)
     #[arg(long, value_name = "TEXT", help_heading = "Lease")]
     pub note: Option<String>,
+
+    /// The build number: leave out this request if a higher one waits or has had the lock
+    #[arg(long, value_name = "N", help_heading = "Pipelines", allow_hyphen_values = true)]
+    pub sequence: Option<String>,
+    /// Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)
+    #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
+    pub owner: Option<OsString>,
+    /// Queue ahead of all ordinary waiters
+    #[arg(long, help_heading = "Pipelines", conflicts_with = "if_fence")]
+    pub first: bool,
+    /// Get the lock although it is paused
+    #[arg(long, help_heading = "Pipelines")]
+    pub ignore_pause: bool,
 }
 
 /// What a lost lease does to the command.
@@ -129,7 +142,7 @@ pub struct Status {
 pub struct Unlock {
     /// The name of the lock
     pub key: OsString,
-    /// Only if this lease holds the lock: its id, or at least the first 8 digits
+    /// Only this holder, or remove this waiter: the id of its lease, or at least the first 8 digits
     #[arg(long, value_name = "ID")]
     pub lease: Option<String>,
     /// Give the holder at most DUR to stop [default: the time until its lease ends]
@@ -231,7 +244,7 @@ pub struct Renew {
     /// The lease.
     #[command(flatten)]
     pub mine: LeaseArgs,
-    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s]
+    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub ttl: Option<String>,
 }
@@ -243,6 +256,9 @@ pub struct LeaseArgs {
     pub key: Option<OsString>,
     /// The id of the lease (or DLOCK_LEASE, which other users of this machine cannot read)
     pub lease: Option<OsString>,
+    /// The owner of the lease, in place of its id (or DLOCK_OWNER)
+    #[arg(long, value_name = "NAME")]
+    pub owner: Option<OsString>,
 }
 
 /// `dlock guard`.

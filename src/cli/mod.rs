@@ -95,7 +95,7 @@ pub enum Subcommand {
     Wait(Wait),
     /// List the jobs that have not succeeded for their schedule
     Overdue(Overdue),
-    /// Remove the success, schedule and history of a free lock
+    /// Remove the success, schedule, build number and history of a free lock
     Forget(Forget),
     /// Print the last fencing token of a lock (0: never held)
     Fence(Fence),

@@ -24,6 +24,8 @@ stable_ids! {
     // A run.
     Waiting "waiting"
     Done "done"
+    Superseded "superseded"
+    Removed "removed"
     Acquired "acquired"
     Released "released"
     NotReleased "not-released"

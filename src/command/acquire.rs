@@ -9,13 +9,15 @@ use std::time::SystemTime;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::lease::{acquire, enclosing_run};
-use super::view::json::{SCHEMA, rfc3339};
+use super::lease::acquire;
+use super::lease::terms::{Again, Answer, Claim};
+use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli;
+use crate::clock::{BootInstant, Deadline};
 use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{self, Acquired, Lease, LeaseSet};
-use crate::model::{Key, Refusal};
+use crate::holder::{Acquired, Lease, LeaseSet};
+use crate::model::{Fence, Key, LeaseId, Refusal};
 use crate::output;
 use crate::store::OpenMode;
 use crate::sys;
@@ -26,6 +28,7 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
     let (caller, program) = caller();
+    let has_ttl = acquire.terms.ttl.is_some();
     let mut options = AcquireOptions::read(config::key(&acquire.key)?, acquire.terms, program, settings)?;
     if let Some(pid) = caller {
         options.info.pid = pid.as_raw().unsigned_abs();
@@ -40,10 +43,32 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         // The enclosing run holds the key until this process ends, so waiting would never succeed.
         return Ok(acquire::report_refusal(&options, Refusal::TooDeep(0)).0);
     }
-    let request = acquire::new_request(&options, &*store)?;
-    let start_wait = || enclosing_run::start_wait(settings, &*store, &options.key, request.lease);
-    let mut held = LeaseSet::new(Arc::clone(&store));
-    match holder::acquire(&mut held, &options.key, &request, options.limits, &mut events, &start_wait)? {
+    let mut request = acquire::new_request(&options, &*store)?;
+    request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().and(request.ttl).map(millis));
+    let wait_until = options.limits.wait.map(|wait| BootInstant::now().after(wait));
+    let held = &mut LeaseSet::new(Arc::clone(&store));
+    let mut claim = Claim { settings, options: &options, held, events: &mut events, wait_until };
+    let acquired = loop {
+        match claim.request(request.clone())? {
+            Answer::Acquired(acquired) => break acquired,
+            Answer::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
+            Answer::Owned(holder) => {
+                let ttl = holder.info.terms().ttl().filter(|_| !has_ttl).or(request.ttl).unwrap_or(options.ttl);
+                match claim.take_again(&request, &holder, ttl)? {
+                    Again::Renewed(deadline) => {
+                        let text = lease_text(&options.key, holder.lease, holder.fence, Some(deadline), acquire.json);
+                        return super::print(&text).map(|()| ExitStatus::OK);
+                    }
+                    Again::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
+                    Again::Failed(acquired) => break acquired,
+                    Again::Ended => {}
+                }
+            }
+        }
+        request.lease = acquire::new_id()?;
+        request.level = request.lease;
+    };
+    match acquired {
         Acquired::Lease(lease) => {
             // The signal ends the caller, too, so it will not use the id.
             if let Some(signal) = signals.signal() {
@@ -58,19 +83,22 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     }
 }
 
+/// Returns the line that tells the caller its lease.
+fn lease_text(key: &Key, id: LeaseId, fence: Fence, deadline: Option<Deadline>, json: bool) -> String {
+    let id = id.secret();
+    if !json {
+        return format!("{id}\n");
+    }
+    let until = deadline.map(|deadline| rfc3339(SystemTime::now() + deadline.moment().left()));
+    let object = json!({ "schema": SCHEMA, "key": key.as_str(), "lease": id, "fence": fence, "until": until });
+    format!("{}\n", output::escape_json(&object.to_string()))
+}
+
 /// Prints the lease id. From then on the lease belongs to the caller.
 ///
 /// If the id cannot be written, the lease is released.
 fn print_lease(key: &Key, lease: Lease, json: bool) -> Result<ExitStatus, ExitError> {
-    let (id, fence) = (lease.id().secret(), lease.fence());
-    let until = lease.deadline().map(|deadline| rfc3339(SystemTime::now() + deadline.moment().left()));
-    let text = if json {
-        let object = json!({ "schema": SCHEMA, "key": key.as_str(), "lease": id, "fence": fence, "until": until });
-        output::escape_json(&object.to_string())
-    } else {
-        id
-    };
-    match output::write(&format!("{text}\n")) {
+    match output::write(&lease_text(key, lease.id(), lease.fence(), lease.deadline(), json)) {
         Ok(()) => Ok(ExitStatus::OK),
         Err(error) => {
             acquire::release(lease);

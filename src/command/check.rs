@@ -3,7 +3,7 @@
 use super::lease::script_lease;
 use crate::cli;
 use crate::clock::{BootInstant, Deadline};
-use crate::config::{self, Settings};
+use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::message_code::log_warn;
 use crate::store::OpenMode;
@@ -15,18 +15,19 @@ const NO_EXPIRY: &str = "inf";
 ///
 /// Takes one round trip to the store.
 pub(super) fn check(check: &cli::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let (key, lease) = config::script_lease(check)?;
+    let name = LeaseName::read(check)?;
+    let key = &name.key;
     let store = super::open(settings, OpenMode::Look)?;
     let mut sent = BootInstant::now();
     let record = super::retry(settings, || {
         sent = BootInstant::now();
-        store.inspect_head(&key)
+        store.inspect_head(key)
     })?;
     let record = record.as_ref();
-    let hold = record.and_then(|record| record.hold(lease)).filter(|hold| !hold.is_cooling());
-    let Some(hold) = hold else { return Ok(script_lease::report_lost(&key, lease)) };
+    let hold = record.and_then(|record| script_lease::find(record, &name));
+    let Some(hold) = hold else { return Ok(script_lease::report_lost(&name)) };
     if hold.revoked {
-        let by = record.and_then(|record| record.unlocked_by(lease));
+        let by = record.and_then(|record| record.unlocked_by(hold.lease));
         let by = by.map_or_else(|| "an unknown user".into(), ToString::to_string);
         log_warn!(Revoked, "'{key}' was unlocked by {by}, and must be released");
         return Ok(crate::exit::Code::Lost.into());
@@ -40,7 +41,7 @@ pub(super) fn check(check: &cli::LeaseArgs, settings: &Settings) -> Result<ExitS
         Some(Deadline::of_lease(BootInstant::now(), until.since(store.now().after(round_trip))).moment().left())
     };
     match left {
-        Some(left) if left.is_zero() => Ok(script_lease::report_lost(&key, lease)),
+        Some(left) if left.is_zero() => Ok(script_lease::report_lost(&name)),
         Some(left) => super::print(&format!("{}\n", left.as_secs())).map(|()| ExitStatus::OK),
         None => super::print(&format!("{NO_EXPIRY}\n")).map(|()| ExitStatus::OK),
     }

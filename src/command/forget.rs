@@ -1,4 +1,4 @@
-//! `dlock forget`: removes the successes, the schedule and the history of a free key.
+//! `dlock forget`: removes the successes, the schedule, the build number and the history of a free key.
 
 use std::io::{self, IsTerminal};
 

@@ -62,7 +62,7 @@ pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<Exi
         }
         let since = hold.since().map(messages::local_time);
         let (waited, held) = (hold.waited().map(messages::span), hold.held(store.now()).map(messages::span));
-        let (program, note) = (info.program.clone(), info.note.clone());
+        let (program, note) = (info.program.clone(), messages::note(info));
         let (lease, fence) = (Some(lease.clone()), Some(fence.to_string()));
         let cells = [since, held, Some(hold.outcome()), Some(info.to_string()), waited, program, note, lease, fence];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
@@ -74,7 +74,7 @@ pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<Exi
 
 /// Returns the row of a run that did not get the key.
 fn refusal_row(run: &RefusedRun) -> [String; 9] {
-    let (program, note) = (run.info.program.clone(), run.info.note.clone());
+    let (program, note) = (run.info.program.clone(), messages::note(&run.info));
     let (at, who) = (Some(messages::local_time(run.at)), Some(run.info.to_string()));
     let cells = [at, None, Some(messages::refusal(run)), who, None, program, note, None, None];
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))

@@ -2,22 +2,20 @@
 
 use super::lease::script_lease;
 use crate::cli;
-use crate::config::{self, Settings};
+use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::{self, Released};
 use crate::store::OpenMode;
 
-/// Releases the lease. The key stays taken for the rest of `--min-hold`.
+/// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
 pub(super) fn release(release: &cli::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let (key, lease) = config::script_lease(release)?;
+    let name = LeaseName::read(release)?;
     let store = super::open(settings, OpenMode::Look)?;
-    if !script_lease::is_script_held(settings, &*store, &key, lease)? {
-        return Ok(script_lease::report_lost(&key, lease));
-    }
+    let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let command_exit = model::CommandExit::default();
-    match holder::release(&*store, &key, lease, Some(&command_exit), settings.store_timeout.value)? {
-        Released::NotYours => Ok(script_lease::report_lost(&key, lease)),
+    match holder::release(&*store, &name.key, hold.lease, Some(&command_exit), settings.store_timeout.value)? {
+        Released::NotYours => Ok(script_lease::report_lost(&name)),
         _ => Ok(ExitStatus::OK),
     }
 }

@@ -2,24 +2,22 @@
 
 use super::lease::{acquire, script_lease};
 use crate::cli;
-use crate::config::{self, Settings};
+use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;
 use crate::store::OpenMode;
 
-/// Extends the lease to the ttl from now.
+/// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
 pub(super) fn renew(renew: &cli::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let (key, lease) = config::script_lease(&renew.mine)?;
+    let name = LeaseName::read(&renew.mine)?;
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
     let store = super::open(settings, OpenMode::Look)?;
-    let ttl = acquire::effective_ttl(ttl, &*store);
-    if !script_lease::is_script_held(settings, &*store, &key, lease)? {
-        return Ok(script_lease::report_lost(&key, lease));
-    }
+    let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
+    let ttl = acquire::effective_ttl(hold.info.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
     let timeout = holder::REQUEST_TIMEOUT.min(settings.store_timeout.value);
-    match super::retry(settings, || store.renew(&key, lease, ttl, timeout))? {
+    match super::retry(settings, || store.renew(&name.key, hold.lease, ttl, timeout))? {
         Renewed::Until(_) => Ok(ExitStatus::OK),
-        Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&key, lease)),
+        Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }
 }

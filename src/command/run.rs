@@ -7,8 +7,10 @@ use super::lease::run_command::PreparedRun;
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{EnclosingLeases, RunPlan, Settings};
-use crate::exit::{ExitError, ExitStatus};
-use crate::store::OpenMode;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::Lease;
+use crate::model::Mode;
+use crate::store::{OpenMode, Store};
 
 /// Runs a command under a key. Writes a report if the user wants one.
 pub(super) fn run(run: cli::Run, global: &cli::Global) -> Result<ExitStatus, ExitError> {
@@ -42,6 +44,12 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         Ok(leases) => leases,
         Err(status) => return Ok(status),
     };
+    if job.is_some() && !leases[key].is_new() {
+        acquire::release_all(leases, &|_| None, true);
+        let message =
+            format!("'{option}' has no effect inside the lease of the owner of '{key}'; leave out one of them");
+        return Err(ExitError::usage(message));
+    }
     // Another run may have succeeded while this one waited, and a later scheduled time may have come.
     let done = job.as_mut().map_or(Ok(None), |job| job.check(&plan.terms, &*store, report));
     if !matches!(done, Ok(None)) {
@@ -57,8 +65,28 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
     if let Some((_, time)) = job.as_ref().and_then(Job::occurrence) {
         env.push(("DLOCK_SCHEDULED".into(), Some(time.into())));
     }
+    if let Mode::Slots(_) = plan.terms.mode {
+        match slot(&settings, &*store, lease) {
+            Ok(slot) => env.push(("DLOCK_SLOT".into(), slot.map(|slot| slot.to_string().into()))),
+            Err(error) => {
+                acquire::release_all(leases, &|_| None, true);
+                return Err(error);
+            }
+        }
+    }
     let held: Vec<_> = leases.iter().map(|lease| (lease.key(), lease.id())).collect();
     env.extend(enclosing.with(store.identity(), &held, plan.terms.info.process.as_deref()));
     env.extend(settings.handed_on.iter().map(|(name, value)| ((*name).into(), value.clone())));
     prepared.run(&plan, job.as_ref(), leases, env, report)
+}
+
+/// Returns the number of the slot of a lease, or `None` if an enclosing run of an older version has taken it.
+fn slot(settings: &Settings, store: &dyn Store, lease: &Lease) -> Result<Option<u32>, ExitError> {
+    let key = lease.key();
+    let record = super::retry(settings, || store.inspect_head(key))?;
+    let Some(holder) = record.as_ref().and_then(|record| record.hold(lease.id())) else {
+        return Err(ExitError::new(Code::Lost, format_args!("lost '{key}' before the command could start")));
+    };
+    // An enclosing run may have the whole key.
+    Ok(holder.slot.or((holder.mode == Mode::Exclusive).then_some(1)))
 }

@@ -1,4 +1,4 @@
-//! `dlock unlock`: takes a key away from its holders.
+//! `dlock unlock`: takes a key away from its holders, or removes a waiter.
 //!
 //! It revokes only the leases that it has shown, never one that was granted later.
 
@@ -13,7 +13,7 @@ use crate::clock::BootInstant;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::{MessageCode, log_info, log_warn};
-use crate::model::{Holder, Key, LeaseId};
+use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::output::{self, Level, Line, Stream, Terminal, live};
 use crate::store::{OpenMode, Store, WaitFor};
 
@@ -35,7 +35,12 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to unlock without confirmation"));
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let mut holders = super::retry(settings, || store.inspect(&key))?.map(|record| record.holders).unwrap_or_default();
+    let record = super::retry(settings, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+    let is_wanted = |waiter: &&Waiter| wanted.as_ref().is_some_and(|wanted| waiter.lease.secret().starts_with(wanted));
+    if let Some(waiter) = record.queue.iter().find(is_wanted) {
+        return remove_waiter(unlock, settings, &*store, &key, waiter);
+    }
+    let mut holders = record.holders;
     let pauses: Vec<Holder> = holders.extract_if(.., |holder| holder.pause.is_some()).collect();
     if holders.is_empty() && !pauses.is_empty() {
         let state = messages::taken(&key, &pauses, 0, store.now());
@@ -70,7 +75,14 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
     let by = config::operator(unlock.note.clone());
     let by_script = selected.iter().any(|hold| !hold.attended && !hold.is_cooling());
     let leases: Vec<LeaseId> = selected.iter().map(|hold| hold.lease).collect();
-    let time_left = selected.iter().filter_map(|hold| hold.ends_at()).map(|end| end.since(store.now())).max();
+    // The level of an owner may last for days, but it ends with the run inside.
+    let end = |hold: &&Holder| match &hold.levels[..] {
+        [_, inside @ ..] if hold.entered && hold.has_first_level() => {
+            inside.iter().filter_map(|level| level.until).max()
+        }
+        _ => hold.ends_at(),
+    };
+    let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
     let unlocked = super::retry(settings, || store.revoke(&key, &leases, unlock.force, &by))?;
     if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {
@@ -89,6 +101,33 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
         "the holder of '{key}' was asked to stop, but the key is not free after {wait}; use '--force' \
          to unlock it at once, although its command may still run"
     );
+    Ok(Code::Busy.into())
+}
+
+/// Removes a waiter from the queue.
+fn remove_waiter(
+    unlock: &cli::Unlock,
+    settings: &Settings,
+    store: &dyn Store,
+    key: &Key,
+    waiter: &Waiter,
+) -> Result<ExitStatus, ExitError> {
+    let (who, lease) = (waiter.info.with_note(), waiter.lease.short());
+    if !unlock.yes {
+        let waited = messages::span(store.now().since(waiter.asked_at));
+        let state = format!("{who} has waited {waited} for '{key}', lease {lease}");
+        output::print_message(Level::Info, MessageCode::Holder, &state);
+        let confirmed = output::confirm("remove it from the queue?");
+        if !confirmed.map_err(|error| ExitError::os("cannot ask for confirmation", &error))? {
+            return Ok(Code::Busy.into());
+        }
+    }
+    let by = config::operator(unlock.note.clone());
+    if super::retry(settings, || store.remove_waiter(key, waiter.lease, &by))? {
+        log_info!(Unlocked, "{who} was removed from the queue of '{key}'");
+        return Ok(ExitStatus::OK);
+    }
+    log_warn!(StillHeld, "lease {lease} has got '{key}' meanwhile; repeat this command to stop its holder");
     Ok(Code::Busy.into())
 }
 

@@ -53,7 +53,10 @@ impl GuardPlan {
             ))),
         }?;
         let run = cli::Run { key: guard.resource, command: guard.command, ..cli::Run::default() };
-        Ok(Self { run: RunPlan::read(run, &settings)?, fence, directory, settings })
+        let mut run = RunPlan::read(run, &settings)?;
+        // The owner in the environment is that of the lock, not of the resource.
+        run.terms.info.change_terms(|terms| terms.owner = None);
+        Ok(Self { run, fence, directory, settings })
     }
 }
 

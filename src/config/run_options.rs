@@ -87,6 +87,7 @@ impl AcquireOptions {
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
+        let wanted = super::terms::read(&terms)?;
         let mode = match (terms.shared, terms.slots) {
             (true, _) => Mode::Shared,
             (_, Some(slots)) => {
@@ -100,6 +101,8 @@ impl AcquireOptions {
             _ => None,
         };
         let note = parse_note(terms.note.or_else(|| env::var("DLOCK_NOTE").ok()));
+        let mut info = OwnerInfo { process: ProcessIdentity::own().map(|own| own.to_string()), ..info(program, note) };
+        info.change_terms(|terms| *terms = wanted);
         Ok(Self {
             key,
             mode,
@@ -108,7 +111,7 @@ impl AcquireOptions {
             conflict: terms.conflict_exit_code.unwrap_or(Code::Busy.number()),
             if_fence: terms.if_fence.map(Fence),
             min_hold: terms.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
-            info: OwnerInfo { process: ProcessIdentity::own().map(|own| own.to_string()), ..info(program, note) },
+            info,
         })
     }
 }

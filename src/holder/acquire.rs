@@ -278,7 +278,11 @@ fn wait_for_key(
     loop {
         if unreachable_since.is_none() {
             let asleep_since = BootInstant::now();
-            let woken = requester.store.await_change(requester.key, &WaitFor::Turn(requester.request.level), None);
+            let woken = requester.store.await_change(
+                requester.key,
+                &WaitFor::Turn(requester.request.level),
+                requester.longest_sleep(),
+            );
             // After a long sleep, the time for refusals starts again.
             if BootInstant::now().since(asleep_since) > store_timeout {
                 refused_since = None;
@@ -424,7 +428,18 @@ fn to_acquired(
             let deadline = needs_renewal(&**store, request).then(|| Deadline::of_lease(sent, ttl));
             let (store, key) = (Arc::clone(store), key.clone());
             let (id, level, number) = (request.lease, request.level, LeaseNumber::unique());
-            Acquired::Lease(Lease { store, key, id, level, number, ttl, grant, deadline, is_ending: Arc::default() })
+            Acquired::Lease(Lease {
+                store,
+                key,
+                id,
+                level,
+                number,
+                ttl,
+                grant,
+                deadline,
+                is_ending: Arc::default(),
+                owner_renewal: None,
+            })
         }
         AcquireResult::Busy(holders, waiting) => Acquired::Busy(holders, waiting),
         AcquireResult::Queued(ahead) => Acquired::Busy(Vec::new(), ahead),

@@ -3,6 +3,7 @@
 mod acquire;
 mod heartbeat;
 mod lease_set;
+mod owner_lease;
 mod pause_watch;
 pub mod pauses;
 mod requester;
@@ -96,6 +97,7 @@ pub struct Lease {
     deadline: Option<Deadline>,
     /// Whether this process gives up the lease now.
     is_ending: Arc<AtomicBool>,
+    owner_renewal: Option<owner_lease::OwnerRenewal>,
 }
 
 /// Returns a new random lease id.
@@ -173,7 +175,7 @@ impl Lease {
     }
 
     /// Returns whether this process has begun the lease, and not entered that of an enclosing run.
-    fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.level == self.id
     }
 
@@ -245,6 +247,9 @@ impl Lease {
     /// Releases the lease, with less patience if the store `has_failed` to release another one.
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
         self.is_ending.store(true, Ordering::Relaxed);
+        if !has_failed {
+            self.renew_for_owner();
+        }
         // A short lease soon ends by itself.
         let timeouts = if ending.is_some_and(CommandExit::must_be_recorded) {
             ReleaseTimeouts::fixed(self.ttl.max(RELEASE_TIMEOUT))

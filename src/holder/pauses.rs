@@ -41,7 +41,7 @@ pub(super) fn heed(
     result: &mut AcquireResult,
 ) -> Result<bool, StoreError> {
     let AcquireResult::Granted(grant) = result else { return Ok(false) };
-    if !grant.may_be_paused || request.level != request.lease {
+    if !grant.may_be_paused || request.level != request.lease || request.info.terms().ignore_pause {
         return Ok(false);
     }
     let is_paused = apply(store, key, Some(request.level))?;

@@ -23,7 +23,15 @@ pub(super) struct Requester<'a> {
     pub(super) failed_since: Option<BootInstant>,
 }
 
+/// How often a waiter that ignores pauses repeats its request. Only that moves it ahead of those that a new pause keeps out.
+const PAUSE_POLL: Duration = Duration::from_secs(1);
+
 impl Requester<'_> {
+    /// Returns how long the waiter may sleep although the store reports no change.
+    pub(super) fn longest_sleep(&self) -> Option<Duration> {
+        self.request.info.terms().ignore_pause.then_some(PAUSE_POLL)
+    }
+
     /// Requests the key once.
     ///
     /// If the answer to a successful request arrives late, the lease is renewed before it is used. If it has expired by

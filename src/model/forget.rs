@@ -1,4 +1,4 @@
-//! Removes the past of a free key: its successes, its schedule and its history.
+//! Removes the past of a free key: its successes, its schedule, its build number and its history.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub struct Forgotten {
 }
 
 impl Record {
-    /// Removes the successes, the schedule and the history. Returns `false`, and removes nothing, if the key is held.
+    /// Removes the past of the key. Returns `false`, and removes nothing, if the key is held.
     ///
     /// The fence, the counters and the pauses stay. So does the note that the key was taken out of a pause.
     pub fn forget(&mut self, clock: &dyn Clock, state: Forgotten) -> bool {
@@ -30,7 +30,7 @@ impl Record {
             self.refused.clear();
             (self.success, self.secondary_success) = (None, None);
             (self.schedule, self.scheduled_success, self.attempt) = (None, None, None);
-            self.forgotten = Some(state);
+            (self.sequence, self.forgotten) = (None, Some(state));
             self.count_change();
         }
         self.offer(clock.now());
@@ -39,7 +39,7 @@ impl Record {
 
     /// Returns whether the record has anything that [`Record::forget`] removes.
     pub(crate) fn has_past(&self) -> bool {
-        self.schedule.is_some()
+        self.is_kept()
             || self.last_success().is_some()
             || self.secondary_success.is_some()
             || !self.events.is_empty()
@@ -61,6 +61,7 @@ impl Record {
         self.refused.retain(|run| run.at > forgotten.at);
         self.secondary_success.take_if(|at| *at <= forgotten.at);
         self.schedule.take_if(|schedule| schedule.at <= forgotten.at);
+        self.sequence.take_if(|_| self.fence <= forgotten.fence);
         self.forgotten = Some(forgotten);
     }
 }

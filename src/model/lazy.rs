@@ -28,6 +28,13 @@ impl<T: Default + DeserializeOwned> Deref for Lazy<T> {
     }
 }
 
+impl<T> Lazy<T> {
+    /// Returns whether the value may contain `part` as JSON. This does not parse it.
+    pub(super) fn may_contain(&self, part: &str) -> bool {
+        self.text.as_ref().is_none_or(|text| text.get().contains(part))
+    }
+}
+
 impl<T> From<T> for Lazy<T> {
     fn from(value: T) -> Self {
         Self { text: None, value: Box::new(value).into() }

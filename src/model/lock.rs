@@ -8,30 +8,13 @@ use std::time::Duration;
 use super::history::{CommandExit, EventKind};
 use super::owner::OwnerInfo;
 use super::participants::{Holder, Level, Waiter};
+use super::queue::OFFER;
 use super::record::{Record, Ticket};
 use super::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     Unlocked, WaitMode,
 };
 use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
-
-/// The time that a waiter has to take the key when it is its turn. Afterwards it is removed from the queue.
-///
-/// This is longer than a loaded machine needs to wake a process. It is short enough that users do not mistake a frozen
-/// waiter for a holder.
-pub const OFFER: Duration = Duration::from_secs(1);
-
-/// The maximum number of waiters that are offered the key at once.
-///
-/// If a large crowd of readers were offered the key, some could not take it within [`OFFER`] and would lose their
-/// places.
-pub const OFFERS: usize = 16;
-
-/// How long a liveness signal of a waiter is valid in stores that expire waiters by time.
-///
-/// This is 1.5 times the interval between two signals. The interval is long enough that many waiters do not burden a
-/// server.
-pub const WAITER_TTL: Duration = Duration::from_secs(24);
 
 /// The maximum time that a proposed fence may be ahead of the record's clock.
 ///
@@ -65,19 +48,32 @@ impl Record {
             // duplicate of the request for the first level.
             return AcquireResult::Refused(Refusal::Lost);
         }
+        if !again && self.obstacle(request).is_some() {
+            self.queue.retain(|waiter| waiter.lease != request.lease);
+            return AcquireResult::Refused(Refusal::Lost);
+        }
         if self.has_unexpected_fence(request) {
             return AcquireResult::Refused(Refusal::Fence(self.fence));
         }
-        let position = self.queue.iter().position(|waiter| waiter.lease == request.lease);
+        self.grant_or_enqueue(now, request)
+    }
+
+    fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+        let (terms, mut position) = (request.info.terms(), self.position(request));
+        let place = self.place_ahead(&terms, position);
+        if let Some((place, old)) = place.zip(position) {
+            self.queue[place..=old].rotate_right(1);
+            position = Some(place);
+        }
         let ahead = match (request.proposal, position) {
             // Nodes may disagree about the order of the queue, so no waiter has to wait for another one.
             (Some(proposal), position) if proposal.again || position.is_some() => 0,
-            (_, position) => position.unwrap_or(self.queue.len()),
+            (_, position) => position.or(place).unwrap_or(self.queue.len()),
         };
         // Waiters that are kept elsewhere came before a new one.
-        let is_next = position.is_some() || !self.has_overflow;
-        let may_hold = request.if_fence.is_none() || self.holders.is_empty();
-        let admitted = is_next && may_hold && self.admits(request.mode, ahead);
+        let is_next = position.or(place).is_some() || !self.has_overflow;
+        let may_hold = request.if_fence.is_none() || self.holders.iter().all(|holder| holder.pause.is_some());
+        let admitted = is_next && may_hold && self.admits(request.mode, &terms, ahead);
         if admitted {
             if let Some(refusal) = request.proposal.and_then(|proposal| self.proposal_refusal(now, proposal)) {
                 return AcquireResult::Refused(refusal);
@@ -92,8 +88,8 @@ impl Record {
                 self.queue.retain(|waiter| waiter.lease != request.lease);
                 AcquireResult::Busy(self.holders.clone(), self.queue.len() + self.unread)
             }
-            WaitMode::Attended => self.enqueue(now, request, position, None),
-            WaitMode::SignOfLife(good_for) => self.enqueue(now, request, position, Some(now.after(good_for))),
+            WaitMode::Attended => self.enqueue(now, request, place, None),
+            WaitMode::SignOfLife(good_for) => self.enqueue(now, request, place, Some(now.after(good_for))),
         }
     }
 
@@ -113,46 +109,14 @@ impl Record {
         (!proposal.again && proposal.fence <= self.fence).then_some(Refusal::Fence(self.fence))
     }
 
-    fn enqueue(
-        &mut self,
-        now: Timestamp,
-        request: &AcquireRequest,
-        position: Option<usize>,
-        until: Option<Timestamp>,
-    ) -> AcquireResult {
-        let position = position.unwrap_or_else(|| {
-            let ticket = self.next_ticket();
-            self.queue.push(Waiter {
-                lease: request.lease,
-                mode: request.mode,
-                ticket,
-                asked_at: now,
-                until,
-                offered_at: None,
-                info: request.info.clone().into(),
-                reads_offer: false,
-                unknown: serde_json::Map::new(),
-            });
-            self.queue.len() - 1
-        });
-        self.queue[position].until = until;
-        AcquireResult::Queued(position)
-    }
-
-    /// Returns whether a new holder in `mode` is compatible with all holders and with the first `ahead` waiters.
-    ///
-    /// Waiters count like holders, so that later requests do not overtake them and a writer does not starve.
-    fn admits(&self, mode: Mode, ahead: usize) -> bool {
-        let holders = self.holders.iter().map(|holder| holder.mode);
-        mode.fits(holders.chain(self.queue[..ahead].iter().map(|waiter| waiter.mode)))
-    }
-
     fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Grant {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
         let fence =
             request.proposal.map_or_else(|| Fence((self.fence.0 + 1).max(now.micros())), |proposal| proposal.fence);
         self.fence = self.fence.max(fence);
+        let terms = request.info.terms();
+        let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));
         let holder = Holder {
             lease: request.lease,
             mode: request.mode,
@@ -166,8 +130,12 @@ impl Record {
             info: request.info.clone(),
             pause: None,
             ending: None,
+            slot: if let Mode::Slots(size) = request.mode { (1..=size.get()).find(is_unused) } else { None },
+            sequence_before: terms.sequence.and(self.sequence),
+            entered: false,
             unknown: serde_json::Map::new(),
         };
+        self.apply_terms(&terms);
         self.counters.grants += 1;
         self.push_event(holder.event(EventKind::Granted, now, now.since(holder.asked_at), None));
         let grant = holder.grant(self.pauses_seen);
@@ -186,12 +154,15 @@ impl Record {
     }
 
     fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        let ticket = self.last_ticket + 1;
+        if self.obstacle(request).is_some() {
+            return AcquireResult::Refused(Refusal::Lost);
+        }
+        let (ticket, terms) = (self.last_ticket + 1, request.info.terms());
         let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == request.lease && !holder.is_cooling())
         else {
             return AcquireResult::Refused(Refusal::Lost);
         };
-        if holder.revoked {
+        if holder.revoked || terms.owner.as_deref().is_some_and(|owner| !holder.belongs_to(owner)) {
             return AcquireResult::Refused(Refusal::Lost);
         }
         if request.if_fence.is_some_and(|expected| expected != self.fence) {
@@ -206,17 +177,16 @@ impl Record {
         holder.levels.push(Level::new(request.level, ticket, request.ttl.map(|ttl| now.after(ttl))));
         let at_least = (!request.min_hold.is_zero()).then(|| now.after(request.min_hold));
         holder.hold_until = holder.hold_until.max(at_least);
+        if terms.owner.is_some() && !holder.attended {
+            (holder.attended, holder.entered) = (true, true);
+        }
+        let grant = holder.grant(self.pauses_seen);
         self.last_ticket = ticket;
-        AcquireResult::Granted(holder.grant(self.pauses_seen))
+        self.apply_terms(&terms);
+        AcquireResult::Granted(grant)
     }
 
-    /// Adds a waiter that has queued elsewhere to the end of the queue.
-    pub(crate) fn append_waiter(&mut self, waiter: Waiter) {
-        let ticket = self.next_ticket();
-        self.queue.push(Waiter { ticket, ..waiter });
-    }
-
-    fn next_ticket(&mut self) -> Ticket {
+    pub(super) fn next_ticket(&mut self) -> Ticket {
         self.last_ticket += 1;
         self.last_ticket
     }
@@ -249,6 +219,7 @@ impl Record {
     /// for `--once-per` returns [`Released::Freed`].
     pub fn release(&mut self, clock: &dyn Clock, level: LevelId, mut ending: Option<CommandExit>) -> Released {
         self.prune(clock, None);
+        self.removed.retain(|removal| removal.lease != level);
         let pauses_seen = ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.pauses_seen));
         let result = self.remove_level(clock.now(), level, ending, true);
         self.pauses_seen |= pauses_seen && !matches!(result, Released::Unqueued | Released::NotYours);
@@ -271,7 +242,7 @@ impl Record {
         else {
             return if self.has_recorded(id, ending.as_ref()) { Released::Freed } else { Released::NotYours };
         };
-        self.holders[index].levels.retain(|level| level.id != id);
+        self.holders[index].retain_levels(|level| level.id != id);
         let event = self.note_ending(now, index, id, ending);
         let holder = &self.holders[index];
         if !holder.levels.is_empty() {
@@ -295,6 +266,7 @@ impl Record {
         self.prune(clock, None);
         let holder = self.hold(lease).filter(|holder| holder.levels.len() == 1);
         let fence = holder.map(|holder| holder.fence);
+        self.take_back_sequence(lease);
         let result = self.remove_level(clock.now(), lease, None, false);
         if let (Some(fence), Released::Freed) = (fence, result) {
             let short = lease.short();
@@ -391,7 +363,7 @@ impl Record {
             let holder = &mut self.holders[index];
             let was_cooling = holder.is_cooling();
             let level_ends = holder.levels.iter().map(|level| level.until.unwrap_or(now)).max();
-            holder.levels.retain(|level| is_alive(level.until, level.ticket, Role::Holding));
+            holder.retain_levels(|level| is_alive(level.until, level.ticket, Role::Holding));
             if !holder.is_cooling() {
                 index += 1;
                 continue;
@@ -426,16 +398,6 @@ impl Record {
     fn end(&mut self, index: usize) {
         let holder = self.holders.remove(index);
         self.fence.0 += u64::from(holder.pause.is_none());
-    }
-
-    /// Marks the waiters that could take the key now, with the time since when they could.
-    pub(super) fn offer(&mut self, now: Timestamp) {
-        for index in 0..self.queue.len() {
-            let offered = index < OFFERS && self.admits(self.queue[index].mode, index);
-            let waiter = &mut self.queue[index];
-            // If the clock was set back, the offer must not last longer.
-            waiter.offered_at = offered.then(|| waiter.offered_at.map_or(now, |since| since.min(now)));
-        }
     }
 }
 

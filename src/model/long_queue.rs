@@ -6,6 +6,7 @@
 use memchr::memmem;
 use serde_json::value::RawValue;
 
+use super::terms::TERMS_START;
 use super::{Key, LevelId, LevelState, OFFERS, Record, RecordError};
 
 /// How many waiters of a long queue are parsed, if the first one wants the key for itself.
@@ -42,6 +43,8 @@ impl Record {
     /// [`RecordError`] if the record has a newer layout, is invalid, or belongs to another key.
     pub fn decode_for(key: &Key, bytes: &[u8], me: LevelId, further: usize) -> Result<(Self, Rest), RecordError> {
         if let Some((near, waiters)) = split(bytes)
+            // A request may depend on any waiter with terms, or send it away.
+            && memmem::find(waiters, TERMS_START.as_bytes()).is_none()
             && let Ok(mut record) = Self::decode(key, &near)
         {
             let is_known = record.standing(me) != LevelState::Gone;

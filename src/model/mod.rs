@@ -12,15 +12,18 @@ mod lazy;
 mod lock;
 mod long_queue;
 mod mode;
+mod obstacle;
 mod owner;
 mod participants;
 mod pause;
+mod queue;
 mod record;
 mod refusal;
 mod refused_run;
 mod request;
 mod schedule;
 mod success;
+mod terms;
 mod timestamp;
 mod unknown;
 
@@ -31,13 +34,15 @@ pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
 pub use self::key::{Key, KeyError};
 pub use self::lazy::Lazy;
-pub use self::lock::{MAX_CLOCK_SKEW, OFFER, OFFERS, WAITER_TTL};
+pub use self::lock::MAX_CLOCK_SKEW;
 pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::WAITER_START;
 pub use self::mode::Mode;
+pub(crate) use self::obstacle::Obstacle;
 pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
+pub use self::queue::{OFFER, OFFERS, WAITER_TTL};
 pub use self::record::{Counters, LAYOUT, MAX_EVENTS, MAX_INTERVENTIONS, Record, RecordError, Ticket};
 pub use self::refused_run::RefusedRun;
 pub use self::request::{
@@ -46,6 +51,7 @@ pub use self::request::{
 };
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{Attempt, MAX_AHEAD, Occurrence};
+pub(crate) use self::terms::Terms;
 pub use self::timestamp::Timestamp;
 
 // The names that earlier versions had.

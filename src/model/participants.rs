@@ -40,6 +40,15 @@ pub struct Holder {
     /// How the outermost run has ended, while nested ones go on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ending: Option<CommandExit>,
+    /// The number of its slot, from 1. Older versions assign none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) slot: Option<u32>,
+    /// The build number of the key before a grant to a build. It applies again if the grant is taken back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) sequence_before: Option<u64>,
+    /// Whether the lease is attended only because a run of its owner is inside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) entered: bool,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -101,6 +110,22 @@ impl Holder {
     #[must_use]
     pub fn is_cooling(&self) -> bool {
         self.levels.is_empty()
+    }
+
+    /// Returns whether the client that has acquired the lease has neither released it nor let it expire.
+    pub(crate) fn has_first_level(&self) -> bool {
+        self.levels.iter().any(|level| level.id == self.lease)
+    }
+
+    /// Removes levels. When the last run leaves the lease of an owner, an unlock that has waited for it takes effect.
+    pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) {
+        self.levels.retain(stays);
+        if self.entered && self.levels.iter().all(|level| level.id == self.lease) {
+            (self.attended, self.entered) = (false, false);
+            if self.revoked {
+                self.levels.clear();
+            }
+        }
     }
 
     /// Returns when the lease ends unless it is renewed.

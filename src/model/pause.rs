@@ -36,6 +36,7 @@ impl Record {
         self.prune(clock, None);
         let now = clock.now();
         if let Some(level) = instead_of {
+            self.take_back_sequence(level);
             let is_freed = self.remove_level(now, level, None, true) == Released::Freed;
             if let Some(event) = self.events.back_mut().filter(|_| is_freed) {
                 event.withdrawn = true;
@@ -57,6 +58,9 @@ impl Record {
                 info: pause.info.clone(),
                 pause: Some(pause.pattern.clone()),
                 ending: None,
+                slot: None,
+                sequence_before: None,
+                entered: false,
                 unknown: Unknown::new(),
             };
             // Redis has the holders in the order of their fences.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event_log::EventLog;
 use super::history::Event;
+use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
 use super::unknown::Unknown;
@@ -64,6 +65,12 @@ pub struct Record {
     /// The end of the last scheduled run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) attempt: Option<Box<Event>>,
+    /// The highest build number that has got the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sequence: Option<u64>,
+    /// The waiters that users have removed, and that may not know it yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<Removal>,
     /// When a user last removed the past of the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forgotten: Option<Forgotten>,
@@ -93,7 +100,7 @@ pub struct Record {
     pub passed: Fence,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
-    /// The waiters, in the order of their requests. As the last field, a long queue can be cut off.
+    /// The waiters, in the order in which they get the key. As the last field, a long queue can be cut off.
     pub queue: Vec<Waiter>,
     /// The number of further waiters, which were not parsed; see [`Record::decode_for`].
     #[serde(skip)]
@@ -145,6 +152,8 @@ impl Record {
             schedule: None,
             scheduled_success: None,
             attempt: None,
+            sequence: None,
+            removed: Vec::new(),
             forgotten: None,
             interventions: Vec::new(),
             refused: Vec::new(),
@@ -301,10 +310,12 @@ impl Record {
     pub fn must_last(&self) -> bool {
         let is_over = self.holders.iter().all(|holder| holder.ending.is_some());
         let is_awaited = |success: &Event| is_over && success.ending.as_ref().is_some_and(|ending| ending.once_per);
-        self.is_timed()
-            || !self.passed.is_none()
-            || self.schedule.is_some()
-            || self.success.as_ref().is_some_and(is_awaited)
+        self.is_timed() || !self.passed.is_none() || self.is_kept() || self.success.as_ref().is_some_and(is_awaited)
+    }
+
+    /// Returns whether the record stays until a user forgets the key, however long the key is free.
+    pub(crate) const fn is_kept(&self) -> bool {
+        self.schedule.is_some() || self.sequence.is_some()
     }
 
     /// Returns all events that are known, oldest first.

@@ -132,6 +132,8 @@ pub enum Refusal {
     /// The lease is held in this mode, which does not include the requested one.
     Narrower(Mode),
     /// The lease to re-enter has ended, or the requested level has ended before its lease.
+    ///
+    /// This is also the answer to a waiter that a user has removed, and to a request whose build number or owner keeps it out.
     Lost,
 }
 

@@ -29,6 +29,11 @@ on_all_stores![
 
 on_all_ordered_stores![both_versions_use_the_same_queue_and_can_share_a_key];
 
+on_stores![
+    the_released_version_frees_the_lease_of_an_owner_only_after_the_run_inside,
+    the_released_version_keeps_the_terms_of_a_queue_and_a_key,
+];
+
 // Crowds of clients take all processors.
 mod on_a_calm_machine {
     use super::{each_version_keeps_the_order_of_a_long_queue_of_the_other, on_stores};
@@ -136,6 +141,37 @@ fn both_ways<'a>(store: &'a Store, test: impl Fn(Version<'a>, Version<'a>, &str)
     let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
     test(old, new, "made-by-old");
     test(new, old, "made-by-new");
+}
+
+fn the_released_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &Store) {
+    let Some(binary) = released() else { return };
+    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let lease = new.run(&["acquire", "k", "--owner", "pr", "--ttl", "1h"]).stdout;
+    old.run(&["renew", "k", lease.trim()]).is(0, "", "");
+    let script = "trap 'echo stopping; read line; exit' TERM; echo ready; sleep 600 & wait";
+    let mut inside = new.start("k", &["--owner", "pr", "--ttl", "60s", "-k", "30s"], script);
+    inside.await_line("ready");
+    let unlock = Running::start(&mut store.dlock_of(binary, &["unlock", "k", "--yes"]));
+    inside.await_line("stopping");
+    old.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    inside.finish().says(76, &["was unlocked by"]);
+    unlock.finish().is(0, "", "");
+    old.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
+}
+
+fn the_released_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
+    let Some(binary) = released() else { return };
+    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let holder = new.hold("k", &["--sequence", "5"]);
+    let waiters = [old.wait("k", &[]), new.wait("k", &["--first", "--sequence", "7"]), old.wait("k", &[])];
+    let queue = old.json(&["status", "--json", "k"])["keys"][0]["queue"].clone();
+    assert_eq!(queue[0]["pid"], waiters[1].pid().as_raw(), "{queue}");
+    new.run(&["run", "k", "--sequence", "6", "--", "true"]).says(75, &["superseded by build 7"]);
+    holder.finish().is(0, "", "");
+    for waiter in waiters {
+        waiter.finish().is(0, "in\n", "");
+    }
+    new.run(&["run", "k", "--sequence", "6", "--", "true"]).says(75, &["superseded by build 7, which has held it"]);
 }
 
 fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {

@@ -10,22 +10,28 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, Lease, LeaseSet};
 use crate::message_code::{MessageCode, log_error, log_info, log_warn};
 use crate::model::{
-    self, AcquireRequest, CommandExit, Holder, Key, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
+    self, AcquireRequest, CommandExit, Holder, Key, LeaseId, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
 };
 use crate::store::{Store, StoreError};
 
 /// How long a run that did not get the key may take to note that.
 const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Checks that the store supports the mode of the request.
+/// Checks that the store supports the mode and the terms of the request.
 pub(in crate::command) fn check_mode(options: &AcquireOptions, store: &dyn Store) -> Result<(), ExitError> {
-    if store.capabilities().allow(options.mode) {
+    let missing = if !store.capabilities().allow(options.mode) {
+        format!("the lock mode '{}'", options.mode)
+    } else if options.info.terms().first && !store.capabilities().fifo {
+        "'--first': it keeps no order of waiters".into()
+    } else {
         return Ok(());
-    }
-    Err(ExitError::new(
-        Code::Config,
-        format_args!("{} does not support the lock mode '{}'", store.describe(), options.mode),
-    ))
+    };
+    Err(ExitError::new(Code::Config, format_args!("{} does not support {missing}", store.describe())))
+}
+
+/// Returns a new id for a lease or a level.
+pub(in crate::command) fn new_id() -> Result<LeaseId, ExitError> {
+    holder::new_lease_id().map_err(|error| ExitError::os("cannot make a lease id", &error))
 }
 
 /// Returns the ttl of a lease, which is at least the minimum of the store.
@@ -48,7 +54,7 @@ pub(in crate::command) fn new_request(
     options: &AcquireOptions,
     store: &dyn Store,
 ) -> Result<AcquireRequest, ExitError> {
-    let lease = holder::new_lease_id().map_err(|error| ExitError::os("cannot make a lease id", &error))?;
+    let lease = new_id()?;
     let wait_mode = match options.limits.wait {
         Some(Duration::ZERO) => WaitMode::None,
         // A caller that compares fencing tokens wants an answer at once.
@@ -85,8 +91,14 @@ pub(in crate::command) fn report_busy(
         }
         _ => String::new(),
     };
+    let terms = options.info.terms();
+    let holders: Vec<Holder> =
+        holders.iter().filter(|hold| hold.pause.is_none() || !terms.ignore_pause).cloned().collect();
+    let holders = &holders[..];
     let mut taken = messages::taken(&options.key, holders, waiting, store.now());
-    if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
+    if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(&terms)) {
+        taken.push_str(", and only one run of an owner has it at a time");
+    } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
     }
     let (reason, by) = refusal_reason(holders);
@@ -134,6 +146,12 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
         }
         Refusal::TooDeep(0) => format!("'{key}' is already held by the enclosing dlock run, and cannot be reentered"),
         Refusal::TooDeep(limit) => format!("'{key}' can be reentered at most {limit} levels deep; see '--max-reentry'"),
+        Refusal::Narrower(mode) if options.info.terms().owner.is_some() => {
+            format!(
+                "the owner of '{key}' holds it as {mode}, not as {}; give the same mode as to 'dlock acquire'",
+                options.mode
+            )
+        }
         Refusal::Narrower(mode) => {
             format!(
                 "'{key}' is already held by the enclosing dlock run as {mode}, and cannot be reentered as {}",

@@ -6,17 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::acquire;
 use super::job::Job;
 use super::report::{self, Reason, RunReport};
-use super::{acquire, enclosing_run};
+use super::terms::{Answer, Claim};
 use crate::clock::BootInstant;
 use crate::command::retry;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
-use crate::holder::{self, Acquired, LeaseSet, REQUEST_TIMEOUT, Timeouts};
+use crate::holder::{Acquired, LeaseSet, REQUEST_TIMEOUT};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{AcquireRequest, AcquireResult, Holder, Key, Refusal};
+use crate::model::{AcquireRequest, AcquireResult, Holder, Key, Refusal, Terms};
 use crate::store::Store;
 
 /// The keys to acquire, and from where.
@@ -122,9 +123,12 @@ impl Acquisition<'_> {
             let kept = leases.keep(self.plan.policy.kill_after, events);
             kept.map_err(|error| ExitError::os("cannot renew a lease", &error))
         };
+        let heeds_pauses = !self.plan.terms.info.terms().ignore_pause;
         for key in self.plan.keys() {
             keep(leases, events)?;
-            leases.watch_pauses(events).map_err(|error| ExitError::os("cannot look for pauses", &error))?;
+            if heeds_pauses {
+                leases.watch_pauses(events).map_err(|error| ExitError::os("cannot look for pauses", &error))?;
+            }
             let attempt = self.acquire_key(key, leases, wait_until, events, report)?;
             if !matches!(attempt, Attempt::Granted) {
                 return Ok(attempt);
@@ -134,7 +138,7 @@ impl Acquisition<'_> {
         if let Some(key) = leases.lost() {
             return Ok(Attempt::Lost(key.clone()));
         }
-        if leases.is_paused() {
+        if heeds_pauses && leases.is_paused() {
             return Ok(Attempt::Paused);
         }
         if self.plan.also.is_empty() || self.plan.terms.min_hold.is_zero() {
@@ -152,13 +156,14 @@ impl Acquisition<'_> {
         let last = self.plan.keys().pop();
         for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
             // A re-entry extends the time that the key stays taken.
-            let entry = AcquireRequest {
+            let mut entry = AcquireRequest {
                 lease: lease.id(),
                 max_reentry: u32::MAX,
                 if_fence: None,
                 attended: true,
                 ..acquire::new_request(terms, &**self.store)?
             };
+            entry.info.change_terms(|terms| *terms = Terms::default());
             let entered = retry(self.settings, || self.store.acquire(lease.key(), &entry, REQUEST_TIMEOUT))?;
             if !matches!(entered, AcquireResult::Granted(_)) {
                 return Ok(Attempt::Lost(lease.key().clone()));
@@ -183,14 +188,26 @@ impl Acquisition<'_> {
         let mut terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
         if *key != plan.terms.key {
             terms.info.set_scheduled(false);
+            terms.info.change_terms(|terms| terms.sequence = None);
+        }
+        let enclosing = self.enclosing.lease(store.identity(), key);
+        if enclosing.is_some() {
+            // The enclosing run has entered for the owner.
+            terms.info.change_terms(|terms| terms.owner = None);
         }
         let request =
             AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };
-        let request =
-            AcquireRequest { lease: self.enclosing.lease(store.identity(), key).unwrap_or(request.lease), ..request };
-        let start_wait = || enclosing_run::start_wait(self.settings, store, key, request.lease);
-        let timeouts = Timeouts { wait: wait_until.map(BootInstant::left), ..terms.limits };
-        let acquired = holder::acquire(leases, key, &request, timeouts, events, &start_wait)?;
+        let request = AcquireRequest { lease: enclosing.unwrap_or(request.lease), ..request };
+        let mut claim = Claim { settings: self.settings, options: &terms, held: leases, events, wait_until };
+        let acquired = match claim.request(request)? {
+            Answer::Acquired(acquired) => acquired,
+            Answer::Owned(holder) => Acquired::Busy(vec![*holder], 0),
+            Answer::LeftOut(left_out) => {
+                let (status, message) = left_out.report(&terms, store);
+                report.set_left_out(left_out.reason(), message);
+                return Ok(Attempt::GaveUp(status));
+            }
+        };
         Ok(match (acquired, leases.lost()) {
             (Acquired::Lease(lease), _) => {
                 log_info!(Acquired, "acquired '{key}' with fencing token {}", lease.fence());

@@ -8,5 +8,6 @@ pub(super) mod report;
 pub(super) mod run_command;
 mod schedule;
 pub(super) mod script_lease;
+pub(super) mod terms;
 mod verdict;
 pub(super) mod wait_progress;

@@ -62,6 +62,10 @@ pub(in crate::command) enum Reason {
     Timeout,
     /// The key was still paused at that time.
     Paused,
+    /// A build with a higher number waits for the key, or has got it.
+    Superseded,
+    /// A user has removed the run from the queue.
+    Removed,
 }
 
 impl Reason {
@@ -75,8 +79,10 @@ impl Reason {
         log::warn!(code = code, reason = self.name(); "{message}");
     }
 
-    const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
+            Self::Superseded => "superseded",
+            Self::Removed => "removed",
             Self::Done => "done",
             Self::Timeout => "timeout",
             Self::Paused => "paused",

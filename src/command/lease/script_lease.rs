@@ -1,33 +1,46 @@
-//! Checks the lease that a script passes to `renew`, `release` and `check`.
+//! Finds the lease that a script names for `renew`, `release` and `check`.
 
-use crate::config::Settings;
+use crate::config::{LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
-use crate::model::{Key, LeaseId};
+use crate::model::{Holder, Record};
 use crate::store::Store;
 
-/// Returns whether the lease holds the key.
+/// Returns the lease with this name, if it holds the key.
+pub(in crate::command) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holder> {
+    let is_meant = |hold: &&Holder| {
+        name.id.is_none_or(|id| id == hold.lease) && (name.owner.is_none() || hold.info.terms().owner == name.owner)
+    };
+    // A run may finish inside a lease that its owner has released.
+    let is_held = |hold: &&Holder| if hold.entered { hold.has_first_level() } else { !hold.is_cooling() };
+    record.holders.iter().filter(is_meant).find(is_held)
+}
+
+/// Reads the lease with this name. Returns `None` if it does not hold the key.
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if the lease belongs to a `dlock run`, which renews and releases it itself.
-pub(in crate::command) fn is_script_held(
+pub(in crate::command) fn read(
     settings: &Settings,
     store: &dyn Store,
-    key: &Key,
-    lease: LeaseId,
-) -> Result<bool, ExitError> {
-    let record = crate::command::retry(settings, || store.inspect_head(key))?;
-    let Some(hold) = record.as_ref().and_then(|record| record.hold(lease)) else { return Ok(false) };
-    if hold.attended {
-        let message =
-            format!("lease {} of '{key}' belongs to a 'dlock run', which renews and releases it itself", lease.short());
+    name: &LeaseName,
+) -> Result<Option<Holder>, ExitError> {
+    let record = crate::command::retry(settings, || store.inspect_head(&name.key))?;
+    let hold = record.as_ref().and_then(|record| find(record, name));
+    if let Some(hold) = hold.filter(|hold| hold.attended && !hold.entered) {
+        let (lease, key) = (hold.lease.short(), &name.key);
+        let message = format!("lease {lease} of '{key}' belongs to a 'dlock run', which renews and releases it itself");
         return Err(ExitError::usage(message));
     }
-    Ok(!hold.is_cooling())
+    Ok(hold.cloned())
 }
 
 /// Reports that the lease does not hold the key any more.
-pub(in crate::command) fn report_lost(key: &Key, lease: LeaseId) -> ExitStatus {
-    log_warn!(Lost, "'{key}' is not held by lease {} any more", lease.short());
+pub(in crate::command) fn report_lost(name: &LeaseName) -> ExitStatus {
+    let key = &name.key;
+    match (&name.owner, name.id) {
+        (None, Some(lease)) => log_warn!(Lost, "'{key}' is not held by lease {} any more", lease.short()),
+        (owner, _) => log_warn!(Lost, "'{key}' is not held by the owner '{}'", owner.as_deref().unwrap_or_default()),
+    }
     Code::Lost.into()
 }

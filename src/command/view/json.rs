@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::job_state::LastAttempt;
 use super::messages::system_time;
-use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Timestamp, Waiter};
+use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter};
 
 /// The version of the JSON format. Names in it never change.
 pub(in crate::command) const SCHEMA: u32 = 1;
@@ -23,6 +23,9 @@ pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
     });
     if let Some(schedule) = schedule_json(record, now) {
         object["schedule"] = schedule;
+    }
+    if let Some(sequence) = record.sequence {
+        object["sequence"] = sequence.into();
     }
     object
 }
@@ -70,6 +73,9 @@ pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     if let Mode::Slots(size) = hold.mode {
         add(&mut object, &json!({ "slots": size }));
     }
+    if let Some(slot) = hold.slot {
+        object["slot"] = slot.into();
+    }
     if let Some(pattern) = &hold.pause {
         add(&mut object, &json!({ "pause": pattern }));
     }
@@ -113,7 +119,19 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
 }
 
 pub(in crate::command) fn info(info: &OwnerInfo) -> Value {
-    json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note })
+    let mut object =
+        json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note });
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.terms();
+    let terms = [
+        ("sequence", sequence.map(Value::from)),
+        ("owner", owner.map(Value::from)),
+        ("first", first.then_some(true.into())),
+        ("ignore_pause", ignore_pause.then_some(true.into())),
+    ];
+    for (name, value) in terms.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+        object[name] = value;
+    }
+    object
 }
 
 /// Returns a run that did not get the key.

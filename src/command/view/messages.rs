@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::{Origin, Settings};
 use crate::message_code::{MessageCode, log_error};
-use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Timestamp};
+use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
 use crate::sys;
@@ -58,7 +58,29 @@ pub(in crate::command) fn taken(key: &Key, holders: &[Holder], waiting: usize, n
     }
     let others = others(holders);
     let since = span(now.since(first.granted_at));
-    format!("'{key}' is held by {}{others} for {since}", first.info.with_note())
+    let terms = terms(&first.info).map_or_else(String::new, |terms| format!(" [{terms}]"));
+    format!("'{key}' is held by {}{terms}{others} for {since}", first.info.with_note())
+}
+
+/// Returns the terms of a request, say `owner pr-7, build 12, first`. Returns `None` if it has none.
+fn terms(info: &OwnerInfo) -> Option<String> {
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.terms();
+    let parts = [
+        owner.map(|owner| format!("owner {owner}")),
+        sequence.map(|number| format!("build {number}")),
+        first.then(|| "first".into()),
+        ignore_pause.then(|| "ignores pauses".into()),
+    ];
+    Some(parts.into_iter().flatten().collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+}
+
+/// Returns the cell of a table for the note of a request. Its terms come first.
+pub(in crate::command) fn note(info: &OwnerInfo) -> Option<String> {
+    match (terms(info), &info.note) {
+        (Some(terms), Some(note)) => Some(format!("[{terms}] {note}")),
+        (Some(terms), None) => Some(format!("[{terms}]")),
+        (None, note) => note.clone(),
+    }
 }
 
 /// Returns until when and why a key is paused, as part of a sentence. Returns `None` if it is not paused.
@@ -148,6 +170,8 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         "paused" => format!("paused by {by}"),
         "waiters" => "others were waiting".into(),
         "done" => format!("done by {by}"),
+        "superseded" => "a newer build was ahead".into(),
+        "removed" => format!("removed from the queue by {by}"),
         "clock" => "its clock is wrong".into(),
         // A newer version of dlock knows this reason.
         other => other.into(),

@@ -107,6 +107,10 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.transact(key, None, None, |record, clock| record.unlock(clock, leases, force, by))
     }
 
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        self.0.transact(key, None, None, |record, clock| record.remove_waiter(clock, waiter, by))
+    }
+
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         // The pause takes part like a level, so that backends with liveness signals store its end.
         self.0.transact(key, Some(pause.lease), None, |record, clock| record.pause(clock, pause, instead_of))

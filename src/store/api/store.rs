@@ -62,6 +62,15 @@ pub trait Store: Send + Sync {
     /// [`StoreError`]: it is unknown whether they were unlocked.
     fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError>;
 
+    /// Removes a waiter from the queue; see [`Record::remove_waiter`]. Returns `false` if it has got the key.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether it was removed.
+    #[expect(unused_variables, reason = "a store of another crate may not know this")]
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot remove waiters", self.describe())))
+    }
+
     /// Keeps a key from being granted during a pause; see [`Record::pause`]. [`Store::revoke`] ends the pause.
     ///
     /// # Errors

@@ -41,6 +41,7 @@ pub(in crate::store) fn notifications(
         });
         notifications.extend(levels.map(|level| (level.id, ACT)));
     }
+    notifications.extend(after.dismissed_since(before).map(|waiter| (waiter, ACT)));
     notifications.retain(|(level, _)| Some(*level) != me);
     Some(notifications)
 }

@@ -5,6 +5,8 @@
 //! the entries are in the table of the liveness, under a name that no key can have. The number is the server's time when the
 //! waiter came. For NATS, see `nats/entries.rs`.
 //!
+//! A waiter with terms, such as a build number, stays in the record: other requests depend on it.
+//!
 //! A client that changes a record with a short queue moves the oldest entries to it, in the same transaction. Clients of
 //! version 0.1.0 do not. So the oldest waiters ask for the key from time to time.
 
@@ -54,12 +56,12 @@ impl QueueLimits {
 
     /// Returns whether waiters should move from the overflow queue to the record.
     pub(in crate::store) fn needs_refill(self, record: &Record, now: Timestamp) -> bool {
-        record.has_overflow && record.clone().seen(&now).queue.len() <= self.short
+        record.has_overflow && record.clone().seen(&now).plain_waiters().count() <= self.short
     }
 
     /// Returns when further waiters should move to the record if those that are there do not show that they are alive.
     pub(in crate::store) fn refill_due(self, record: &Record) -> Option<Timestamp> {
-        let mut ends: Vec<Timestamp> = record.queue.iter().filter_map(|waiter| waiter.until).collect();
+        let mut ends: Vec<Timestamp> = record.plain_waiters().filter_map(|waiter| waiter.until).collect();
         ends.sort_unstable();
         ends.into_iter().rev().nth(self.short)
     }
@@ -261,7 +263,9 @@ impl OverflowChange {
         let is_overtaken = came_at.is_some_and(|came_at| is_overtaken(came_at, before));
         match after.standing(me) {
             LevelState::Waiting(place)
-                if !is_overtaken && (before.has_overflow || before.queue.len() >= limits.full) =>
+                if !is_overtaken
+                    && !after.queue[place].has_terms()
+                    && (before.has_overflow || before.queue.len() >= limits.full) =>
             {
                 let Some(entry) = own.or_else(|| entry(&after.queue[place], now, limits.longest_entry)) else { return };
                 after.queue.remove(place);
@@ -308,7 +312,7 @@ impl OwnEntries {
 ///
 /// Clients of version 0.1.0 join the record although others came before them.
 pub(in crate::store) fn is_overtaken(came_at: Timestamp, record: &Record) -> bool {
-    record.queue.last().is_some_and(|last| last.asked_at > came_at.after(MAX_OVERTAKING))
+    record.plain_waiters().next_back().is_some_and(|last| last.asked_at > came_at.after(MAX_OVERTAKING))
 }
 
 /// Returns the entry of a waiter that came at this time, or `None` if it is too long.

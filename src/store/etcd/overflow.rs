@@ -6,6 +6,8 @@
 //! the record has enough waiters already. The names of the entries begin with the revision of etcd at which the waiter came,
 //! so they are in that order.
 //!
+//! A waiter with terms, such as a build number, stays in the record: other requests depend on it.
+//!
 //! A holder that releases a key with a short queue moves the oldest entries to the record, together with their leases.
 //! The liveness key of a moved waiter tells it. If no holder does so, for example because it runs version 0.1.0, the
 //! oldest waiter moves itself and others.
@@ -90,12 +92,12 @@ impl EtcdBackend {
         until: BootInstant,
     ) -> Result<bool, RequestError> {
         let joins =
-            before.current.standing(me) == LevelState::Gone && matches!(after.standing(me), LevelState::Waiting(_));
+            before.current.standing(me) == LevelState::Gone && after.plain_waiters().any(|waiter| waiter.lease == me);
         if !joins {
             return Ok(false);
         }
         if self.own_entry(me).is_none() {
-            if before.current.queue.len() < LONG_QUEUE {
+            if before.current.plain_waiters().count() < LONG_QUEUE {
                 return Ok(false);
             }
             let length = live_waiters(before);
@@ -300,7 +302,7 @@ impl EtcdBackend {
     /// Returns whether a client should read the overflow queue after its change: a holder that has released the key, or the
     /// last waiter of a record if others can share the key with it.
     pub(super) fn may_refill(&self, me: Option<LevelId>, before: &Record, after: &Record) -> bool {
-        let length = after.queue.len();
+        let length = after.plain_waiters().count();
         let (had, has) = (me.map(|me| before.standing(me)), me.map(|me| after.standing(me)));
         let has_released = matches!(had, Some(LevelState::Holding { .. })) && has == Some(LevelState::Gone);
         let shares = matches!(had, Some(LevelState::Waiting(_)))
@@ -407,13 +409,13 @@ impl EtcdBackend {
 
 /// Returns whether newcomers would no longer read the overflow queue after this change, and so could pass its waiters.
 pub(super) fn hides_overflow(before: &Record, after: &Record) -> bool {
-    before.queue.len() >= LONG_QUEUE && after.queue.len() < LONG_QUEUE
+    before.plain_waiters().count() >= LONG_QUEUE && after.plain_waiters().count() < LONG_QUEUE
 }
 
-/// Returns the number of waiters in the record that are alive.
+/// Returns the number of waiters in the record that are alive, without those that have terms.
 fn live_waiters(snapshot: &Snapshot) -> usize {
     let is_alive = |waiter: &&Waiter| snapshot.liveness.contains_key(&liveness_name(waiter.lease));
-    snapshot.current.queue.iter().filter(is_alive).count()
+    snapshot.current.plain_waiters().filter(is_alive).count()
 }
 
 /// Parses the waiter in an entry. Returns `None` if it is malformed.

@@ -105,7 +105,7 @@ impl FileBackend {
             // The next day continues with this page, which is in the first slot then.
             let generation = (page.generation + 1).next_multiple_of(2);
             format::write(file, &Page { generation, record: record.encode(), ..page }).map_err(error)
-        } else if wall_clock() - used_at > micros(kept) && record.schedule.is_none() {
+        } else if wall_clock() - used_at > micros(kept) && !record.is_kept() {
             self.directory.delete(&self.directory.file_name(key)).map_err(error)
         } else if metadata.len() > format::SLOT_SIZE && self.directory.free_space() > MIN_FREE {
             format::cut(file, &page).map_err(error)

@@ -7,6 +7,7 @@
 
 mod cleanup;
 mod directory;
+mod dismissal;
 mod doctor;
 mod format;
 mod key_file;
@@ -144,9 +145,8 @@ impl FileBackend {
             let is_awaited = |success: &Event| success.ending.as_ref().is_some_and(|ending| ending.once_per);
             let has_succeeded =
                 record.last_success().is_some_and(|new| is_awaited(new) && snapshot.record.last_success() != Some(new));
-            let is_first_schedule = record.schedule.is_some() && snapshot.record.schedule.is_none();
-            if snapshot.generation == 0 || record.passed != snapshot.record.passed || has_succeeded || is_first_schedule
-            {
+            let is_newly_kept = record.is_kept() && !snapshot.record.is_kept();
+            if snapshot.generation == 0 || record.passed != snapshot.record.passed || has_succeeded || is_newly_kept {
                 self.directory.sync().map_err(|error| self.key_error("write", key, &error))?;
             }
         }
@@ -202,18 +202,22 @@ impl RecordBackend for FileBackend {
         }
         let liveness_change = me.map_or(Ok(None), |level| self.lock_liveness(key, &locked, level, &record))?;
         let written = self.write(key, &snapshot, &record, bytes);
+        let (before, after) = (&snapshot.record, &record);
+        let dismissed: Vec<LevelId> = after.dismissed_since(before).filter(|waiter| Some(*waiter) != me).collect();
+        // A change that unlocks no bytes on which others sleep notifies them by the file's time stamp.
+        let is_silent = liveness_change.is_none() && (&before.holders, &before.queue) != (&after.holders, &after.queue);
+        let mut touched = Ok(());
+        if written.is_ok() && (is_silent || !dismissed.is_empty()) {
+            touched = futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW);
+            dismissed.into_iter().for_each(dismissal::wake);
+        }
         if let Some(change) = liveness_change {
             let unlocked = self.finish_change(locked, change, written.is_ok());
             unlocked.map_err(|error| self.key_error("unlock", key, &error))?;
         } else {
-            let (before, after) = (&snapshot.record, &record);
-            if written.is_ok() && (&before.holders, &before.queue) != (&after.holders, &after.queue) {
-                // This change unlocks no bytes that others sleep on, so it notifies them by the file's time stamp.
-                let now = TimeSpec::UTIME_NOW;
-                futimens(file, &now, &now).map_err(|error| self.key_error("touch", key, &error.into()))?;
-            }
             drop(locked);
         }
+        touched.map_err(|error| self.key_error("touch", key, &error.into()))?;
         written?;
         // The level was released, or it expires by time and needs this process no longer.
         if me.is_some_and(|level| record.sign_of_life(level).is_none()) {

@@ -118,6 +118,10 @@ impl Snapshot<'_> {
         }
         let position = queue.iter().position(|waiter| waiter.lease == me).unwrap_or(queue.len());
         queue[..position].iter().rev().filter(|waiter| is_present(waiter)).take(NEAR).for_each(drop);
+        // A dead build must not supersede another one.
+        for waiter in queue.iter().filter(|waiter| waiter.terms().sequence.is_some()) {
+            is_present(waiter);
+        }
         let part = usize::try_from(self.now.micros() / 1_000_000).unwrap_or_default() % PARTS;
         for waiter in queue.iter().skip(part).step_by(PARTS) {
             is_present(waiter);

@@ -1,7 +1,7 @@
 //! Waits until a key's record may have changed in a way that matters to the caller, without polling.
 //!
-//! The wait ends when a byte of another level is unlocked, when the time stamp of the file changes, or at an instant
-//! that the record names.
+//! The wait ends when a byte of another level is unlocked, when the time stamp of the file changes, at an instant that the
+//! record names, or when the waiter is sent away.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -16,9 +16,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
+use super::dismissal::DismissalSocket;
 use super::key_file::KeyFile;
 use super::lock::{self, queue_byte};
-use crate::model::{Holder, LevelState, Mode, OFFER, Record, Role, Timestamp};
+use crate::model::{Holder, LevelState, Mode, OFFER, Record, Role, Timestamp, Waiter};
 use crate::store::{WaitFor, lock as lock_mutex};
 
 /// How often to read the file if the kernel has no more inotify instances (`fs.inotify.max_user_instances`).
@@ -55,6 +56,9 @@ const COURTESY: Duration = Duration::from_millis(2);
 /// this, the queue would stop if the waiters ahead were frozen when their turn comes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often a waiter with terms does so. A message that sends it away does not reach another network namespace.
+const TERMS_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Returns what to wait for, given a record as an operation would find it. Returns `None` if it is time to act.
 ///
 /// The first two waiters in the queue watch the holders. The second one also watches the first, which loses its turn if
@@ -71,10 +75,11 @@ pub(super) fn plan(record: &Record, now: Timestamp, watch: &WaitFor) -> Option<W
             let ahead = &record.queue[..position];
             if let [.., far, near] = ahead {
                 let factor = u32::try_from(position - 1).unwrap_or(u32::MAX);
+                let timeout = if me.has_terms() { TERMS_RECHECK_INTERVAL } else { RECHECK_INTERVAL * factor };
                 let bytes = vec![queue_byte(far.ticket), queue_byte(near.ticket)];
-                return Some(WaitPlan { bytes, timeout: Some(RECHECK_INTERVAL * factor), ..WaitPlan::default() });
+                return Some(WaitPlan { bytes, timeout: Some(timeout), ..WaitPlan::default() });
             }
-            let blocking: Vec<&Holder> = record.holders.iter().filter(|hold| blocks(hold.mode, me.mode)).collect();
+            let blocking: Vec<&Holder> = record.holders.iter().filter(|hold| blocks(hold, me)).collect();
             // For a slot, the end of any hold is enough. Otherwise all holds have to end, so it is enough to watch the
             // first.
             let watched =
@@ -98,9 +103,10 @@ pub(super) fn plan(record: &Record, now: Timestamp, watch: &WaitFor) -> Option<W
     }
 }
 
-fn blocks(held: Mode, wanted: Mode) -> bool {
+fn blocks(hold: &Holder, waiter: &Waiter) -> bool {
     // One slot does not block another, but all slots together do.
-    !wanted.fits(std::iter::once(held)) || matches!(wanted, Mode::Slots(_))
+    let has_other_mode = !waiter.mode.fits(std::iter::once(hold.mode)) || matches!(waiter.mode, Mode::Slots(_));
+    hold.pause.is_none() && has_other_mode || hold.excludes(&waiter.terms())
 }
 
 fn plan_for_end<'a>(holds: impl Iterator<Item = &'a Holder>, now: Timestamp) -> WaitPlan {
@@ -134,6 +140,7 @@ pub(super) struct FileWaiter {
     pub(super) opened: Arc<KeyFile>,
     /// Created on first use. `None` if the kernel has no more instances.
     inotify: OnceLock<Option<Inotify>>,
+    dismissal: Option<DismissalSocket>,
     shared: Arc<Shared>,
 }
 
@@ -147,7 +154,8 @@ impl FileWaiter {
     pub(super) fn new(opened: Arc<KeyFile>, watch: &WaitFor) -> io::Result<Self> {
         let wake_up = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         let shared = Arc::new(Shared { watched_bytes: Mutex::default(), wake_up });
-        Ok(Self { watch: watch.clone(), opened, inotify: OnceLock::new(), shared })
+        let dismissal = if let WaitFor::Turn(me) = watch { DismissalSocket::bind(*me) } else { None };
+        Ok(Self { watch: watch.clone(), opened, inotify: OnceLock::new(), dismissal, shared })
     }
 
     /// Sleeps until an event of `plan` happens, but not longer than `limit`.
@@ -165,6 +173,7 @@ impl FileWaiter {
         let timeout = [plan.timeout, limit, poll_interval].into_iter().flatten().min();
         let mut fds = vec![PollFd::new(self.shared.wake_up.as_fd(), PollFlags::POLLIN)];
         fds.extend(inotify.map(|inotify| PollFd::new(inotify.as_fd(), PollFlags::POLLIN)));
+        fds.extend(self.dismissal.iter().map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN)));
         let wake_up = match poll(&mut fds, poll_timeout(timeout)) {
             Ok(0) => WakeUp::Timeout,
             Ok(_) => WakeUp::Event,
@@ -173,6 +182,9 @@ impl FileWaiter {
         };
         // The content of the events does not matter, since the record is read again.
         let _ = self.shared.wake_up.read();
+        if let Some(socket) = &self.dismissal {
+            socket.clear();
+        }
         if let Some(inotify) = inotify {
             let _ = inotify.read_events();
         }

@@ -11,7 +11,7 @@
 --   events   a list, newest first
 --   wake     the prefix of the lists that wake waiters and holders
 --   index    all keys, sorted by the end of their last lease
---   in_use   the keys that are held or waited for, sorted the same way; after them, the keys that have a schedule
+--   in_use   the keys that are held or waited for, sorted the same way; after them, the keys without a TTL
 --   node     only in a quorum: what this server knows about itself as a voter (a hash)
 --   ring     only in a ring: what this server knows about the ring's node list (a hash, see membership.lua)
 --
@@ -31,7 +31,8 @@
 --
 -- A full server with a volatile-* policy evicts keys that have a TTL. So the record and the queue have no TTL while the
 -- key is held or waited for. The record gets one when the key becomes free. If all holders and waiters died, the next
--- caller that is granted any key sets the TTL: see retire(). A key with a schedule has no TTL until it is forgotten.
+-- caller that is granted any key sets the TTL: see retire(). A key with a schedule or a build number has no TTL until it is
+-- forgotten.
 
 local op, stamp = ARGV[1]:match('^(%l+) ?(%x*)$')
 local ring = stamp ~= '' and table.remove(KEYS)
@@ -49,6 +50,7 @@ local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences sti
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
 local WAKE_KEPT = 60        -- seconds that a message waits for a client that is reconnecting
 local LONG_OVER = 60000000  -- microseconds after a key's last lease ended; a live holder or waiter has called by then
+local REMOVAL_KEPT = 86400000000  -- microseconds, as in the model
 local RETIRED = 4           -- maximum number of abandoned keys that get a TTL in one call
 
 -- Calls a Redis command. Raises an error that names the command: server versions wrap errors in different ways, and
@@ -80,7 +82,7 @@ local elsewhere
 if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
-    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'forget'
+    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'forget' or op == 'remove'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -169,6 +171,22 @@ local function may_expire(name)
   if redis.REDIS_VERSION_NUM then return call('EXPIRE', name, KEPT, 'XX') == 1 end
   call('HDEL', name, '')
   return true
+end
+
+-- Returns whether the key stays until a user forgets it.
+local function is_kept() return fields.schedule ~= nil or fields.sequence ~= nil end
+
+-- Returns the terms in the data of a user, as in src/model/terms.rs.
+local function terms_of(info) return info:find('"terms":{', 1, true) and cjson.decode(info).terms or {} end
+
+-- Compares two build numbers, which are strings and may be missing.
+local function is_lower(one, other) return one and other and (#one < #other or #one == #other and one < other) end
+
+local function set_field(name, value)
+  if value ~= fields[name] then
+    fields[name], changed[name] = value, value
+    if not value then gone[#gone + 1] = name end
+  end
 end
 
 local function is_before(time) return time ~= nil and now < tonumber(time) end
@@ -263,7 +281,20 @@ local function add(crowd, mode)
   if crowd.slots then crowd.size = math.min(crowd.size, mode.slots) end
 end
 
-local function fits(crowd, mode)
+local function crowd_of_holds()
+  local crowd = {count = 0, shared = true, slots = true, size = math.huge, owners = {}}
+  for _, hold in ipairs(holds) do
+    if hold.pause then crowd.paused = true else add(crowd, hold.mode) end
+    local owner = terms_of(hold.info).owner
+    if owner then crowd.owners[owner] = true end
+  end
+  return crowd
+end
+
+-- Returns whether a request or a waiter is compatible with a crowd.
+local function fits(crowd, other)
+  local mode, terms = other.mode, terms_of(other.info)
+  if crowd.paused and not terms.ignore_pause or terms.owner and crowd.owners[terms.owner] then return false end
   if mode == 'exclusive' then return crowd.count == 0 end
   if mode == 'shared' then return crowd.shared end
   return crowd.slots and crowd.count < math.min(crowd.size, mode.slots)
@@ -278,9 +309,7 @@ local is_queue_empty = false
 -- any, and the crowd of holders and waiters that a new waiter would have to fit. Reads no more of the queue than it
 -- needs.
 local function line_up(most, last)
-  local crowd = {count = 0, shared = true, slots = true, size = math.huge}
-  for _, hold in ipairs(holds) do add(crowd, hold.mode) end
-  local fit, from = {}, 0
+  local crowd, fit, from = crowd_of_holds(), {}, 0
   while true do
     local some = is_queue_empty and {} or call('ZRANGE', queue, from, from + math.min(#fit, BATCH - 1))
     if #some == 0 then
@@ -288,14 +317,14 @@ local function line_up(most, last)
       return fit, nil, crowd
     end
     if crowd.count > 0 and not crowd.shared and not crowd.slots then return fit, some[1], crowd end
-    for at, waiter in ipairs(call('HMGET', waiters, unpack(some))) do
-      local mode = waiter and cjson.decode(waiter).mode
-      if not mode then
+    for at, text in ipairs(call('HMGET', waiters, unpack(some))) do
+      local waiter = text and cjson.decode(text)
+      if not waiter then
         leave_queue(some[at])
         return line_up(most, last)
       end
-      if #fit == most or not fits(crowd, mode) then return fit, some[at], crowd end
-      add(crowd, mode)
+      if #fit == most or not fits(crowd, waiter) then return fit, some[at], crowd end
+      add(crowd, waiter.mode)
       fit[#fit + 1] = some[at]
       if some[at] == last then return fit, nil, crowd end
     end
@@ -303,7 +332,112 @@ local function line_up(most, last)
   end
 end
 
+-- Returns the terms of the waiters that have any, by their leases. This reads the whole queue.
+local function waiting_terms()
+  local all, found = call('HGETALL', waiters), {}
+  for at = 1, #all, 2 do
+    if all[at + 1]:find('terms', 1, true) then found[all[at]] = terms_of(cjson.decode(all[at + 1]).info) end
+  end
+  return found
+end
+
+-- Returns the place ahead of other waiters to which its terms entitle the caller, as in src/model/queue.rs.
+local function place_ahead(ask)
+  local terms = ask.terms
+  if not terms.first and not terms.ignore_pause then return end
+  local paused, position = crowd_of_holds().paused, call('ZRANK', queue, ask.lease)
+  local passes = paused and terms.ignore_pause
+  if not passes and (position or not terms.first) then return end
+  local line, known, place = call('ZRANGE', queue, 0, -1), waiting_terms(), 0
+  for at, lease in ipairs(line) do
+    local other = known[lease] or {}
+    if passes and (not other.ignore_pause or terms.first and not other.first) then break end
+    if passes or other.first or paused and other.ignore_pause and place == at - 1 then place = at end
+  end
+  if place < (position or #line) then return place end
+end
+
+-- Moves a waiter forward. The tickets stay in their places, because they give the order, also to older versions.
+local function move_up(lease, place)
+  local passed, moves = call('ZRANGE', queue, place, call('ZRANK', queue, lease), 'WITHSCORES'), {}
+  for at = 1, #passed, 2 do moves[at], moves[at + 1] = passed[at + 1], passed[at - 2] or lease end
+  in_batches('ZADD', queue, moves)
+  set_field('told', int(math.min(tonumber(fields.told or 0), passed[2] - 1)))
+end
+
+-- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
+
+local function belongs_to(hold, owner)
+  local terms = terms_of(hold.info)
+  return terms.owner == owner and terms.ttl_ms and find_level(hold.lease) and not hold.revoked
+end
+
+local function has_obstacle(ask)
+  local terms = ask.terms
+  if is_lower(terms.sequence, fields.sequence) then return true end
+  if ask.level ~= ask.lease then return false end
+  for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
+    if removal.lease == ask.lease then return true end
+  end
+  for _, hold in ipairs(terms.owner and holds or {}) do
+    if belongs_to(hold, terms.owner) then return true end
+  end
+  for _, other in pairs(terms.sequence and waiting_terms() or {}) do
+    if is_lower(terms.sequence, other.sequence) then return true end
+  end
+  return false
+end
+
+local function dismiss(lease)
+  leave_queue(lease)
+  tell(lease, 'dismissed')
+end
+
+-- Sends away the waiters with a lower build number than `sequence`, and those of `owner`. Both may be missing.
+local function dismiss_all(sequence, owner)
+  for lease, other in pairs((sequence or owner) and waiting_terms() or {}) do
+    if is_lower(other.sequence, sequence) or owner and other.owner == owner then dismiss(lease) end
+  end
+end
+
+local function apply_terms(terms)
+  if not fields.sequence or is_lower(fields.sequence, terms.sequence) then set_field('sequence', terms.sequence) end
+  dismiss_all(terms.sequence, terms.ttl_ms and terms.owner)
+end
+
+local function take_back_sequence(lease)
+  local hold = find(lease)
+  local own = hold and #hold.levels == 1 and terms_of(hold.info).sequence
+  if own and own == fields.sequence then set_field('sequence', hold.sequence_before) end
+end
+
+-- Forgets that a waiter was removed. With `by`, notes that this user has removed it now.
+local function note_removal(lease, by)
+  local kept = {}
+  for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
+    if removal.lease ~= lease and (not by or now < removal.at + REMOVAL_KEPT) then kept[#kept + 1] = removal end
+  end
+  kept[#kept + 1] = by and {lease = lease, at = int(now), by = by}
+  set_field('removed', #kept > 0 and cjson.encode(kept) or nil)
+end
+
+local function remove_waiter(lease, by)
+  if find(lease) then return {'held'} end
+  dismiss(lease)
+  note_removal(lease, by)
+  return {'removed'}
+end
+
 -- Operations ------------------------------------------------------------------------------------------------
+
+-- Notes if the last run has left the lease of an owner. An unlock that has waited for it then takes effect.
+local function note_last_run(hold)
+  if hold.entered and (#hold.levels == 0 or #hold.levels == 1 and hold.levels[1].id == hold.lease) then
+    hold.attended, hold.entered = false, nil
+    if hold.revoked then hold.levels = {} end
+    changed['h:' .. hold.lease] = hold
+  end
+end
 
 -- Removes ended levels and holds, waiters that did not take an offer in time, and waiters without a sign of life.
 --
@@ -321,6 +455,7 @@ local function prune(caller)
         changed['h:' .. hold.lease] = hold
       end
     end
+    note_last_run(hold)
     if #hold.levels > 0 then
       at = at + 1
     else
@@ -379,7 +514,8 @@ local function later(span) return int(now + tonumber(span)) end
 
 local function enter_again(ask)
   local hold = find(ask.lease)
-  if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
+  if not hold or #hold.levels == 0 or hold.revoked or has_obstacle(ask) then return {'refused', 'lost'} end
+  if ask.terms.owner and not belongs_to(hold, ask.terms.owner) then return {'refused', 'lost'} end
   local inner = ask.mode
   if ask.if_fence and ask.if_fence ~= int(fence) then return {'refused', 'fence', int(fence)} end
   local contained = hold.mode == 'exclusive' or hold.mode == inner
@@ -390,8 +526,18 @@ local function enter_again(ask)
   if ask.min_hold ~= '0' then
     hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
   end
+  if ask.terms.owner and not hold.attended then hold.attended, hold.entered = true, true end
+  apply_terms(ask.terms)
   changed['h:' .. hold.lease] = hold
   return granted(hold)
+end
+
+-- Returns the lowest number of a slot that no hold has.
+local function free_slot()
+  local used, slot = {}, 1
+  for _, hold in ipairs(holds) do used[hold.slot or 0] = true end
+  while used[slot] do slot = slot + 1 end
+  return slot
 end
 
 local function grant(ask, ticket)
@@ -408,6 +554,9 @@ local function grant(ask, ticket)
     levels = {{id = ask.level, ticket = ticket or next_ticket(), ['until'] = later(ask.ttl)}},
     attended = ask.attended, revoked = false, info = ask.info}
   if ask.min_hold ~= '0' then hold.hold_until = later(ask.min_hold) end
+  if type(ask.mode) == 'table' then hold.slot = free_slot() end
+  hold.sequence_before = ask.terms.sequence and fields.sequence
+  apply_terms(ask.terms)
   holds[#holds + 1] = hold
   changed['h:' .. ask.lease] = hold
   count('grants')
@@ -430,17 +579,21 @@ local function objection(ask)
 end
 
 -- Returns the caller's ticket if it is in the queue, and whether it fits all holders and all waiters ahead of it.
-local function admits(ask)
+--
+-- `place` is where a new waiter would stand, if that is not the end.
+local function admits(ask, place)
   if ask.fence then
     -- The queues of a quorum's nodes may differ in order, so a waiter must not wait for another waiter here.
     local ticket = call('ZSCORE', queue, ask.lease) or nil
-    local crowd = {count = 0, shared = true, slots = true, size = math.huge}
-    for _, hold in ipairs(holds) do add(crowd, hold.mode) end
-    return ticket, fits(crowd, ask.mode) and (ask.again or ticket or call('ZCARD', queue) == 0)
+    return ticket, fits(crowd_of_holds(), ask) and (ask.again or ticket or (place or call('ZCARD', queue)) == 0)
+  end
+  if place then
+    local fit, _, crowd = line_up(place)
+    return nil, #fit == place and fits(crowd, ask)
   end
   local fit, misfit, crowd = line_up(nil, ask.lease)
   local ticket = (#fit > 0 or misfit) and call('ZSCORE', queue, ask.lease) or nil
-  local admitted = not ticket and not misfit and fits(crowd, ask.mode)
+  local admitted = not ticket and not misfit and fits(crowd, ask)
   for _, lease in ipairs(fit) do admitted = admitted or lease == ask.lease end
   return ticket, admitted
 end
@@ -480,9 +633,18 @@ local function acquire(ask)
   if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
   -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
   if hold then return {'refused', 'lost'} end
+  if not ask.again and has_obstacle(ask) then
+    leave_queue(ask.lease)
+    return {'refused', 'lost'}
+  end
   if contradicts(ask) then return {'refused', 'fence', int(fence)} end
-  local ticket, admitted = admits(ask)
-  if admitted and not (ask.if_fence and #holds > 0) then
+  local place = place_ahead(ask)
+  if place and call('ZSCORE', queue, ask.lease) then
+    move_up(ask.lease, place)
+    place = nil
+  end
+  local ticket, admitted = admits(ask, place)
+  if admitted and not (ask.if_fence and crowd_of_holds().count > 0) then
     return ask.fence and objection(ask) or grant(ask, ticket and int(ticket))
   end
   -- The next grant changes the fence, so waiting for an old fence is useless.
@@ -498,6 +660,8 @@ local function acquire(ask)
     call('ZADD', queue, next_ticket(), ask.lease)
     is_queue_empty = false
     call('HSET', waiters, ask.lease, cjson.encode({mode = ask.mode, asked_at = int(now), info = ask.info}))
+    if place then move_up(ask.lease, place) end
+    dismiss_all(ask.terms.sequence)
   end
   call('ZADD', life, later(ask.good_for), ask.lease)
   if not ticket then keep_line() end
@@ -552,6 +716,7 @@ local function release(id, own)
   end
   table.remove(hold.levels, place)
   changed['h:' .. hold.lease] = hold
+  note_last_run(hold)
   if hold.revoked then call('DEL', wake .. id) end
   local text, ending = note_ending(hold, id, own)
   if #hold.levels > 0 then return {'left'} end
@@ -568,6 +733,7 @@ end
 -- grant, because the key was never held.
 local function withdraw(lease)
   local hold = find(lease)
+  take_back_sequence(lease)
   local answer = release(lease, '')
   if answer[1] ~= 'freed' then return answer end
   local kept = {}
@@ -578,7 +744,7 @@ local function withdraw(lease)
   call('DEL', events)
   if #kept > 0 then
     call('RPUSH', events, unpack(kept))
-    if not fields.schedule then call('EXPIRE', events, KEPT) end
+    if not is_kept() then call('EXPIRE', events, KEPT) end
   end
   noted[#noted] = nil
   counts.grants = (counts.grants or tonumber(fields.grants or 1)) - 1
@@ -624,6 +790,7 @@ end
 -- Adds a holder without levels, so that the key is not granted for a time. `instead_of` is a level that was granted the
 -- key by mistake.
 local function pause(ask)
+  if ask.instead_of then take_back_sequence(ask.instead_of) end
   if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' then
     noted[#noted] = noted[#noted]:sub(1, -2) .. ',"withdrawn":true}'
   end
@@ -653,7 +820,8 @@ local function forget(state)
     local kind = cjson.decode(text).kind
     if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
   end
-  for field in ('success secondary_success schedule scheduled_success attempt refused interventions'):gmatch('%S+') do
+  local past = 'success secondary_success schedule scheduled_success attempt sequence refused interventions'
+  for field in past:gmatch('%S+') do
     fields[field], changed[field], gone[#gone + 1] = nil, nil, field
   end
   if #of_pauses > 0 then changed.interventions = cjson.encode(of_pauses) end
@@ -809,7 +977,7 @@ if op == 'schedule' then return set_schedule(ARGV[4]) end
 local answer, caller, tenure
 if op == 'acquire' then
   local ask = cjson.decode(ARGV[4])
-  caller = ask.level
+  caller, ask.terms = ask.level, terms_of(ask.info)
   if ask.fence then
     tenure = {note_tenure(math.max(tonumber(ask.ttl), tonumber(ask.min_hold)), ask.list)}
     if #tenure == 0 then return {'other list'} end
@@ -823,12 +991,14 @@ else
   prune(nil)
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
   if op == 'release' then
+    if fields.removed then note_removal(ARGV[4]) end
     answer = release(ARGV[4], ARGV[5])
     local is_holder = answer[1] ~= 'unqueued' and answer[1] ~= 'not yours'
     if is_holder and ARGV[6] == '1' and not fields.pauses_seen then changed.pauses_seen = '1' end
   end
   if op == 'withdraw' then answer = withdraw(ARGV[4]) end
   if op == 'pause' then answer = pause(cjson.decode(ARGV[4])) end
+  if op == 'remove' then answer = remove_waiter(ARGV[4], ARGV[5]) end
   if op == 'forget' then answer = forget(ARGV[4]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end
 end
@@ -888,7 +1058,7 @@ if last_ticket ~= tonumber(fields.last_ticket or 0) then changed.last_ticket = i
 for what, value in pairs(counts) do changed[what] = int(value) end
 
 -- A voter keeps the fence of a free key, too. Proposed fences come from the clocks of callers, which differ.
-local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or fields.schedule ~= nil
+local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept()
 local last = int(last_end())
 
 -- Update the indexes before the record. If the server refuses one of these commands, no lease is left behind.
@@ -904,13 +1074,13 @@ if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
   call('EXPIRE', index, KEPT)
 end
 if volatile or #gone > 0 or next(changed) then
-  if stays then call('ZADD', in_use, fields.schedule and '+inf' or last, key) else call('ZREM', in_use, key) end
+  if stays then call('ZADD', in_use, is_kept() and '+inf' or last, key) else call('ZREM', in_use, key) end
 end
 if answer[1] == 'granted' then retire() end
 if #noted > 0 then
   call('LPUSH', events, unpack(noted, math.max(1, #noted - MAX_EVENTS + 1)))
   call('LTRIM', events, 0, MAX_EVENTS - 1)
-  if not fields.schedule then call('EXPIRE', events, KEPT) end
+  if not is_kept() then call('EXPIRE', events, KEPT) end
 end
 write_changes(stays)
 if elsewhere and (answer[1] == 'not yours' or answer[1] == 'unlocked' and answer[2] + answer[3] == 0) then

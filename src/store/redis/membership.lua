@@ -104,7 +104,7 @@ if step == 'adopt' then
       if field:sub(1, 2) == 'h:' then call('HSET', record, field, value) end
     end
     if #ARGV > last then call('RPUSH', events, unpack(ARGV, last + 1)) end
-    if moved.schedule then
+    if moved.schedule or moved.sequence then
       call('ZADD', in_use, '+inf', key)
     else
       for _, part in ipairs({record, events}) do call('EXPIRE', part, KEPT) end

@@ -382,6 +382,13 @@ impl Store for RedisStore {
         reply.and_then(|reply| reply.read(Reply::unlocked)).map_err(|failure| self.store_error(failure))
     }
 
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        let reply = self.run_script(key, "remove", &[&waiter.secret(), &json!(by).to_string()], self.timeout);
+        reply
+            .and_then(|reply| reply.read(|reply| Ok(reply.status()? == "removed")))
+            .map_err(|failure| self.store_error(failure))
+    }
+
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         let args = arguments::pause(pause, instead_of);
         let reply = self.run_script(key, "pause", &[&args], self.timeout);

@@ -15,7 +15,8 @@ use crate::model::{
 use crate::store::Membership;
 
 /// Fields with numbers that the script stores as strings, because Lua would round them.
-const NUMBER_FIELDS: [&str; 8] = ["fence", "granted_at", "asked_at", "hold_until", "until", "ticket", "at", "micros"];
+const NUMBER_FIELDS: [&str; 9] =
+    ["sequence_before", "fence", "granted_at", "asked_at", "hold_until", "until", "ticket", "at", "micros"];
 
 /// Fields with JSON that the script stores as strings and never reads.
 const JSON_FIELDS: [&str; 3] = ["info", "ending", "by"];
@@ -211,7 +212,7 @@ impl Reply {
         let events: Vec<Json> =
             events.into_iter().map(|event| parse_object(event).map(Json::Object)).collect::<Result<_, _>>()?;
         let count = |name| fields.get(name).map_or(Ok(0_u64), |text| text.parse().map_err(|_| invalid_record()));
-        let refused = fields.get("refused").map_or(Ok(json!([])), |runs| parse_value(runs))?;
+        let list = |name| fields.get(name).map_or(Ok(json!([])), |list| parse_value(list));
         let interventions: Vec<String> = fields
             .get("interventions")
             .map_or(Ok(Vec::new()), |list| serde_json::from_str(list))
@@ -234,7 +235,9 @@ impl Reply {
             "attempt": event("attempt")?,
             "forgotten": as_sent("forgotten").transpose()?,
             "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,
-            "refused": refused,
+            "sequence": fields.get("sequence").map(|number| parse_number(number)).transpose()?,
+            "removed": list("removed")?,
+            "refused": list("refused")?,
             "interventions": interventions,
             "pauses_seen": fields.contains_key("pauses_seen"),
             "counters": {
@@ -315,7 +318,10 @@ fn parse_number(number: &str) -> Result<Json, RequestError> {
 /// the end of a job.
 pub(super) fn must_persist(reply: &Value) -> bool {
     let Value::Array(parts) = reply else { return false };
-    matches!(parts.first().and_then(text), Some("granted" | "until" | "queued" | "freed" | "left" | "cooling"))
+    matches!(
+        parts.first().and_then(text),
+        Some("granted" | "until" | "queued" | "freed" | "left" | "cooling" | "removed")
+    )
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

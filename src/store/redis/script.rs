@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "2df02b6352528aaac544d050d958175ada72f3d2";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "523fc5cda666f9c797f76b6eb49f5092ded57f00";
 
 #[cfg(test)]
 mod tests {

@@ -118,6 +118,10 @@ impl Store for RefreshingStore {
         self.request(|store| store.revoke(key, leases, force, by))
     }
 
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        self.request(|store| store.remove_waiter(key, waiter, by))
+    }
+
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         self.request(|store| store.pause(key, pause, instead_of))
     }

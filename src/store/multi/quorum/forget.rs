@@ -24,7 +24,7 @@ impl Quorum {
         let is_outdated = |record: &Record| {
             let mut current = record.clone();
             current.catch_up_with(state);
-            record.schedule.is_some() && current.is_free() && !current.has_past()
+            record.is_kept() && current.is_free() && !current.has_past()
         };
         let outdated: Vec<usize> =
             records().filter(|(_, record)| is_outdated(record)).map(|(index, _)| index).collect();

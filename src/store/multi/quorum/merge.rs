@@ -39,6 +39,11 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     merged.attempt =
         records.iter().filter_map(|record| record.attempt.as_deref()).max_by_key(last_end).cloned().map(Box::new);
     merged.schedule = records.iter().filter_map(|record| record.schedule.clone()).max_by_key(|schedule| schedule.at);
+    // A minority may have missed that the key was forgotten, or that a grant was taken back.
+    let has_reached = |number: &u64| records.iter().filter(|record| record.sequence >= Some(*number)).count();
+    merged.sequence =
+        records.iter().filter_map(|record| record.sequence).filter(|number| may_be_majority(has_reached(number))).max();
+    merged.removed = records.iter().flat_map(|record| &record.removed).cloned().collect();
     // Each node has noted most of them, and one of them the latest.
     let last = |events: &Vec<Event>| events.last().map(|event| event.at);
     merged.interventions =
@@ -58,6 +63,7 @@ fn holders(records: &[Record], may_be_majority: impl Fn(usize) -> bool) -> Vec<H
             Some((count, known)) => {
                 *count += 1;
                 known.revoked |= hold.revoked;
+                (known.attended, known.entered) = (known.attended || hold.attended, known.entered || hold.entered);
                 // A node that lost the lease was granted it again later.
                 known.granted_at = known.granted_at.min(hold.granted_at);
                 known.asked_at = known.asked_at.min(hold.asked_at);
@@ -94,6 +100,7 @@ fn queue(records: &[Record], holders: &[Holder]) -> Vec<Waiter> {
             None => queue.push((waiter.clone(), vec![waiter.asked_at])),
         }
     }
+    queue.retain(|(waiter, _)| records.iter().all(|record| record.removal(waiter.lease).is_none()));
     queue.retain(|(waiter, _)| holders.iter().all(|hold| hold.lease != waiter.lease));
     queue.sort_by_cached_key(|(waiter, since)| (median(since.iter().copied()), waiter.lease));
     queue.into_iter().map(|(waiter, _)| waiter).collect()

@@ -338,6 +338,12 @@ impl Store for Quorum {
         Ok(Unlocked { ended: most(|done| done.ended), told: most(|done| done.told) })
     }
 
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        let (key, by) = (key.clone(), by.clone());
+        let done = self.gather(self.timeout, move |node, _| node.remove_waiter(&key, waiter, &by))?;
+        Ok(done.iter().all(|(_, is_removed)| *is_removed))
+    }
+
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         let (key, pause) = (key.clone(), pause.clone());
         self.gather(self.timeout, move |node, _| node.pause(&key, &pause, instead_of)).map(drop)

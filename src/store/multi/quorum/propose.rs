@@ -260,7 +260,7 @@ impl Quorum {
             proposal: Some(Proposal { fence: hold.fence, again: true }),
             min_hold: hold.hold_until.map_or(Duration::ZERO, |until| until.since(self.now())),
             max_reentry: 0,
-            attended: hold.attended,
+            attended: hold.attended && !hold.entered,
             info: hold.info.clone(),
         };
         // Hold this lock until the requests are queued, so that a release comes after them.

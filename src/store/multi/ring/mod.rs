@@ -224,6 +224,10 @@ impl Store for Ring {
         self.node_of(key).revoke(key, leases, force, by)
     }
 
+    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
+        self.change(self.node_of(key), self.timeout, |node, _| node.remove_waiter(key, waiter, by))
+    }
+
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         let request = |node: &dyn Node| self.change(node, self.timeout, |node, _| node.pause(key, pause, instead_of));
         if *key != Key::pauses() {

@@ -1,0 +1,74 @@
+//! Parses the terms of a request, and the ways in which a script names its lease.
+
+use std::env;
+use std::ffi::OsString;
+
+use super::{key, script_lease};
+use crate::cli;
+use crate::exit::ExitError;
+use crate::model::{Key, LeaseId, Terms};
+
+const OWNER_VARIABLE: &str = "DLOCK_OWNER";
+
+/// The longest name of an owner in bytes.
+const MAX_OWNER: usize = 200;
+
+/// The lease that a script means. At least one of `id` and `owner` is known.
+pub(crate) struct LeaseName {
+    pub(crate) key: Key,
+    pub(crate) id: Option<LeaseId>,
+    pub(crate) owner: Option<String>,
+}
+
+impl LeaseName {
+    /// Parses the arguments of `renew`, `release` and `check`. They take precedence over all variables.
+    pub(crate) fn read(args: &cli::LeaseArgs) -> Result<Self, ExitError> {
+        let named_key = env::var_os("DLOCK_KEY");
+        // An enclosing run sets both variables, for its own key.
+        let is_other_key = args.key.is_some() && named_key.is_some() && args.key != named_key;
+        let has_id =
+            args.lease.is_some() || args.owner.is_none() && env::var_os("DLOCK_LEASE").is_some() && !is_other_key;
+        let owner = if has_id { args.owner.clone().map(parse_flag).transpose()? } else { owner(args.owner.clone())? };
+        if has_id || owner.is_none() {
+            let (key, id) = script_lease(args)?;
+            return Ok(Self { key, id: Some(id), owner });
+        }
+        let name = args.key.clone().or(named_key);
+        let name = name.ok_or_else(|| ExitError::usage("the key is missing; give KEY, or set DLOCK_KEY"))?;
+        Ok(Self { key: key(&name)?, id: None, owner })
+    }
+}
+
+/// Parses the terms among the options of a request.
+pub(super) fn read(args: &cli::AcquireArgs) -> Result<Terms, ExitError> {
+    Ok(Terms {
+        sequence: args.sequence.as_deref().map(parse_sequence).transpose()?,
+        owner: owner(args.owner.clone())?,
+        ttl_ms: None,
+        first: args.first,
+        ignore_pause: args.ignore_pause,
+    })
+}
+
+fn parse_sequence(text: &str) -> Result<u64, ExitError> {
+    let digits = Some(text).filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+    digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| {
+        ExitError::usage(format!("--sequence '{text}' is not a build number; give a whole number of up to 19 digits"))
+    })
+}
+
+/// Returns the owner that the flag names, or else the variable.
+fn owner(flag: Option<OsString>) -> Result<Option<String>, ExitError> {
+    let variable = || env::var_os(OWNER_VARIABLE).filter(|name| !name.is_empty());
+    flag.map(parse_flag).or_else(|| variable().map(|name| parse_owner(OWNER_VARIABLE, name))).transpose()
+}
+
+fn parse_flag(name: OsString) -> Result<String, ExitError> {
+    parse_owner("--owner", name)
+}
+
+/// Parses the name of an owner. Errors name `source`, the option or the variable.
+fn parse_owner(source: &str, name: OsString) -> Result<String, ExitError> {
+    let name = name.into_string().ok().filter(|name| (1..=MAX_OWNER).contains(&name.len()));
+    name.ok_or_else(|| ExitError::usage(format!("{source} needs a name of 1 to {MAX_OWNER} bytes in UTF-8")))
+}

@@ -1,0 +1,53 @@
+//! Keeps the lease of an owner alive while a run is inside it.
+//!
+//! The run has a level of its own, which alone protects its command. This renews the level of the owner for the next step.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, REQUEST_TIMEOUT, retry};
+use crate::message_code::{log_info, log_warn};
+use crate::model::Renewed;
+use crate::signal;
+
+/// The renewal of an owner's level. It ends when this is dropped.
+pub(super) struct OwnerRenewal {
+    ttl: Duration,
+    _stop: mpsc::Sender<()>,
+}
+
+impl Lease {
+    /// Renews the level of the owner by `ttl` from now on, until this level is released.
+    pub(crate) fn keep_owner_alive(&mut self, ttl: Duration) -> io::Result<()> {
+        let (store, key, id) = (Arc::clone(&self.store), self.key.clone(), self.id);
+        let (stop, stopped) = mpsc::channel();
+        let renew = move || loop {
+            let pause = match store.renew(&key, id, ttl, REQUEST_TIMEOUT.min(ttl / 3)) {
+                Ok(Renewed::Until(_)) => ttl / 4,
+                // The owner has released the lease, or the heartbeat of the run reports its loss.
+                Ok(Renewed::Revoked | Renewed::NotYours) => return,
+                Err(error) => {
+                    log_info!(Retry, "cannot renew '{key}' for its owner: {error}; trying again");
+                    (ttl / 8).min(MAX_BACKOFF * 10)
+                }
+            };
+            if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        };
+        signal::with_signals_blocked(|| thread::Builder::new().name("owner".into()).spawn(renew))?;
+        self.owner_renewal = Some(OwnerRenewal { ttl, _stop: stop });
+        Ok(())
+    }
+
+    /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
+    pub(super) fn renew_for_owner(&self) {
+        let Some(OwnerRenewal { ttl, .. }) = self.owner_renewal else { return };
+        if let Err(error) = retry(RELEASE_TIMEOUT, || self.store.renew(&self.key, self.id, ttl, RELEASE_TIMEOUT)) {
+            log_warn!(NotReleased, "cannot renew '{}' for its owner: {error}", self.key);
+        }
+    }
+}

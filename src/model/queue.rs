@@ -1,0 +1,124 @@
+//! The queue of a key: where a waiter stands, and when it may take the key.
+
+use std::time::Duration;
+
+use super::participants::Waiter;
+use super::record::Record;
+use super::request::{AcquireRequest, AcquireResult};
+use super::terms::Terms;
+use super::unknown::Unknown;
+use super::{Mode, Timestamp};
+
+/// The time that a waiter has to take the key when it is its turn. Afterwards it is removed from the queue.
+///
+/// This is longer than a loaded machine needs to wake a process. It is short enough that users do not mistake a frozen
+/// waiter for a holder.
+pub const OFFER: Duration = Duration::from_secs(1);
+
+/// The maximum number of waiters that are offered the key at once.
+///
+/// If a large crowd of readers were offered the key, some could not take it within [`OFFER`] and would lose their
+/// places.
+pub const OFFERS: usize = 16;
+
+/// How long a liveness signal of a waiter is valid in stores that expire waiters by time.
+///
+/// This is 1.5 times the interval between two signals. The interval is long enough that many waiters do not burden a
+/// server.
+pub const WAITER_TTL: Duration = Duration::from_secs(24);
+
+impl Record {
+    /// Returns the place ahead of other waiters to which these terms entitle a request. `position` is its present one.
+    pub(super) fn place_ahead(&self, terms: &Terms, position: Option<usize>) -> Option<usize> {
+        let is_paused = self.pauses().next().is_some();
+        let others = || self.queue.iter().map(Waiter::terms);
+        let place = if is_paused && terms.ignore_pause {
+            others().position(|other| !other.ignore_pause || terms.first && !other.first)?
+        } else if terms.first && position.is_none() {
+            let passing = others().take_while(|other| is_paused && other.ignore_pause).count();
+            others().rposition(|other| other.first).map_or(0, |last| last + 1).max(passing)
+        } else {
+            return None;
+        };
+        (place < position.unwrap_or(self.queue.len())).then_some(place)
+    }
+
+    /// Adds a request to the queue, at `place` or at the end. If it is there already, this sets its expiry.
+    pub(super) fn enqueue(
+        &mut self,
+        now: Timestamp,
+        request: &AcquireRequest,
+        place: Option<usize>,
+        until: Option<Timestamp>,
+    ) -> AcquireResult {
+        if self.position(request).is_none() {
+            let waiter = Waiter {
+                lease: request.lease,
+                mode: request.mode,
+                ticket: self.next_ticket(),
+                asked_at: now,
+                until,
+                offered_at: None,
+                info: request.info.clone().into(),
+                reads_offer: false,
+                unknown: Unknown::new(),
+            };
+            self.queue.insert(place.unwrap_or(self.queue.len()), waiter);
+            self.dismiss_superseded(&request.info.terms());
+        }
+        let position = self.position(request).unwrap_or_default();
+        self.queue[position].until = until;
+        AcquireResult::Queued(position)
+    }
+
+    /// Returns the number of waiters ahead of a request, if it is in the queue.
+    pub(super) fn position(&self, request: &AcquireRequest) -> Option<usize> {
+        self.queue.iter().position(|waiter| waiter.lease == request.lease)
+    }
+
+    /// Adds a waiter that has queued elsewhere to the end of the queue, unless a user has removed it.
+    ///
+    /// Waiters with terms never queue elsewhere. So it goes ahead of those that came later, and have no right to pass it.
+    pub(crate) fn append_waiter(&mut self, waiter: Waiter) {
+        if self.removal(waiter.lease).is_some() {
+            return;
+        }
+        let is_paused = self.pauses().next().is_some();
+        let stays_behind = |other: &&Waiter| {
+            let terms = other.terms();
+            other.has_terms() && other.asked_at > waiter.asked_at && !terms.first && !(is_paused && terms.ignore_pause)
+        };
+        let place = self.queue.len() - self.queue.iter().rev().take_while(stays_behind).count();
+        let ticket = self.next_ticket();
+        self.queue.insert(place, Waiter { ticket, ..waiter });
+    }
+
+    /// Returns the waiters that could as well be kept elsewhere.
+    #[cfg(feature = "remote")]
+    pub(crate) fn plain_waiters(&self) -> impl DoubleEndedIterator<Item = &Waiter> {
+        self.queue.iter().filter(|waiter| !waiter.has_terms())
+    }
+
+    /// Returns whether a new holder is compatible with all holders and with the first `ahead` waiters.
+    ///
+    /// Waiters count like holders, so that later requests do not overtake them and a writer does not starve.
+    pub(super) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
+        let ahead = &self.queue[..ahead];
+        let leases = self.holders.iter().filter(|holder| holder.pause.is_none()).map(|holder| holder.mode);
+        let is_excluded = |terms: &Terms| self.holders.iter().any(|holder| holder.excludes(terms));
+        mode.fits(leases.chain(ahead.iter().map(|waiter| waiter.mode)))
+            && !is_excluded(terms)
+            && !ahead.iter().any(|waiter| is_excluded(&waiter.terms()))
+    }
+
+    /// Marks the waiters that could take the key now, with the time since when they could.
+    pub(super) fn offer(&mut self, now: Timestamp) {
+        for index in 0..self.queue.len() {
+            let waiter = &self.queue[index];
+            let offered = index < OFFERS && self.admits(waiter.mode, &waiter.terms(), index);
+            let waiter = &mut self.queue[index];
+            // If the clock was set back, the offer must not last longer.
+            waiter.offered_at = offered.then(|| waiter.offered_at.map_or(now, |since| since.min(now)));
+        }
+    }
+}

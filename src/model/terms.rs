@@ -1,0 +1,109 @@
+//! The terms of a request: its build number, the name of its owner, and its rights in the queue.
+//!
+//! They are a part of [`OwnerInfo`], which older versions store unchanged with each holder, waiter and event.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::owner::OwnerInfo;
+use super::participants::{Holder, Waiter};
+
+/// The name of the field in [`OwnerInfo`].
+const FIELD: &str = "terms";
+
+/// How that field begins in JSON. Quotes in strings are escaped, so no text of a user looks like this.
+pub(super) const TERMS_START: &str = r#""terms":{"#;
+
+/// What a request demands besides its mode.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Terms {
+    /// The number of the build. A request is refused if a higher one waits for the key, or has got it.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "write_digits",
+        deserialize_with = "read_digits"
+    )]
+    pub(crate) sequence: Option<u64>,
+    /// The name of the owner. No two holders of a key have the same one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+    /// The ttl in milliseconds of a lease that belongs to its owner, and not to one run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl_ms: Option<u64>,
+    /// Whether the request queues ahead of all that lack this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) first: bool,
+    /// Whether the request passes a pause, and the waiters that the pause keeps out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignore_pause: bool,
+}
+
+/// Writes a number as text, since the script of Redis would round it.
+#[expect(clippy::ref_option, reason = "serde passes a reference")]
+fn write_digits<S: Serializer>(number: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    number.map(|number| number.to_string()).serialize(serializer)
+}
+
+fn read_digits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
+}
+
+impl Terms {
+    /// Returns the ttl of a lease that belongs to its owner.
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        self.ttl_ms.map(Duration::from_millis)
+    }
+}
+
+impl OwnerInfo {
+    /// Returns the terms of the request.
+    pub(crate) fn terms(&self) -> Terms {
+        self.unknown.get(FIELD).and_then(|terms| Terms::deserialize(terms).ok()).unwrap_or_default()
+    }
+
+    /// Returns whether the request has any terms.
+    pub(crate) fn has_terms(&self) -> bool {
+        self.unknown.contains_key(FIELD)
+    }
+
+    /// Changes the terms of the request.
+    pub(crate) fn change_terms(&mut self, change: impl FnOnce(&mut Terms)) {
+        let mut terms = self.terms();
+        change(&mut terms);
+        if terms == Terms::default() {
+            self.unknown.remove(FIELD);
+        } else {
+            self.unknown.insert(FIELD.into(), serde_json::json!(terms));
+        }
+    }
+}
+
+impl Waiter {
+    /// Returns whether the waiter has any terms. Such a waiter stays in the record, however long the queue is.
+    pub(crate) fn has_terms(&self) -> bool {
+        self.info.may_contain(TERMS_START) && self.info.has_terms()
+    }
+
+    /// Returns the terms of the waiter.
+    pub(crate) fn terms(&self) -> Terms {
+        if self.has_terms() { self.info.terms() } else { Terms::default() }
+    }
+}
+
+impl Holder {
+    /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.
+    pub(crate) fn belongs_to(&self, owner: &str) -> bool {
+        let terms = self.info.terms();
+        terms.owner.as_deref() == Some(owner) && terms.ttl_ms.is_some() && self.has_first_level() && !self.revoked
+    }
+
+    /// Returns whether this holder keeps out a request with these terms in any mode.
+    pub(crate) fn excludes(&self, terms: &Terms) -> bool {
+        if self.pause.is_some() {
+            return !terms.ignore_pause;
+        }
+        terms.owner.is_some() && self.info.terms().owner == terms.owner
+    }
+}

@@ -1,0 +1,42 @@
+//! The same options behind more waiters than a record has room for.
+
+use super::{all_succeed, join, lease_of, start};
+use crate::support::journal::Journal;
+use crate::support::{Running, Store, on_stores};
+
+mod on_a_calm_machine {
+    use super::{all_options_work_behind_a_hundred_waiters, on_stores};
+
+    on_stores![all_options_work_behind_a_hundred_waiters];
+}
+
+/// The number of waiters that come at the same time.
+const CROWD: usize = 110;
+
+fn all_options_work_behind_a_hundred_waiters(store: &Store) {
+    let journal = Journal::new(store);
+    let holder = store.hold("k");
+    let crowd: Vec<Running> = (0..CROWD).map(|_| start(store, &journal, "crowd", &[])).collect();
+    store.await_waiting("k", CROWD);
+    let older = join(store, &journal, "1", &["--sequence", "1"]);
+    let [before, removed] = ["before", "removed"].map(|name| join(store, &journal, name, &[]));
+    let newer = join(store, &journal, "2", &["--sequence", "2"]);
+    older.finish().says(75, &["superseded by build 2"]);
+    let after = join(store, &journal, "after", &[]);
+    store.run(&["unlock", "k", "--yes", "--lease", &lease_of(store, &removed)]).is(0, "", "");
+    removed.finish().says(75, &["removed from the queue"]);
+
+    let urgent = join(store, &journal, "urgent", &["--first"]);
+    let fix = join(store, &journal, "fix", &["--ignore-pause"]);
+    let step = join(store, &journal, "step", &["--owner", "pr"]);
+    store.run(&["pause", "-q", "k", "--for", "1h"]).is(0, "", "");
+    all_succeed([holder, fix]);
+    assert_eq!(store.run(&["acquire", "k", "--owner", "pr", "--ignore-pause"]).status.code(), Some(0));
+    all_succeed([step]);
+    store.run(&["release", "k", "--owner", "pr"]).is(0, "", "");
+    store.run(&["resume", "k"]).is(0, "", "");
+    all_succeed(crowd.into_iter().chain([before, newer, after, urgent]));
+    let mut order = journal.entered();
+    order.dedup();
+    assert_eq!(order, ["fix", "step", "urgent", "crowd", "before", "2", "after"]);
+}

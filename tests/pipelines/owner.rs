@@ -1,0 +1,209 @@
+//! `--owner`: one lease for all steps of a pipeline.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use super::{all_succeed, join, start};
+use crate::support::journal::Journal;
+use crate::support::schema::assert_schema;
+use crate::support::{
+    DLOCK, Done, Running, Store, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, wait_for,
+};
+
+on_all_stores![all_steps_of_an_owner_use_one_lease];
+
+on_stores_and_quorum![
+    a_run_keeps_the_lease_of_its_owner_alive,
+    runs_of_one_owner_enter_one_at_a_time,
+    a_release_lets_the_run_inside_finish,
+    an_unlock_stops_the_run_inside_and_then_ends_the_lease,
+    a_killed_run_leaves_the_lease_to_its_owner,
+    waiters_of_an_owner_join_its_lease_when_it_begins,
+    acquire_never_joins_the_lease_of_a_run,
+];
+
+on_stores![shared_runs_of_one_owner_exclude_each_other];
+
+on_file_and_redis![
+    only_a_lease_with_an_owner_is_renewed_by_its_own_ttl,
+    a_run_enters_in_the_mode_of_the_lease,
+    the_variable_names_the_owner_also_for_nested_runs,
+];
+
+const STAY: &str = "echo ready; cat >/dev/null";
+
+/// Runs a verb for `k` as the owner `pr`.
+fn as_owner(store: &Store, verb: &str, rest: &[&str]) -> Done {
+    store.run(&[&[verb, "k", "--owner", "pr"], rest].concat())
+}
+
+/// Acquires `k` as the owner `pr`, and returns the line with the lease id.
+#[track_caller]
+fn acquire(store: &Store, ttl: &str) -> String {
+    let done = as_owner(store, "acquire", &["--ttl", ttl]);
+    assert_eq!(done.status.code(), Some(0), "{}", done.stderr);
+    done.stdout
+}
+
+fn seconds_left(done: &Done) -> u64 {
+    done.stdout.trim().parse().expect("check prints a number")
+}
+
+fn all_steps_of_an_owner_use_one_lease(store: &Store) {
+    let journal = Journal::new(store);
+    let lease = acquire(store, "1h");
+    let other = join(store, &journal, "other", &["--owner", "another"]);
+    as_owner(store, "acquire", &["-n"]).is(0, &lease, "");
+    let status = assert_schema("status", &store.run(&["status", "k", "--json"]).stdout);
+    let holder = &status["keys"][0]["holders"][0];
+    assert_eq!(holder["owner"], "pr");
+    assert!(store.run(&["status"]).stdout.contains("[owner pr]"));
+    let inside = as_owner(store, "run", &["-n", "--", "sh", "-c", "echo $DLOCK_FENCE $DLOCK_LEASE"]);
+    inside.is(0, &format!("{} {lease}", holder["fence"]), "");
+    for verb in ["renew", "check", "release"] {
+        store.run(&[verb, "k", "--owner", "another"]).says(76, &["'k' is not held by the owner 'another'"]);
+        store.run(&[verb, "k", lease.trim(), "--owner", "third"]).says(76, &["'third'"]);
+    }
+    as_owner(store, "renew", &[]).is(0, "", "");
+    assert!(seconds_left(&as_owner(store, "check", &[])) > 3000);
+    assert!(journal.entered().is_empty());
+    as_owner(store, "release", &[]).is(0, "", "");
+    all_succeed([other]);
+    as_owner(store, "release", &[]).says(76, &["'k' is not held by the owner 'pr'"]);
+    as_owner(store, "run", &["--", "true"]).is(0, "", "");
+    assert_ne!(acquire(store, "1h"), lease);
+}
+
+fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
+    let ttl = store.least_ttl().max(Duration::from_secs(3));
+    let lease = acquire(store, &format!("{}s", ttl.as_secs()));
+    as_owner(store, "run", &["--", "sleep", &(ttl.as_secs() + 2).to_string()]).is(0, "", "");
+    assert_eq!(acquire(store, "1h"), lease);
+}
+
+fn runs_of_one_owner_enter_one_at_a_time(store: &Store) {
+    let journal = Journal::new(store);
+    acquire(store, "1h");
+    let first = store.holding("k", &["--owner", "pr"], STAY);
+    as_owner(store, "run", &["-n", "--", "true"]).says(75, &["only one run of an owner has it at a time"]);
+    as_owner(store, "run", &["-w", "0.3", "--", "true"]).says(75, &["gave up after 300ms"]);
+    let run = |number: usize| {
+        let script = journal.visit(&number.to_string(), "sleep 0.05");
+        Running::start(&mut store.dlock(&["run", "k", "--owner", "pr", "--", "sh", "-c", &script]))
+    };
+    let others: Vec<Running> = (0..6).map(run).collect();
+    all_succeed([first].into_iter().chain(others));
+    assert_eq!((journal.entered().len(), journal.most_at_once()), (6, 1));
+    assert_eq!(store.status("k")["holders"][0]["attended"], false);
+}
+
+fn a_release_lets_the_run_inside_finish(store: &Store) {
+    acquire(store, "1h");
+    let inside = store.holding("k", &["--owner", "pr"], STAY);
+    as_owner(store, "renew", &[]).is(0, "", "");
+    as_owner(store, "release", &[]).is(0, "", "");
+    as_owner(store, "check", &[]).says(76, &["not held by the owner"]);
+    store.run(&["run", "k", "-n", "--", "true"]).says(75, &["'k' is held by"]);
+    as_owner(store, "acquire", &["-n"]).says(75, &["'k' is held by"]);
+    all_succeed([inside]);
+    store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
+}
+
+fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
+    let journal = Journal::new(store);
+    acquire(store, "1h");
+    let on_term = journal.visit("stopping", "sleep 0.5");
+    let script = format!("stop() {{ {on_term}; exit; }}; trap stop TERM; echo ready; sleep 600 & wait");
+    let inside = store.holding("k", &["--owner", "pr"], &script);
+    let next = join(store, &journal, "next", &[]);
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
+    inside.finish().says(76, &["'k' was unlocked by"]);
+    all_succeed([next]);
+    assert_eq!((journal.entered(), journal.most_at_once()), (vec!["stopping".into(), "next".into()], 1));
+}
+
+fn a_killed_run_leaves_the_lease_to_its_owner(store: &Store) {
+    let lease = acquire(store, "1h");
+    let inside = store.holding("k", &["--owner", "pr", "--ttl", "2s"], STAY);
+    inside.signal(Signal::SIGKILL);
+    as_owner(store, "run", &["--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
+    store.run(&["unlock", "k", "--yes"]).says(0, &["was held by a script"]);
+    assert_eq!(store.status("k")["held"], false);
+}
+
+fn waiters_of_an_owner_join_its_lease_when_it_begins(store: &Store) {
+    let journal = Journal::new(store);
+    let holder = store.hold("k");
+    let wait = |waiting| {
+        let waiter = Running::start(&mut store.dlock(&["acquire", "k", "--owner", "pr", "--ttl", "1h"]));
+        store.await_waiting("k", waiting);
+        waiter
+    };
+    let (first, second) = (wait(1), wait(2));
+    let step = join(store, &journal, "step", &["--owner", "pr"]);
+    all_succeed([holder, step]);
+    let lease = first.finish().stdout;
+    second.finish().is(0, &lease, "");
+    assert_eq!(lease.len(), 33);
+}
+
+fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
+    let run = store.holding("k", &["--owner", "pr"], STAY);
+    as_owner(store, "acquire", &["-n"]).says(75, &["'k' is held by"]);
+    as_owner(store, "run", &["-n", "--", "true"]).says(75, &["'k' is held by"]);
+    as_owner(store, "release", &[]).says(64, &["belongs to a 'dlock run'"]);
+    all_succeed([run]);
+}
+
+fn shared_runs_of_one_owner_exclude_each_other(store: &Store) {
+    let journal = Journal::new(store);
+    let other = store.holding("k", &["-s", "--owner", "another"], STAY);
+    let first = store.holding("k", &["-s", "--owner", "pr"], STAY);
+    let second = join(store, &journal, "second", &["-s", "--owner", "pr"]);
+    all_succeed([first, second, other]);
+}
+
+fn only_a_lease_with_an_owner_is_renewed_by_its_own_ttl(store: &Store) {
+    let plain = store.run(&["acquire", "plain", "--ttl", "20s"]).stdout;
+    store.run(&["renew", "plain", plain.trim()]).is(0, "", "");
+    assert!(seconds_left(&store.run(&["check", "plain", plain.trim()])) > 20);
+    let lease = acquire(store, "20s");
+    store.run(&["renew", "k", lease.trim()]).is(0, "", "");
+    as_owner(store, "acquire", &[]).is(0, &lease, "");
+    assert!(seconds_left(&as_owner(store, "check", &[])) <= 20);
+    acquire(store, "1h");
+    assert!(seconds_left(&as_owner(store, "check", &[])) > 3000);
+}
+
+fn a_run_enters_in_the_mode_of_the_lease(store: &Store) {
+    let _other = store.holding("k", &["--slots", "2"], STAY);
+    assert_eq!(as_owner(store, "acquire", &["--slots", "2"]).status.code(), Some(0));
+    as_owner(store, "run", &["--slots", "2", "--", "sh", "-c", "echo $DLOCK_SLOT"]).is(0, "2\n", "");
+    as_owner(store, "run", &["--", "true"]).says(75, &["holds it as slot of 2, not as exclusive"]);
+    as_owner(store, "acquire", &[]).says(75, &["holds it as slot of 2, not as exclusive"]);
+}
+
+fn the_variable_names_the_owner_also_for_nested_runs(store: &Store) {
+    let run = |args: &[&str]| finish(store.dlock(args).env("DLOCK_OWNER", "pr"));
+    let lease = run(&["acquire", "k"]).stdout;
+    run(&["run", "k", "--", DLOCK, "run", "k", "-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
+    run(&["run", "k", "--also", "z", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
+    run(&["run", "k", "--once-per", "1h", "--", "true"]).says(64, &["'--once-per' has no effect inside the lease"]);
+    // The id in the environment is that of the other key.
+    run(&["run", "other", "--", DLOCK, "release", "k"]).is(0, "", "");
+    wait_for("the end of the lease", || store.status("k")["held"] == false);
+}
+
+#[test]
+fn an_owner_needs_a_name() {
+    let (store, long) = (Store::new(), "n".repeat(201));
+    for name in ["", &long] {
+        for verb in ["acquire", "renew", "check", "release"] {
+            store.run(&[verb, "k", "--owner", name]).says(64, &["--owner needs a name of 1 to 200 bytes"]);
+        }
+    }
+    let journal = Journal::new(&store);
+    start(&store, &journal, "run", &["--owner", ""]).finish().says(64, &["--owner needs a name"]);
+    finish(store.dlock(&["run", "k", "--", "true"]).env("DLOCK_OWNER", "")).is(0, "", "");
+}
