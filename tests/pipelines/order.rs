@@ -55,7 +55,8 @@ fn only_the_run_that_ignores_a_pause_passes_it(store: &Store) {
     all_succeed([start(store, &journal, "fix2", &["--ignore-pause", "-n"])]);
     store.run(&["run", "k", "-n", "--", "true"]).says(75, &["'k' is paused"]);
     assert_eq!(journal.entered(), ["fix1", "fix2"]);
-    assert_eq!(store.run(&["history", "k"]).stdout.matches("[ignores pauses]").count(), 3);
+    let history = store.run(&["history", "k"]).stdout;
+    assert_eq!(history.lines().filter(|row| row.contains("exit 0") && row.contains("[ignores pauses]")).count(), 2);
     store.run(&["resume", "k"]).is(0, "", "");
     all_succeed(others);
 }

@@ -92,9 +92,6 @@ pub(in crate::command) fn report_busy(
         _ => String::new(),
     };
     let terms = options.info.terms();
-    let holders: Vec<Holder> =
-        holders.iter().filter(|hold| hold.pause.is_none() || !terms.ignore_pause).cloned().collect();
-    let holders = &holders[..];
     let mut taken = messages::taken(&options.key, holders, waiting, store.now());
     if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(&terms)) {
         taken.push_str(", and only one run of an owner has it at a time");

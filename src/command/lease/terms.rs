@@ -67,9 +67,18 @@ pub(in crate::command) struct Claim<'a> {
 impl Claim<'_> {
     /// Waits for the key like [`holder::acquire`]. A run enters the lease that its owner has, or gets meanwhile.
     pub(in crate::command) fn request(&mut self, mut request: AcquireRequest) -> Result<Answer, ExitError> {
+        let is_pause = |holder: &Holder| holder.pause.is_some();
         for repeats in 0..MAX_REPEATS {
             match self.send(&request)? {
                 Acquired::Refused(Refusal::Lost) => {}
+                // A quorum names only the pause, which is not the reason.
+                Acquired::Busy(holders, waiting)
+                    if request.info.terms().ignore_pause && holders.iter().any(is_pause) =>
+                {
+                    let mut holders = self.read()?.holders;
+                    holders.retain(|holder| !is_pause(holder));
+                    return Ok(Answer::Acquired(Acquired::Busy(holders, waiting)));
+                }
                 acquired => return Ok(Answer::Acquired(acquired)),
             }
             let record = self.read()?;
