@@ -73,6 +73,9 @@ struct Waiting<'a> {
     wait: &'a Wait<'a>,
     /// The connection of the last read, until the sleep begins.
     connection: Option<Connection>,
+    /// The end of all requests from the last read to the sleep. They share the time, or a holder could be late for its
+    /// heartbeat.
+    deadline: BootInstant,
     stream: Option<WatchStream>,
     /// The snapshot to use in place of the first read.
     known: Option<Snapshot>,
@@ -93,7 +96,8 @@ impl Sleeper for Waiting<'_> {
     fn read(&mut self) -> Result<Option<Snapshot>, RequestError> {
         let (backend, Wait { key, watch, .. }) = (self.backend, *self.wait);
         let me = if let WaitFor::Turn(me) | WaitFor::Hold(me) = watch { Some(*me) } else { None };
-        let (connection, snapshot) = backend.with_connection(self.wait.deadline(), |connection, deadline| {
+        self.deadline = self.wait.deadline();
+        let (connection, snapshot) = backend.with_connection(self.deadline, |connection, deadline| {
             if let Some(snapshot) = self.known.take() {
                 return Ok(snapshot);
             }
@@ -114,7 +118,7 @@ impl Sleeper for Waiting<'_> {
 
     fn renew(&mut self, _: &Snapshot, me: LevelId, _: Timestamp) -> Result<bool, RequestError> {
         let Some((connection, liveness_key)) = self.connection.as_mut().zip(self.own_key) else { return Ok(false) };
-        let renewed = self.backend.keep_alive(connection, me, liveness_key, self.wait.deadline());
+        let renewed = self.backend.keep_alive(connection, me, liveness_key, self.deadline);
         renewed.map_err(|failure| failure.at_server(&connection.server))
     }
 
@@ -126,10 +130,34 @@ impl Sleeper for Waiting<'_> {
     fn sleep(&mut self, snapshot: &Snapshot, plan: &WaitPlan, wake: BootInstant) -> Result<Woken, RequestError> {
         let Some(connection) = self.connection.take() else { return Ok(Woken::Read) };
         let (server, wake) = (connection.server.clone(), wake.min(BootInstant::now().after(POLL_INTERVAL)));
-        let slept = self.backend.sleep(connection, &mut self.stream, self.wait, snapshot, plan, wake);
+        let slept = self.watch_from(connection, plan).and_then(|()| match &mut self.stream {
+            Some(stream) => self.backend.sleep(stream, self.wait, snapshot, plan, wake),
+            None => Ok(WakeUp::Nothing),
+        });
         let wake_up = slept.map_err(|failure| failure.at_server(&server))?;
+        if wake_up == WakeUp::Ended {
+            self.stream = None;
+        }
         self.is_at_head = wake_up == WakeUp::AtHead && matches!(self.wait.watch, WaitFor::Turn(_));
         Ok(if wake_up == WakeUp::Act { Woken::Act } else { Woken::Read })
+    }
+}
+
+impl Waiting<'_> {
+    /// Opens the watch that the plan needs, unless it is open. Returns the connection of the last read to the pool.
+    fn watch_from(&mut self, connection: Connection, plan: &WaitPlan) -> Result<(), RequestError> {
+        let Wait { key, watch, .. } = *self.wait;
+        let others = plan.watches && !self.wait.is_of_holder();
+        // The watch must be on the member that answers requests. A member that is cut off from the cluster sends no
+        // events.
+        let is_usable =
+            |stream: &WatchStream| stream.others == others && *stream.connection.server() == connection.server;
+        if !self.stream.as_ref().is_some_and(is_usable) {
+            self.stream = Some(self.backend.open_watch(&connection, key, watch, others, self.deadline)?);
+        }
+        // Meanwhile, another thread may use it to release the key.
+        self.backend.client.idle.keep(connection);
+        Ok(())
     }
 }
 
@@ -145,8 +173,16 @@ impl EtcdBackend {
             }
         }
         let known = self.snapshot_in_queue(wait.watch);
-        let mut waiting =
-            Waiting { backend: self, wait, connection: None, stream: None, known, is_at_head: false, own_key: None };
+        let mut waiting = Waiting {
+            backend: self,
+            wait,
+            connection: None,
+            deadline: wait.deadline(),
+            stream: None,
+            known,
+            is_at_head: false,
+            own_key: None,
+        };
         sleep_until_due(&mut waiting, wait)?;
         waiting.connection.into_iter().for_each(|connection| self.client.idle.keep(connection));
         Ok(())
@@ -165,26 +201,13 @@ impl EtcdBackend {
     /// Sleeps until it is time to read the record again, or to act.
     fn sleep(
         &self,
-        connection: Connection,
-        stream: &mut Option<WatchStream>,
+        open_stream: &mut WatchStream,
         wait: &Wait<'_>,
         snapshot: &Snapshot,
         plan: &WaitPlan,
         mut wake: BootInstant,
     ) -> Result<WakeUp, RequestError> {
-        let (Wait { key, watch, .. }, deadline) = (*wait, wait.deadline());
-        let others = plan.watches && !matches!(watch, WaitFor::Hold(_));
-        // The watch must be on the member that answers requests. A member that is cut off from the cluster sends no
-        // events.
-        let is_usable = stream
-            .as_ref()
-            .is_some_and(|stream| stream.others == others && *stream.connection.server() == connection.server);
-        if !is_usable {
-            *stream = Some(self.open_watch(&connection, key, watch, others, deadline)?);
-        }
-        // Meanwhile, another thread may use it to release the key.
-        self.client.idle.keep(connection);
-        let Some(open_stream) = stream else { return Ok(WakeUp::Nothing) };
+        let Wait { key, watch, .. } = *wait;
         let is_next = matches!(watch, WaitFor::Turn(me) if snapshot.current.standing(*me) == LevelState::Waiting(0));
         let mut is_at_head = false;
         loop {
@@ -204,7 +227,6 @@ impl EtcdBackend {
                     thread::sleep(
                         REOPEN_INTERVAL.saturating_sub(BootInstant::now().since(open_stream.since)).min(wake.left()),
                     );
-                    *stream = None;
                     return Ok(wake_up);
                 }
                 WakeUp::Nothing => {}
