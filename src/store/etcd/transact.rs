@@ -96,10 +96,7 @@ impl EtcdBackend {
         let writer = RecordWriter { backend: self, key, me, until, spare_lease: None, may_arrive_late: false };
         let mut swaps = Swaps { writer, connection, snapshot, is_cached, reread: None, is_usable: true };
         call.backoffs = self.backoffs.load(Ordering::Relaxed);
-        let result = repeat(&mut call, |call| {
-            let attempt = swaps.attempt(call, &mut change);
-            attempt.map_err(|failure| if call.lost_races > 0 { failure.after_lost_writes() } else { failure })
-        });
+        let result = repeat(&mut call, |call| swaps.attempt(call, &mut change));
         self.backoffs.store(if result.is_ok() { 0 } else { call.backoffs }, Ordering::Relaxed);
         let result = result.map_err(|failure| failure.at_server(&swaps.connection.server))?;
         if swaps.is_usable {
@@ -131,12 +128,13 @@ impl Swaps<'_> {
         let Self { writer, connection, snapshot, .. } = self;
         let Call { key, me, until, lost_races, .. } = *call;
         let backend = writer.backend;
+        let after_losses = |failure: RequestError| if lost_races > 0 { failure.after_lost_writes() } else { failure };
         if lost_races > 0 {
             let again = match self.reread.take() {
                 Some((read_at, range)) => backend.snapshot_from(connection, key, range, me, read_at, until),
                 None => backend.read_snapshot(connection, key, me, until),
             };
-            (*snapshot, self.is_cached) = (again.map_err(RequestError::unchanged)?, false);
+            (*snapshot, self.is_cached) = (again.map_err(|failure| after_losses(failure).unchanged())?, false);
         }
         let (record, answer) = apply(snapshot, me, change);
         let Some(mut record) = record else { return Ok(Attempt::Done(answer)) };
@@ -153,7 +151,7 @@ impl Swaps<'_> {
             match backend.refill(connection, key, me, until) {
                 Ok(true) => return Ok(Attempt::Lost(Pause::Exactly(Duration::ZERO))),
                 // If the server refuses that, the oldest waiter moves itself later.
-                Err(failure) if failure.refusal().is_none() => return Err(failure.unchanged()),
+                Err(failure) if failure.refusal().is_none() => return Err(after_losses(failure).unchanged()),
                 _ => {}
             }
         }
@@ -168,7 +166,7 @@ impl Swaps<'_> {
             // A full database accepts no new record, but leases can still be revoked. So others see that the level is gone.
             writer.revoke_lease(connection, snapshot, &record);
         }
-        let WriteOutcome::Conflict(read) = written? else {
+        let WriteOutcome::Conflict(read) = written.map_err(after_losses)? else {
             writer.revoke_lease(connection, snapshot, &record);
             if backend.may_refill(me, &snapshot.current, &record)
                 && let Err(failure) = backend.refill(connection, key, me, until)
