@@ -60,9 +60,9 @@ impl NatsBackend {
             std::iter::once(plain(bucket.stream_api("INFO"), "")).chain(gets)
         };
         let no_bucket = || Ok(keys.iter().map(|_| Ok(None)).collect());
-        let known = self.client.clock.estimate().filter(|_| !needs_fresh_time);
+        let may_estimate = !needs_fresh_time && self.client.clock.estimate().is_some();
         // An old server does not report its time. The timestamp of a new message is later than the start of this operation.
-        let needs_probe = !connection.info.reports_time() && connection.info.cluster.is_none() && known.is_none();
+        let needs_probe = !connection.info.reports_time() && connection.info.cluster.is_none() && !may_estimate;
         let probe = if needs_probe { vec![self.probe(), self.get(&bucket.clock())] } else { Vec::new() };
         let parse_info = |reply: &[u8]| schema::parse_info(reply, &self.address);
         // Without a bucket, there may be no reply to a message. And only the current leader of a cluster can store one, so
@@ -74,7 +74,8 @@ impl NatsBackend {
         if info.may_be_outdated() {
             return Err(RequestError::Server(ServerError::Unavailable));
         }
-        let known = known.filter(|(clock, _)| *clock == info.leader());
+        // An estimate from before the request would be behind by the time that the reply took.
+        let known = self.client.clock.estimate().filter(|(clock, _)| may_estimate && *clock == info.leader());
         let probed = time_after_probe(&probed)?;
         let time = if let Some(now) = info.time().or(probed) {
             now
