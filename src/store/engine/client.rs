@@ -137,7 +137,7 @@ struct WatchState {
 }
 
 impl Watchers {
-    /// Ends all waits, and calls `interrupt` for those that sleep in a read. Waits until no watcher has a connection.
+    /// Ends the waits of holders, and calls `interrupt` for those that sleep in a read. Waits until no watcher has a connection.
     pub(in crate::store) fn close(&self, interrupt: impl FnOnce()) {
         lock(&self.state).is_closed = true;
         interrupt();

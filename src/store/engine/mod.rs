@@ -33,6 +33,6 @@ pub(super) use self::plan::Write;
 pub(super) use self::remote::{Operations, Remote};
 pub(super) use self::server::{Read, Server, Swapped};
 pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
-pub(super) use self::transact::{Attempt, Begun, Call, Transactions, repeat};
+pub(super) use self::transact::{Admission, Attempt, Begun, Call, Transactions, repeat};
 pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due};
 pub(super) use self::wait_plan::{WaitPlan, Yields};

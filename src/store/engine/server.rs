@@ -16,9 +16,12 @@ use crate::store::net::socket::Endpoint;
 pub(in crate::store) enum Swapped<V> {
     /// It has taken effect. If the new version is known, a holder can release the key without a read.
     Written(Option<V>),
-    /// It has not, because another client has changed the record.
+    /// Another client has changed the record, so the change has to be applied again after a pause.
+    ///
+    /// The write has not taken effect, or the other client has undone it: on NATS, it may move a waiter to the record
+    /// while that waiter leaves.
     Lost,
-    /// It has not, for a reason that the next attempt does not have.
+    /// It has not taken effect, and the next attempt may follow at once. This does not count as a lost race.
     Again,
 }
 
@@ -29,6 +32,10 @@ pub(in crate::store) type Read<S> = Result<Option<Snapshot<<S as Remote>::Versio
 pub(in crate::store) trait Server: Remote {
     /// The most records that one request reads.
     const READ_BATCH: usize = usize::MAX;
+
+    /// Whether [`Remote::error`] turns to another server. Any failed request then fails a read of many keys, so that the
+    /// caller repeats it there.
+    const FAILS_OVER: bool = false;
 
     /// Opens a connection and logs in.
     fn connect(&self, until: BootInstant) -> Result<Self::Connection, Failure<Self>>;
@@ -41,7 +48,10 @@ pub(in crate::store) trait Server: Remote {
     /// Returns `None` if the store is not set up. A backend with row locks may also do so for a key without a record.
     fn read(&self, connection: &mut Self::Connection, key: &Key, until: BootInstant) -> Read<Self>;
 
-    /// Writes a record on the condition that it still has the version that was read.
+    /// Writes a record on the condition that it still has the version in `write.before`.
+    ///
+    /// A backend with its own [`Transactions::commit`] only gets releases without a read here. It returns
+    /// [`Swapped::Again`] if the condition fails, since the next attempt locks the row.
     ///
     /// Only a reply of the server decides. Without one this returns an error, since the write may yet take effect.
     fn swap(
@@ -57,11 +67,7 @@ pub(in crate::store) trait Server: Remote {
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, Failure<Self>> {
-        let read = |key| match self.read(connection, key, until) {
-            Err(failure) if !matches!(failure, RequestError::Invalid(_)) => Err(failure),
-            read => Ok(read),
-        };
-        keys.iter().map(read).collect()
+        keys.iter().map(|key| of_one_key::<Self>(self.read(connection, key, until))).collect()
     }
 
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.
@@ -107,6 +113,14 @@ pub(in crate::store) trait Server: Remote {
     }
 }
 
+/// Returns the result of a read as that of its key, unless the server or the connection has failed.
+fn of_one_key<S: Remote>(read: Read<S>) -> Result<Read<S>, Failure<S>> {
+    match read {
+        Err(failure) if !matches!(failure, RequestError::Invalid(_)) => Err(failure),
+        read => Ok(read),
+    }
+}
+
 impl<S: Transactions + Waits + Overflow> Operations for S {
     fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, Failure<S>> {
         transact::change(self, call, change)
@@ -116,21 +130,24 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
         let mut records = Vec::with_capacity(keys.len());
         for batch in keys.chunks(S::READ_BATCH) {
             let until = self.until();
-            records.extend(self.with_connection(until, |connection| {
-                let mut records = Vec::with_capacity(batch.len());
-                for read in self.read_many(connection, batch, until)? {
-                    let mut record =
-                        read.map(|snapshot| snapshot?.into_record()).map_err(|failure| self.error(failure));
-                    if let Ok(Some(record)) = &mut record
-                        && record.has_overflow
-                        && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
-                    {
-                        self.add_overflow(connection, record, self.client().clock.for_rules(self.estimate_time()))?;
+            let reads: Result<Vec<_>, _> = self.with_connection(until, |connection| {
+                self.read_many(connection, batch, until)?.into_iter().map(of_one_key::<S>).collect()
+            });
+            for read in reads.map_err(RequestError::unchanged)? {
+                let mut read = read.map(|snapshot| snapshot?.into_record());
+                if let Ok(Some(record)) = &mut read
+                    && record.has_overflow
+                    && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
+                {
+                    let now = self.client().clock.for_rules(self.estimate_time());
+                    match self.with_connection(self.until(), |connection| self.add_overflow(connection, record, now)) {
+                        Ok(()) => {}
+                        Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),
+                        Err(failure) => read = Err(failure),
                     }
-                    records.push(record);
                 }
-                Ok(records)
-            })?);
+                records.push(read.map_err(|failure| self.error(failure)));
+            }
         }
         Ok(records)
     }

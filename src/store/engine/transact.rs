@@ -8,7 +8,7 @@ use super::overflow::{Overflow, Refill};
 use super::plan::{Queueing, Write, plan};
 use super::precedence;
 use super::remote::{Failure, Remote};
-use super::server::{Server, Swapped};
+use super::server::{Read, Server, Swapped};
 use super::snapshot::Snapshot;
 use crate::clock::BootInstant;
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
@@ -77,6 +77,15 @@ pub(in crate::store) enum Begun<S: Remote> {
     NoStore,
 }
 
+/// The result of [`Transactions::admit_waiter`].
+pub(in crate::store) enum Admission<S: Remote> {
+    Granted,
+    /// The caller may not wait, and leaves its connections to other clients.
+    Refused(Failure<S>),
+    /// The server has ended the session, because this process was stopped in the transaction.
+    SessionEnded,
+}
+
 /// How a server puts changes in order. The defaults are those of compare-and-swap.
 #[expect(unused_variables, reason = "compare-and-swap needs none of this")]
 pub(in crate::store) trait Transactions: Server {
@@ -86,16 +95,25 @@ pub(in crate::store) trait Transactions: Server {
     /// The channel of the connection that should make the changes of this process.
     const WRITER: Option<&str> = None;
 
+    /// Reads the record for a change, on the connection that the default [`Self::begin`] has taken.
+    fn read_to_change(&self, connection: &mut Self::Connection, call: &Call<'_>) -> Read<Self> {
+        self.read(connection, call.key, call.until)
+    }
+
     /// Reads the record for a change. `busy` is how often this has returned [`Begun::Busy`] in this attempt.
     fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, Failure<Self>> {
-        let read = |connection: &mut _| self.read(connection, call.key, call.until);
+        let read = |connection: &mut _| self.read_to_change(connection, call);
         let (connection, snapshot) = self.take_connection(Self::WRITER, call.until, read)?;
         Ok(snapshot.map_or(Begun::NoStore, |snapshot| Begun::Read(connection, snapshot)))
     }
 
-    /// Returns an error if the server has too few connections left for another waiter.
-    fn admit_waiter(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<(), Failure<Self>> {
-        Ok(())
+    /// Checks whether the server has enough connections left for another waiter.
+    fn admit_waiter(
+        &self,
+        connection: &mut Self::Connection,
+        until: BootInstant,
+    ) -> Result<Admission<Self>, Failure<Self>> {
+        Ok(Admission::Granted)
     }
 
     /// Writes the record that [`Self::begin`] has read on this connection.
@@ -195,15 +213,25 @@ fn attempt<S: Transactions + Overflow, T>(
     };
     let refill = match server.refill(&mut connection, call, &snapshot) {
         Ok(refill) => refill,
-        Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
+        Err(failure) if S::HAS_ROW_LOCKS => return Err(server.give_up(connection, failure, until).unchanged()),
+        // Without a transaction, an earlier attempt may have stored the caller's entry.
+        Err(failure) => return Err(server.give_up(connection, failure, until)),
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
-    if write.joins_queue
-        && let Err(failure) = server.admit_waiter(&mut connection, until)
-    {
-        let failure = server.give_up(connection, failure, until).unchanged();
-        server.client().make_room();
-        return Err(failure);
+    if write.joins_queue {
+        match server.admit_waiter(&mut connection, until) {
+            Ok(Admission::Granted) => {}
+            Ok(Admission::Refused(failure)) => {
+                let failure = server.give_up(connection, failure, until).unchanged();
+                server.client().make_room();
+                return Err(failure);
+            }
+            Ok(Admission::SessionEnded) => {
+                server.client().idle.clear();
+                return Ok(Attempt::Failed(Pause::NONE));
+            }
+            Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
+        }
     }
     if let Err(failure) = server.prepare_entry(&mut connection, &mut write) {
         return Err(server.give_up(connection, failure, until));
@@ -213,16 +241,7 @@ fn attempt<S: Transactions + Overflow, T>(
         server.put_back(connection, None, until);
         return Ok(Attempt::Done(result));
     }
-    Ok(match store(server, connection, write, S::commit)? {
-        Swapped::Written(_) => Attempt::Done(result),
-        Swapped::Again => Attempt::Failed(Pause::NONE),
-        Swapped::Lost => {
-            let took = BootInstant::now().since(started);
-            let pause = precedence::pause(call.me, &snapshot.current, took, call.lost_races + 1);
-            let backoff = Pause::Backoff(server.backoff(&snapshot.version));
-            Attempt::Lost(pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Pause::Exactly))
-        }
-    })
+    store(server, connection, write, S::commit, started, result)
 }
 
 fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
@@ -230,13 +249,23 @@ fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
     Queueing { limits: server.queue_limits(), own_entry, reads_offer: S::READS_OFFER }
 }
 
-/// Sends a write with `send`, and remembers what it has done for the caller.
-fn store<S: Transactions>(
+/// Returns the pause after a write was lost in an attempt that has `started` then.
+fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, started: BootInstant) -> Pause {
+    let (call, took) = (write.call, BootInstant::now().since(started));
+    let pause = precedence::pause(call.me, &write.before.current, took, call.lost_races + 1);
+    let backoff = Pause::Backoff(server.backoff(&write.before.version));
+    pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Pause::Exactly)
+}
+
+/// Ends an attempt that has `started` then: sends its write with `send`, and remembers what that has done for the caller.
+fn store<S: Transactions, T>(
     server: &S,
     mut connection: S::Connection,
     mut write: Write<'_, S::Version>,
     send: impl FnOnce(&S, &mut S::Connection, &mut Write<'_, S::Version>) -> Result<Swapped<S::Version>, Failure<S>>,
-) -> Result<Swapped<()>, Failure<S>> {
+    started: BootInstant,
+    result: T,
+) -> Result<Attempt<T>, Failure<S>> {
     let (client, call) = (server.client(), write.call);
     if write.overflow.own.is_some() {
         // Even if the reply is lost, the entry may be there.
@@ -253,15 +282,15 @@ fn store<S: Transactions>(
     server.put_back(connection, None, call.until);
     let version = match swapped {
         Swapped::Written(version) => version,
-        Swapped::Lost => return Ok(Swapped::Lost),
-        Swapped::Again => return Ok(Swapped::Again),
+        Swapped::Lost => return Ok(Attempt::Lost(pause_after_loss(server, &write, started))),
+        Swapped::Again => return Ok(Attempt::Failed(Pause::NONE)),
     };
     client.note_served();
     client.entries.note(call, &write.overflow);
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {
         lock(&client.written).insert((call.key.clone(), me), Written { snapshot, at: BootInstant::now() });
     }
-    Ok(Swapped::Written(None))
+    Ok(Attempt::Done(result))
 }
 
 /// Releases a key in one round trip, on the condition that the record is still as the caller has written it.
@@ -276,20 +305,16 @@ fn release_unread<S: Transactions, T>(
     let Some(Written { mut snapshot, at }) = lock(&client.written).remove(&(call.key.clone(), me)) else {
         return Ok(None);
     };
+    let started = BootInstant::now();
     snapshot.now = client.clock.for_rules(server.estimate_time());
     let (write, result) = plan(call, &snapshot, Refill::none(&snapshot.current), Queueing::default(), change);
-    if write.after.standing(me) != LevelState::Gone
-        || !server.is_reliable(&snapshot.version, BootInstant::now().since(at))
-    {
+    if write.after.standing(me) != LevelState::Gone || !server.is_reliable(&snapshot.version, started.since(at)) {
         return Ok(None);
     }
     // A server that has restarted without its data has closed the connection.
     let Some(connection) = client.idle.take(S::WRITER, 0) else { return Ok(None) };
-    Ok(match store(server, connection, write, S::swap)? {
-        Swapped::Written(_) => Some(Attempt::Done(result)),
-        Swapped::Lost => Some(Attempt::Lost(Pause::NONE)),
-        Swapped::Again => None,
-    })
+    let attempt = store(server, connection, write, S::swap, started, result)?;
+    Ok(Some(attempt).filter(|attempt| !matches!(attempt, Attempt::Failed(_))))
 }
 
 /// Adds a newcomer to the overflow queue without locking the row of the key. Returns `None` if there is no such queue.

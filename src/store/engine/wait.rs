@@ -143,6 +143,7 @@ pub(in crate::store) trait Waits: Server {
         connection: &mut Self::Connection,
         channel: &str,
         wait: &Wait<'_>,
+        until: BootInstant,
     ) -> Result<(), Failure<Self>> {
         Ok(())
     }
@@ -217,7 +218,7 @@ impl<S: Waits + Transactions> Sleeper for OnConnection<'_, S> {
     }
 
     fn read(&mut self) -> Read<S> {
-        if self.server.client().watchers.is_closed() {
+        if is_cancelled(self.server, self.wait) {
             return Ok(None);
         }
         self.server.read_waiting(self.connection, self.wait, &mut self.state)
@@ -251,20 +252,34 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
             return Ok(());
         }
     }
-    let channel = server.channel(&wait);
-    let work = |mut connection| {
-        if let Err(failure) = channel.iter().try_for_each(|channel| server.subscribe(&mut connection, channel, &wait)) {
-            return Err(server.give_up(connection, failure, wait.deadline()));
-        }
-        // The pool repeats this only after the outer error.
-        let waited = wait_on(server, connection, &wait);
-        if S::RECONNECTS { waited.map(Ok) } else { Ok(waited) }
-    };
     client.watchers.add(isize::from(is_holder));
-    // A holder leaves a connection in the pool, which it needs when its command ends.
-    let result = client.idle.with(channel.as_deref(), usize::from(is_holder), || server.connect(wait.deadline()), work);
+    let result = connect_and_wait(server, &wait);
     client.watchers.add(-isize::from(is_holder));
-    result?
+    result
+}
+
+/// Takes an idle connection or opens one, subscribes to the channel of the wait, and waits.
+fn connect_and_wait<S: Waits + Transactions + Overflow>(server: &S, wait: &Wait<'_>) -> Result<(), Failure<S>> {
+    let (idle, channel) = (&server.client().idle, server.channel(wait));
+    // A holder leaves a connection in the pool, which it needs when its command ends.
+    let reserve = usize::from(wait.is_of_holder());
+    // After a failure it is not known what the connection listens to, so it does not return to the pool.
+    let subscribe = |mut connection, until| {
+        let subscribed = channel.iter().try_for_each(|channel| server.subscribe(&mut connection, channel, wait, until));
+        subscribed.map_err(|failure| failure.at_server(S::endpoint(&connection))).map(|()| connection)
+    };
+    if S::RECONNECTS {
+        let work = |connection| wait_on(server, subscribe(connection, wait.deadline())?, wait);
+        return idle.with(channel.as_deref(), reserve, || server.connect(wait.deadline()), work);
+    }
+    let until = wait.deadline();
+    let work = |connection| subscribe(connection, until);
+    wait_on(server, idle.with(channel.as_deref(), reserve, || server.connect(until), work)?, wait)
+}
+
+/// Returns whether the wait is that of a holder whose store was closed. Other waits belong to a later use of the store.
+fn is_cancelled(server: &impl Server, wait: &Wait<'_>) -> bool {
+    wait.is_of_holder() && server.client().watchers.is_closed()
 }
 
 /// Waits in the overflow queue and then in the record. Returns the connection to the pool.
@@ -279,7 +294,7 @@ fn wait_on<S: Waits + Transactions + Overflow>(
         if woken == Woken::Act { Ok(()) } else { sleep_until_due(&mut sleeper, wait) }
     });
     match waited {
-        _ if server.client().watchers.is_closed() => Err(RequestError::Invalid("the store was closed".into())),
+        _ if is_cancelled(server, wait) => Err(RequestError::Invalid("the store was closed".into())),
         Ok(()) => {
             server.put_back(connection, None, wait.deadline());
             Ok(())

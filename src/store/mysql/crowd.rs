@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
-use super::read::cell;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::store::engine::{Begun, Call, Server as _};
+use crate::store::sql::rows::cell;
 
 /// How long a newcomer waits for the row of a key before it checks again whether there is an overflow queue.
 const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);

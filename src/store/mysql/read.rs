@@ -8,7 +8,7 @@ use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, Timestamp};
 use crate::store::engine::{Read, Snapshot};
-use crate::store::sql::rows::{self, Row};
+use crate::store::sql::rows::{self, Row, cell};
 
 impl MysqlBackend {
     pub(super) fn read_rows(
@@ -58,8 +58,4 @@ impl MysqlBackend {
         };
         Ok(Snapshot::new(key, stored, liveness.iter().filter_map(expiry).collect(), now, version))
     }
-}
-
-pub(super) fn cell(row: &Row, column: usize) -> Option<&str> {
-    row.get(column)?.as_deref()
 }

@@ -20,7 +20,7 @@ use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
-use crate::store::engine::{Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
 
 impl Transactions for MysqlBackend {
     const HAS_ROW_LOCKS: bool = true;
@@ -34,12 +34,12 @@ impl Transactions for MysqlBackend {
         }
     }
 
-    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        match Self::check_room(connection, until) {
-            // This process was stopped in the transaction. The commit notices that, too.
-            Err(failure) if failure.is_stale() => Ok(()),
-            checked => checked,
-        }
+    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<Admission<Self>, RequestError> {
+        Ok(match Self::check_room(connection, until) {
+            Ok(()) => Admission::Granted,
+            Err(failure) if failure.is_stale() => Admission::SessionEnded,
+            Err(failure) => Admission::Refused(failure),
+        })
     }
 
     fn commit(

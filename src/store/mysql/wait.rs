@@ -6,7 +6,7 @@ use super::error::RequestError;
 use super::presence::{MIN_WAIT, awaited};
 use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::store::engine::{POLL, Read, Server as _, Sleep, Snapshot, Wait, Waits, Woken};
 
@@ -102,7 +102,12 @@ impl MysqlBackend {
         let longest = if plan.watches && !wait.is_of_holder() { PAUSE_AT_HEAD } else { POLL };
         loop {
             let pause = (BootInstant::now().since(changed_at) / 8).clamp(MIN_PAUSE, longest);
-            let is_closed = self.client.watchers.sleep(pause.min(wake.left()));
+            let is_closed = if wait.is_of_holder() {
+                self.client.watchers.sleep(pause.min(wake.left()))
+            } else {
+                clock::sleep(pause.min(wake.left()));
+                false
+            };
             let versions = connection.execute(&[self.statements.version(wait.key)], wait.deadline())?;
             let has_changed = versions.first().and_then(|result| result.number(0)) != Some(snapshot.version);
             if has_changed || is_closed || wake.left().is_zero() {

@@ -77,7 +77,8 @@ impl NatsBackend {
 
     /// Returns a connection with a subscription to a subject.
     fn listen(&self, subject: &str, until: BootInstant) -> Result<Connection, RequestError> {
-        Ok(self.take_connection(Some(subject), until, |connection| connection.subscribe(subject, until))?.0)
+        let subscribed = self.take_connection(Some(subject), until, |connection| connection.subscribe(subject, until));
+        Ok(subscribed.map_err(RequestError::unchanged)?.0)
     }
 
     /// Lists the keys that have a record.
@@ -143,16 +144,17 @@ impl Remote for NatsBackend {
     }
 
     fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        self.with_connection(self.until(), |connection| self.list_subjects(connection))
+        self.with_connection(self.until(), |connection| self.list_subjects(connection)).map_err(RequestError::unchanged)
     }
 
     /// Returns the server's time, whether or not the bucket exists.
     fn read_clock(&self) -> Result<Timestamp, RequestError> {
         let probe = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
-        self.with_connection(self.until(), |connection| {
+        let time = self.with_connection(self.until(), |connection| {
             let snapshot = self.read_snapshot(connection, &probe, true, self.until())?;
             snapshot.map_or_else(|| self.time_without_bucket(connection), |snapshot| Ok(snapshot.now))
-        })
+        });
+        time.map_err(RequestError::unchanged)
     }
 
     fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
@@ -185,6 +187,7 @@ impl Remote for NatsBackend {
 
 impl Server for NatsBackend {
     const READ_BATCH: usize = 200;
+    const FAILS_OVER: bool = true;
 
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
         let servers = lock(&self.servers).clone();

@@ -15,9 +15,7 @@ use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{LevelId, Timestamp};
 use crate::store::engine::notify::LOOK;
-use crate::store::engine::{
-    Backoff, Begun, Call, Liveness, Read, Remote as _, Server as _, Swapped, Transactions, Write,
-};
+use crate::store::engine::{Backoff, Call, Liveness, Read, Remote as _, Server as _, Swapped, Transactions, Write};
 
 /// How long a holder may rely on the sequence number of its record. In a new bucket, numbers begin again.
 const MAX_VERSION_AGE: Duration = Duration::from_millis(500);
@@ -34,23 +32,6 @@ pub(super) const fn record_limit(connection: &Connection) -> usize {
 }
 
 impl Transactions for NatsBackend {
-    fn begin(&self, call: &Call<'_>, _: u32) -> Result<Begun<Self>, RequestError> {
-        let (connection, snapshot) =
-            self.take_connection(None, call.until, |connection| self.read_to_change(connection, call))?;
-        Ok(snapshot.map_or(Begun::NoStore, |snapshot| Begun::Read(connection, snapshot)))
-    }
-
-    fn is_reliable(&self, version: &Version, age: Duration) -> bool {
-        age <= MAX_VERSION_AGE && self.client.clock.estimate().is_some_and(|(clock, _)| clock == version.clock)
-    }
-
-    fn backoff(&self, version: &Version) -> Backoff {
-        // If a write compares the whole stream, it competes with the writes of all other keys.
-        Backoff { first: Backoff::SWAP.first * if version.stream.is_some() { 8 } else { 1 }, ..Backoff::SWAP }
-    }
-}
-
-impl NatsBackend {
     /// Reads a key before a change. Creates a missing bucket if the settings allow it.
     fn read_to_change(&self, connection: &mut Connection, call: &Call<'_>) -> Read<Self> {
         let Call { key, until, .. } = *call;
@@ -74,6 +55,17 @@ impl NatsBackend {
         }
     }
 
+    fn is_reliable(&self, version: &Version, age: Duration) -> bool {
+        age <= MAX_VERSION_AGE && self.client.clock.estimate().is_some_and(|(clock, _)| clock == version.clock)
+    }
+
+    fn backoff(&self, version: &Version) -> Backoff {
+        // If a write compares the whole stream, it competes with the writes of all other keys.
+        Backoff { first: Backoff::SWAP.first * if version.stream.is_some() { 8 } else { 1 }, ..Backoff::SWAP }
+    }
+}
+
+impl NatsBackend {
     /// Writes a record if it has changed, and notifies the clients that the change affects.
     pub(super) fn write_record(
         &self,

@@ -28,8 +28,14 @@ impl Waits for NatsBackend {
         })
     }
 
-    fn subscribe(&self, connection: &mut Connection, subject: &str, wait: &Wait<'_>) -> Result<(), RequestError> {
-        connection.subscribe(subject, wait.deadline())
+    fn subscribe(
+        &self,
+        connection: &mut Connection,
+        subject: &str,
+        _: &Wait<'_>,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        connection.subscribe(subject, until)
     }
 
     fn renew_liveness(

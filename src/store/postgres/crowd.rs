@@ -10,7 +10,7 @@ use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult, plain};
 use crate::clock::{BootInstant, jitter};
-use crate::store::engine::{Begun, Call, Server as _};
+use crate::store::engine::{Admission, Begun, Call, Server as _};
 use crate::store::lock;
 
 /// Returns whether this user has at least half of its connections, and dlock a quarter and more than a few. A holder that
@@ -49,8 +49,10 @@ impl PostgresBackend {
         if self.was_refused.swap(false, Ordering::Relaxed) {
             self.leave_if_crowded(until)?;
         }
-        match self.lock_row(call, false, if call.is_newcomer { NEWCOMER_PATIENCE } else { until.left() }) {
-            Err(failure) if failure.is_locked_out() && call.is_newcomer => {
+        // A client that has lost the race to insert the row has had its turn, and does not queue again.
+        let is_newcomer = call.is_newcomer && call.lost_races == 0;
+        match self.lock_row(call, false, if is_newcomer { NEWCOMER_PATIENCE } else { until.left() }) {
+            Err(failure) if failure.is_locked_out() && is_newcomer => {
                 let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], until)?;
                 if is_true(&results, 0) {
                     self.leave_if_crowded(until)?;
@@ -71,13 +73,17 @@ impl PostgresBackend {
         Ok(())
     }
 
-    /// Returns an error if too few connections are left for another waiter.
-    pub(super) fn check_room(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+    /// Refuses another waiter if too few connections are left.
+    pub(super) fn check_room(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<Admission<Self>, RequestError> {
         if usage(connection, until)?.has_no_room {
             self.was_refused.store(true, Ordering::Relaxed);
-            return Err(RequestError::Server(ServerError::Crowded));
+            return Ok(Admission::Refused(RequestError::Server(ServerError::Crowded)));
         }
-        Ok(())
+        Ok(Admission::Granted)
     }
 
     /// Returns whether holders should disconnect between their heartbeats.

@@ -165,7 +165,10 @@ impl Remote for PostgresBackend {
 
     /// Ends the sessions of all connections that are idle or wait for an unlock. Monitoring reports abandoned ones.
     fn disconnect(&self) {
-        self.client.watchers.close(|| self.cancel.get().into_iter().for_each(CancelToken::begin));
+        // A holder that polls is in no read that could be cancelled.
+        if let Some(cancel) = self.cancel.get().filter(|_| !self.must_poll()) {
+            self.client.watchers.close(|| cancel.begin());
+        }
         self.client.idle.clear();
         self.backlog.clear();
     }

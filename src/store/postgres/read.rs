@@ -10,7 +10,7 @@ use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::engine::{Read, Snapshot, parse_liveness};
-use crate::store::sql::rows::{self, Row};
+use crate::store::sql::rows::{self, Row, cell};
 
 /// Executes a query. It has no rows if the tables do not exist.
 pub(super) fn query(
@@ -37,8 +37,7 @@ impl PostgresBackend {
     ) -> Result<Vec<Read<Self>>, RequestError> {
         let names = json!(keys.iter().map(Key::as_str).collect::<Vec<_>>()).to_string();
         let found = query(connection, with(&self.statements.read_many, [names]), until)?;
-        let by_name: HashMap<&str, &Row> =
-            found.iter().filter_map(|row| Some((row.get(3)?.as_deref()?, row))).collect();
+        let by_name: HashMap<&str, &Row> = found.iter().filter_map(|row| Some((cell(row, 3)?, row))).collect();
         Ok(keys
             .iter()
             .map(|key| by_name.get(key.as_str()).map(|row| self.parse_row(key, row, None)).transpose())
@@ -47,9 +46,9 @@ impl PostgresBackend {
 
     /// Parses a row with the record of a key, the server's time and the liveness of the waiters.
     pub(super) fn parse_row(&self, key: &Key, row: &Row, version: Version) -> Result<Snapshot<Version>, RequestError> {
-        let (cell, clock) = (|at: usize| row.get(at)?.as_deref(), &self.client.clock);
-        let now = clock.for_rules(clock.note(rows::time(cell(1))?));
-        let liveness = parse_liveness(cell(2).unwrap_or_default().as_bytes());
-        Ok(Snapshot::new(key, rows::record(&self.address.table, key, cell(0))?, liveness, now, version))
+        let clock = &self.client.clock;
+        let now = clock.for_rules(clock.note(rows::time(cell(row, 1))?));
+        let liveness = parse_liveness(cell(row, 2).unwrap_or_default().as_bytes());
+        Ok(Snapshot::new(key, rows::record(&self.address.table, key, cell(row, 0))?, liveness, now, version))
     }
 }

@@ -16,7 +16,7 @@ use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
-use crate::store::engine::{Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
 
@@ -49,7 +49,7 @@ impl Transactions for PostgresBackend {
         if busy == 0 { self.lock_row_unless_crowded(call) } else { self.lock_row(call, true, call.until.left()) }
     }
 
-    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+    fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<Admission<Self>, RequestError> {
         self.check_room(connection, until)
     }
 
@@ -64,7 +64,8 @@ impl Transactions for PostgresBackend {
         let results =
             connection.execute(&self.write_statements(write), write.call.until).map_err(RequestError::at_commit)?;
         // An entry that has left the overflow queue by itself does not matter.
-        Ok(outcome(&results, write.changes_record().then_some(0)))
+        let is_written = is_committed(&results, write.changes_record().then_some(0));
+        Ok(if is_written { Swapped::Written(Some(None)) } else { Swapped::Lost })
     }
 
     /// Keeps a connection whose commit got no reply, for [`Self::revert_unconfirmed`].
@@ -193,9 +194,10 @@ impl PostgresBackend {
         statements.extend(self.channels.of_write(write));
         statements.push(plain("COMMIT"));
         match connection.execute(&statements, write.call.until) {
-            // Another client keeps the row locked. The usual way finds out more.
-            Err(failure) if failure.is_locked_out() => Ok(Swapped::Again),
-            results => Ok(outcome(&results.map_err(RequestError::at_commit)?, Some(2))),
+            Ok(results) if is_committed(&results, Some(2)) => Ok(Swapped::Written(None)),
+            Err(failure) if !failure.is_locked_out() => Err(failure.at_commit()),
+            // Another client has changed the row or keeps it locked. The usual way finds out more.
+            _ => Ok(Swapped::Again),
         }
     }
 
@@ -252,11 +254,10 @@ impl PostgresBackend {
     }
 }
 
-/// Returns the outcome of a transaction in which the statement at the index `write` has to change a row.
-fn outcome(results: &[QueryResult], write: Option<usize>) -> Swapped<Version> {
+/// Returns whether a transaction was committed, and its statement at the index `write` has changed a row.
+fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
     let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed() > 0));
-    let is_committed = results.last().is_some_and(|result| result.tag == "COMMIT");
-    if is_written && is_committed { Swapped::Written(Some(None)) } else { Swapped::Lost }
+    is_written && results.last().is_some_and(|result| result.tag == "COMMIT")
 }
 
 /// Returns the statement that limits the wait for a lock, and the time of each statement.

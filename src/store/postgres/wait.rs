@@ -6,7 +6,7 @@ use super::read::query;
 use super::schema::BEGIN;
 use super::wire::connection::{Connection, Notification, plain, with};
 use super::{PostgresBackend, Version};
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::model::{LevelId, Timestamp};
 use crate::store::WaitFor;
 use crate::store::engine::notify::LOOK;
@@ -38,8 +38,14 @@ impl Waits for PostgresBackend {
         })
     }
 
-    fn subscribe(&self, connection: &mut Connection, channel: &str, wait: &Wait<'_>) -> Result<(), RequestError> {
-        self.listen(connection, channel, wait.deadline())?;
+    fn subscribe(
+        &self,
+        connection: &mut Connection,
+        channel: &str,
+        wait: &Wait<'_>,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        self.listen(connection, channel, until)?;
         if wait.is_of_holder() {
             connection.stream.wire().hurry = self.cancel.get_or_init(CancelToken::new).clone();
         }
@@ -47,11 +53,13 @@ impl Waits for PostgresBackend {
     }
 
     fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, before: &mut RecordVersion) -> Read<Self> {
+        // Both queries share the time, or a holder could be late for its heartbeat.
+        let until = wait.deadline();
         // If the record changes after this query, the next poll finds another version. At worst the record is read twice.
         if self.must_poll() {
-            *before = self.read_version(connection, wait)?;
+            *before = self.read_version(connection, wait, until)?;
         }
-        self.read_row(connection, wait.key, wait.deadline())
+        self.read_row(connection, wait.key, until)
     }
 
     fn renew_liveness(
@@ -101,8 +109,12 @@ impl PostgresBackend {
         wake: BootInstant,
     ) -> Result<(), RequestError> {
         let period = if before.is_near_head { POLL_AT_HEAD } else { POLL };
-        while !self.client.watchers.sleep(period.min(wake.left())) && !wake.left().is_zero() {
-            let now = self.read_version(connection, wait)?;
+        loop {
+            clock::sleep(period.min(wake.left()));
+            if wake.left().is_zero() {
+                return Ok(());
+            }
+            let now = self.read_version(connection, wait, wait.deadline())?;
             let has_changed = match wait.watch {
                 WaitFor::Turn(_) => {
                     now.is_near_head != before.is_near_head || now.is_near_head && now.version != before.version
@@ -110,16 +122,19 @@ impl PostgresBackend {
                 WaitFor::Hold(_) | WaitFor::Ends(_) => now.holders != before.holders,
             };
             if has_changed {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
     }
 
-    fn read_version(&self, connection: &mut Connection, wait: &Wait<'_>) -> Result<RecordVersion, RequestError> {
+    fn read_version(
+        &self,
+        connection: &mut Connection,
+        wait: &Wait<'_>,
+        until: BootInstant,
+    ) -> Result<RecordVersion, RequestError> {
         let me = if let WaitFor::Turn(level) = wait.watch { level.secret() } else { String::new() };
-        let rows =
-            query(connection, with(&self.statements.read_version, [wait.key.as_str().into(), me]), wait.deadline())?;
+        let rows = query(connection, with(&self.statements.read_version, [wait.key.as_str().into(), me]), until)?;
         let value = |column: usize| rows.first()?.get(column)?.clone();
         Ok(RecordVersion { holders: value(0), version: value(1), is_near_head: value(2).as_deref() == Some("t") })
     }

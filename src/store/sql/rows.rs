@@ -13,6 +13,11 @@ pub(in crate::store) type Row = Vec<Option<String>>;
 /// What precedes a key in the name of its overflow queue. No key has this character.
 const OVERFLOW_MARK: char = '\u{1}';
 
+/// Returns the text in a column of a row, or `None` if it is NULL or missing.
+pub(in crate::store) fn cell(row: &Row, column: usize) -> Option<&str> {
+    row.get(column)?.as_deref()
+}
+
 /// Returns the name under which the table of the liveness has the overflow queue of a key.
 pub(in crate::store) fn overflow_name(key: &Key) -> String {
     format!("{OVERFLOW_MARK}{key}")

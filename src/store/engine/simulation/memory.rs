@@ -199,7 +199,7 @@ impl Overflow for MemoryBackend {
     }
 }
 
-pub(super) struct Connection(Endpoint);
+pub(super) struct Connection(pub(super) Endpoint);
 
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {

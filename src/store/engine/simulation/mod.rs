@@ -10,6 +10,7 @@ mod checks;
 mod memory;
 mod network;
 mod process;
+mod scripted;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
