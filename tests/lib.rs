@@ -1,5 +1,10 @@
 //! End-to-end tests of dlock, one file per topic. They run the real binary with real signals and servers.
 
+#![cfg_attr(
+    not(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),
+    allow(dead_code, reason = "the tests of fewer stores need only a part of what they share")
+)]
+
 // Replaces `#[test]`.
 #[macro_use]
 extern crate harness;
