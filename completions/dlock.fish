@@ -41,7 +41,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep locks f
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "overdue" -d 'List the jobs that have not succeeded for their schedule'
-complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the success, schedule and history of a free lock'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the success, schedule, build number and history of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "fence" -d 'Print the last fencing token of a lock (0: never held)'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock for a script, and print the id of the lease'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Renew a lease of a script'
@@ -61,6 +61,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l slots -d 'Let up to 
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number: leave out this request if a higher one waits or has had the lock' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold the lock KEY as well, and start only with all locks; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let runs inside this one enter the same lock up to N levels deep [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
@@ -80,6 +82,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l log-format -d 'Print
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s n -l nonblock -d 'Do not wait if the lock is held'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s s -l shared -d 'Share the lock with other --shared holders'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all ordinary waiters'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
@@ -97,7 +101,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand status" -l watch -d 'Keep sh
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Only if this lease holds the lock: its id, or at least the first 8 digits' -r
+complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Only this holder, or remove this waiter: the id of its lease, or at least the first 8 digits' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s w -l wait -d 'Give the holder at most DUR to stop [default: the time until its lease ends]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l note -d 'The reason, shown by history and to the holder' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -179,6 +183,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number: leave out this request if a higher one waits or has had the lock' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -187,11 +193,14 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l log-format -d 'P
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s n -l nonblock -d 'Do not wait if the lock is held'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s s -l shared -d 'Share the lock with other --shared holders'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l first -d 'Queue ahead of all ordinary waiters'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print key, lease, fence and end as JSON'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -201,6 +210,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand release" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -210,6 +220,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand check" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

@@ -20,7 +20,7 @@ fn root(path: &str) -> PathBuf {
 }
 
 /// Returns the text of a page, such as `cron`.
-fn page(name: &str) -> String {
+pub(crate) fn page(name: &str) -> String {
     fs::read_to_string(root(&format!("man/{name}.md"))).expect("the page is there")
 }
 
@@ -37,7 +37,7 @@ fn pages() -> Vec<Page> {
 }
 
 /// Returns the code blocks of a text in this language.
-fn blocks_in(text: &str, language: &str) -> Vec<String> {
+pub(crate) fn blocks_in(text: &str, language: &str) -> Vec<String> {
     let fence = format!("\n```{language}\n");
     text.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap_or_default().to_owned()).collect()
 }
@@ -200,7 +200,7 @@ fn the_redis_examples_succeed() {
     on_a_server(REDIS, |store| {
         let (sentinels, quorum) = (Store::on_sentinels(), Store::on_quorum());
         let blocks = blocks("bash");
-        assert_eq!(blocks.len(), 8);
+        assert_eq!(blocks.len(), 7);
         for block in blocks.into_iter().filter(|block| block.contains("redis")) {
             let (servers, _) = sentinels.url().split_once('?').expect("it has a prefix");
             let script = block

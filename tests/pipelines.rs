@@ -3,6 +3,8 @@
 mod long_queue;
 mod order;
 mod owner;
+#[cfg(feature = "redis")]
+mod recipes;
 mod sequence;
 
 use crate::support::journal::Journal;

@@ -42,10 +42,13 @@ const RUN: Page = Page {
          that time has succeeded. CRON has the five fields of crontab(5). CMD finds the time in DLOCK_SCHEDULED. \
          --once-per with a word, such as day, schedules the start of each period. --once-per DUR counts from the end of \
          the last success of any run.",
+        "With --sequence, a run is left out if a higher number waits for KEY, holds it or has held it. With --owner, \
+         it enters the lease that dlock acquire has taken for that name, if there is one. Two runs with one name exclude \
+         each other.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
          max-run, signal (received before CMD was started), unreachable, refused or error. reason tells \
-         why a run was busy: done, timeout or paused. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
+         why a run was busy: done, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
          are null. If dlock is killed, the old FILE stays.",
     ],
     exit: &TABLE,
@@ -86,12 +89,12 @@ const UNLOCK: Page = Page {
     about: &[
         "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
          holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
-         it needs --yes. It only frees the lease that it showed, not a newer one.",
+         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, that leaves the queue.",
         "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
          of dlock acquire is also freed at once: dlock cannot stop the script that holds it.",
     ],
     exit: &[
-        ("0", "the lock was freed"),
+        ("0", "the lock was freed, or the waiter was removed"),
         ("1", "the lock was free already"),
         ("75", "the holder did not stop in time, or the lock is held by another lease than --lease"),
     ],
@@ -392,15 +395,17 @@ pub(super) const STORES: [(&str, &str); 11] = [
     ("etcd://HOST,HOST,HOST", "an etcd cluster. etcds:// uses TLS"),
 ];
 
-pub(super) const ENVIRONMENT: [(&str, &str); 12] = [
+pub(super) const ENVIRONMENT: [(&str, &str); 14] = [
     ("DLOCK_STORE", "the store: its URL, or its name in the config file. --store overrides it"),
     ("DLOCK_STORE_FILE", "a file with the URL of the store, which keeps passwords out of argument lists"),
     ("DLOCK_CONFIG", "the config file. --config overrides it"),
     ("DLOCK_NOTE", "the note of the lease. --note overrides it"),
+    ("DLOCK_OWNER", "the owner of the lease. --owner overrides it"),
     (
         "DLOCK_KEY, DLOCK_LEASE, DLOCK_FENCE",
         "set for the command: the name of the lock, the id of its lease and its fencing token",
     ),
+    ("DLOCK_SLOT", "set for the command of a run with --slots N: a number from 1 to N that no other holder has"),
     ("DLOCK_SCHEDULED", "set for the command of a run with a schedule: the time that the run is for, in RFC 3339"),
     (
         "DLOCK_HELD, DLOCK_HELD_BY",

@@ -296,18 +296,6 @@ impl RedisStore {
     }
 }
 
-/// The reply of the lock script, and the server that sent it.
-struct ScriptReply {
-    reply: Reply,
-    server: Endpoint,
-}
-
-impl ScriptReply {
-    fn read<T>(&self, read: impl FnOnce(&Reply) -> Result<T, RequestError>) -> Result<T, RequestError> {
-        read(&self.reply).map_err(|failure| failure.at_server(&self.server))
-    }
-}
-
 /// Returns the part of a key's names between the braces.
 fn tag(key: &Key) -> String {
     utf8_percent_encode(key.as_str(), ESCAPED).to_string()
@@ -384,9 +372,7 @@ impl Store for RedisStore {
 
     fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
         let reply = self.run_script(key, "remove", &[&waiter.secret(), &json!(by).to_string()], self.timeout);
-        reply
-            .and_then(|reply| reply.read(|reply| Ok(reply.status()? == "removed")))
-            .map_err(|failure| self.store_error(failure))
+        reply.and_then(|reply| reply.is("removed")).map_err(|failure| self.store_error(failure))
     }
 
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
@@ -409,9 +395,7 @@ impl Store for RedisStore {
 
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
         let reply = self.run_script(key, "forget", &[&json!(state).to_string()], self.timeout);
-        reply
-            .and_then(|reply| reply.read(|reply| Ok(reply.status()? == "forgotten")))
-            .map_err(|failure| self.store_error(failure))
+        reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -7,6 +7,7 @@ use redis::Value;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json, json};
 
+use super::address::Endpoint;
 use super::error::{RequestError, ServerError};
 use crate::model::{
     AcquireResult, Fence, Grant, Holder, Key, LAYOUT, Mode, Record, Refusal, Released, Renewed, Timestamp, Unlocked,
@@ -23,6 +24,23 @@ const JSON_FIELDS: [&str; 3] = ["info", "ending", "by"];
 
 /// The reply of a script: a status word, followed by its values.
 pub(super) struct Reply(Vec<Value>);
+
+/// The reply of the lock script, and the server that sent it.
+pub(super) struct ScriptReply {
+    pub(super) reply: Reply,
+    pub(super) server: Endpoint,
+}
+
+impl ScriptReply {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Reply) -> Result<T, RequestError>) -> Result<T, RequestError> {
+        read(&self.reply).map_err(|failure| failure.at_server(&self.server))
+    }
+
+    /// Returns whether the reply has this status.
+    pub(super) fn is(&self, status: &str) -> Result<bool, RequestError> {
+        self.read(|reply| Ok(reply.status()? == status))
+    }
+}
 
 /// The reply to `acquire`.
 pub(super) struct AcquireReply {

@@ -1,0 +1,223 @@
+//! Runs the recipes of `man/ci.md` as a CI system does: each step in a shell of its own.
+
+use std::fs;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::manual::{blocks_in, page};
+use crate::support::redis::{REDIS, Server};
+use crate::support::schema::python;
+use crate::support::{DLOCK, Running, Store, command, finish, has, on_stores, wait_for};
+
+on_stores![each_recipe_deploys_only_the_newest_build, a_cancelled_job_does_not_deploy];
+
+/// The signals of a cancel on GitHub, each with the time until the next one.
+const CANCEL: [(Signal, Duration); 3] = [
+    (Signal::SIGINT, Duration::from_millis(7500)),
+    (Signal::SIGTERM, Duration::from_millis(2500)),
+    (Signal::SIGKILL, Duration::ZERO),
+];
+
+/// One step of a recipe.
+struct Step {
+    /// The `if` of GitHub, or the `when` of GitLab.
+    condition: String,
+    script: String,
+    owner: String,
+}
+
+/// Returns the steps of each recipe that contains these words, or `None` if YAML cannot be parsed here.
+fn recipes(words: &str) -> Option<Vec<Vec<Step>>> {
+    let (text, mut recipes) = (page("ci"), Vec::new());
+    for block in blocks_in(&text, "yaml").iter().filter(|block| block.contains(words)) {
+        let to_json = "import json, sys, yaml; json.dump(list(yaml.safe_load(sys.stdin).items()), sys.stdout)";
+        let done = python("yaml", &["-c", to_json], block)?;
+        recipes.push(steps(&serde_json::from_str::<Vec<(Value, Value)>>(&done.stdout).expect("the recipe is YAML")));
+    }
+    for block in blocks_in(&text, "groovy").iter().filter(|block| block.contains(words)) {
+        let script = block.split("sh '").nth(1).and_then(|rest| rest.split_once("'\n")).expect("a step").0.into();
+        recipes.push(vec![Step { condition: String::new(), script, owner: String::new() }]);
+    }
+    Some(recipes)
+}
+
+/// Returns the steps of a workflow of GitHub, or the jobs of a pipeline of GitLab.
+fn steps(recipe: &[(Value, Value)]) -> Vec<Step> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let part = |name: &str| recipe.iter().find(|(other, _)| other == name).map(|(_, part)| part);
+    if let Some(job) = part("jobs").and_then(|jobs| jobs.as_object()?.values().next()) {
+        let owner = text(&job["env"]["DLOCK_OWNER"]);
+        let steps = job["steps"].as_array().expect("steps").iter().filter(|step| step["run"].is_string());
+        let step =
+            |step: &Value| Step { condition: text(&step["if"]), script: text(&step["run"]), owner: owner.clone() };
+        return steps.map(step).collect();
+    }
+    let owner = part("variables").map(|variables| text(&variables["DLOCK_OWNER"])).unwrap_or_default();
+    let step = |(_, job): &(Value, Value)| {
+        let script = job["script"].as_array()?.iter().map(text).collect::<Vec<_>>().join("\n");
+        Some(Step { condition: text(&job["when"]), script, owner: owner.clone() })
+    };
+    recipe.iter().filter_map(step).collect()
+}
+
+impl Step {
+    /// Returns the shell of this step in the pipeline with this number. Its jobs print their names and that number.
+    fn shell(&self, store: &Store, number: u32) -> Command {
+        let folder = store.path(&format!("pipeline-{number}"));
+        fs::create_dir_all(&folder).expect("a folder");
+        // A child writes the programs: a file that this process has open for writing could not be executed.
+        let install = format!(
+            r#"ln -sf '{DLOCK}' dlock; for job in deploy smoke-test; do
+                printf '#!/bin/sh\necho %s {number}; cat\n' $job >$job; chmod +x $job; done"#
+        );
+        finish(command("sh").args(["-ec", &install]).current_dir(&folder)).is(0, "", "");
+        fs::write(folder.join("step"), format!("{}\n", self.script)).expect("a script");
+        let mut shell = command("bash");
+        shell.args(["-e", "step"]).current_dir(&folder).env("DLOCK_STORE", store.url());
+        shell.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
+        shell.envs(["GITHUB_RUN_NUMBER", "CI_PIPELINE_IID", "BUILD_NUMBER"].map(|name| (name, number.to_string())));
+        if let Some((start, _)) = self.owner.split_once('$') {
+            shell.env("DLOCK_OWNER", format!("{start}{number}"));
+        }
+        shell
+    }
+
+    /// Runs this step to its end. Returns its exit code and its output.
+    fn run(&self, store: &Store, number: u32) -> (Option<i32>, String) {
+        let done = Running::start(&mut self.shell(store, number)).finish();
+        (done.status.code(), done.stdout)
+    }
+}
+
+/// Cancels a step as GitHub does, and checks that the first signal has ended it.
+#[track_caller]
+fn cancel(mut step: Running) -> String {
+    for (signal, time) in CANCEL {
+        step.signal(signal);
+        let sent = Instant::now();
+        wait_for("the end of the step", || step.has_ended() || sent.elapsed() >= time);
+        if step.has_ended() {
+            break;
+        }
+    }
+    let done = step.finish();
+    done.died_of(Signal::SIGINT);
+    done.stdout
+}
+
+fn each_recipe_deploys_only_the_newest_build(store: &Store) {
+    let Some(recipes) = recipes("--sequence") else { return };
+    assert_eq!(recipes.len(), 3);
+    for (recipe, first) in recipes.iter().zip([10_u32, 20, 30]) {
+        let start = |number: u32| Running::start(&mut recipe[0].shell(store, first + number));
+        let mut holder = start(1);
+        holder.await_line(&format!("deploy {}", first + 1));
+        let builds = [3, 2, 4].map(|number| {
+            let mut build = start(number);
+            let pid = build.pid().as_raw();
+            wait_for("the build to wait or end", || build.has_ended() || store.queue("deploy/prod").contains(&pid));
+            build
+        });
+        assert!(holder.finish().status.success());
+        let ends = builds.map(Running::finish).map(|done| (done.status.code(), done.stdout));
+        assert_eq!(
+            ends,
+            [(Some(0), String::new()), (Some(0), String::new()), (Some(0), format!("deploy {}\n", first + 4))]
+        );
+    }
+}
+
+fn a_cancelled_job_does_not_deploy(store: &Store) {
+    let (Some(deployments), Some(tests)) = (recipes("--sequence"), recipes("smoke-test")) else { return };
+    for (recipes, key) in [(&deployments, "deploy/prod"), (&tests, "staging")] {
+        for recipe in recipes {
+            let holder = store.hold(key);
+            let waiter = Running::start(&mut recipe[0].shell(store, 1));
+            store.await_waiting(key, 1);
+            assert_eq!(cancel(waiter), "");
+            store.await_waiting(key, 0);
+            for step in recipe.iter().filter(|step| step.condition.starts_with("always")) {
+                assert_eq!(step.run(store, 1).0, Some(0));
+            }
+            holder.finish().is(0, "", "");
+        }
+    }
+    let mut running = Running::start(&mut deployments[0][0].shell(store, 2));
+    running.await_line("deploy 2");
+    cancel(running);
+    store.run(&["run", "-n", "deploy/prod", "--", "true"]).is(0, "", "");
+}
+
+#[test]
+fn no_other_pipeline_comes_between_the_steps() {
+    let Some(recipes) = recipes("smoke-test") else { return };
+    assert_eq!(recipes.len(), 2);
+    for recipe in recipes {
+        let (store, mut output) = (Store::on(Server::start(REDIS, &[])), String::new());
+        for (index, step) in recipe.iter().enumerate() {
+            let (code, printed) = step.run(&store, 1);
+            assert_eq!(code, Some(0), "{}", step.script);
+            output.extend(printed.split_inclusive('\n').filter(|line| line.contains(' ')));
+            assert_eq!(store.status("staging")["held"], index + 1 < recipe.len(), "{}", step.script);
+        }
+        assert_eq!(output, "deploy 1\nsmoke-test 1\n");
+    }
+}
+
+#[test]
+fn a_pull_request_keeps_its_system_over_many_pushes() {
+    let Some(recipes) = recipes("pull_request") else { return };
+    let store = Store::on(Server::start(REDIS, &[]));
+    let event = |number, comparison: &str| {
+        let steps = recipes[0].iter().filter(|step| step.condition.contains(comparison));
+        let mut ends = steps.map(|step| step.run(&store, number));
+        ends.find(|(code, output)| *code != Some(0) || !output.is_empty()).unwrap_or((Some(0), String::new()))
+    };
+    let (push, close) = (|number| event(number, "!= 'closed'"), |number| event(number, "== 'closed'").0);
+    assert_eq!([push(1), push(1)], [1, 1].map(|_| (Some(0), "deploy 1\n".into())));
+    assert_eq!((push(2).0, close(2), push(2).0), (Some(75), Some(0), Some(75)));
+    assert_eq!((close(1), push(2)), (Some(0), (Some(0), "deploy 2\n".into())));
+}
+
+#[test]
+fn actionlint_accepts_the_workflows() {
+    if !has("actionlint") {
+        return;
+    }
+    let store = Store::new();
+    let workflows: Vec<String> =
+        blocks_in(&page("ci"), "yaml").into_iter().filter(|text| text.contains("runs-on")).collect();
+    assert_eq!(workflows.len(), 3);
+    for workflow in workflows {
+        fs::write(store.path("workflow.yml"), workflow).expect("a file");
+        finish(command("actionlint").arg(store.path("workflow.yml"))).is(0, "", "");
+    }
+}
+
+#[test]
+fn a_standby_outlives_an_outage_of_the_store() {
+    let unit = blocks_in(&page("ci"), "ini").remove(0);
+    let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/dlock ")).expect("a command");
+    let mut store = Store::on(Server::start(REDIS, &[]));
+    // With these settings, a standby without the option of the unit gives up before the daemon is stopped.
+    fs::write(store.path("config.toml"), "ttl = '4s'\nstore_timeout = '500ms'\n").expect("a file");
+    let start = |store: &Store| {
+        let options = line.split(' ').take_while(|word| *word != "--");
+        let args: Vec<&str> = options.chain(["--", "sh", "-c", "echo ready; exec cat"]).collect();
+        Running::start(store.dlock(&args).env("DLOCK_CONFIG", store.path("config.toml")))
+    };
+    let mut active = start(&store);
+    active.await_line("ready");
+    let mut standby = start(&store);
+    store.await_waiting("scheduler", 1);
+    store.server_mut().kill();
+    wait_for("the end of the daemon", || active.has_ended());
+    active.finish().says(76, &["lost 'scheduler'"]);
+    store.server_mut().start_again();
+    standby.await_line("ready");
+    let _restarted = start(&store);
+    store.await_waiting("scheduler", 1);
+}
