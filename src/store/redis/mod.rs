@@ -42,7 +42,7 @@ pub use address::Address;
 use address::Endpoint;
 use arguments::{micros, sign_of_life_ttl};
 use pool::RequestOptions;
-use reply::{AcquireReply, Reply, StoredRecord};
+use reply::{AcquireReply, Reply, ScriptReply, StoredRecord};
 use request::Request;
 use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
