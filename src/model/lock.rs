@@ -249,7 +249,8 @@ impl Record {
             return Released::Left;
         }
         let has_run = event.ending.as_ref().is_some_and(CommandExit::has_started);
-        let cooling = has_run && holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
+        let cooling =
+            has_run && holder.hold_until.is_some_and(|until| now < until.after(self.grace)) && !holder.revoked;
         if keep_event || cooling {
             self.push_event(event);
         }
@@ -354,7 +355,7 @@ impl Record {
     /// `caller` shows that it is alive by its request, so it stays in the queue. It can still take an expired offer if
     /// no other operation has removed it before.
     pub(super) fn prune(&mut self, clock: &dyn Clock, caller: Option<LevelId>) {
-        let now = clock.now();
+        let now = clock.now().before(self.grace);
         let is_alive = |until: Option<Timestamp>, ticket, role| {
             until.map_or_else(|| clock.attends(ticket, role), |until| now < until)
         };

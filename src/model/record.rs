@@ -9,6 +9,8 @@
 //!   but it must not write it before an administrator has run `dlock setup`. That command first says what the new
 //!   layout does to older versions.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::event_log::EventLog;
@@ -105,6 +107,11 @@ pub struct Record {
     /// The number of further waiters, which were not parsed; see [`Record::decode_for`].
     #[serde(skip)]
     pub(super) unread: usize,
+    /// How long leases, pauses, waiters and offers outlast their times, because the store's clock is coarse.
+    ///
+    /// The client that has set such a time may have read the clock too early by this much.
+    #[serde(skip)]
+    pub(crate) grace: Duration,
 }
 
 /// Statistics about a key since its record was created.
@@ -165,6 +172,7 @@ impl Record {
             passed: Fence::default(),
             unknown: Unknown::new(),
             unread: 0,
+            grace: Duration::ZERO,
         }
     }
 
@@ -269,7 +277,7 @@ impl Record {
         let cooling = self.holders.iter().filter(|holder| holder.is_cooling()).filter_map(Holder::ends_at);
         let waiters = self.queue.iter().filter_map(|waiter| waiter.until);
         let offers = self.queue.iter().filter_map(|waiter| waiter.offered_at).map(|since| since.after(super::OFFER));
-        levels.chain(cooling).chain(waiters).chain(offers).min()
+        levels.chain(cooling).chain(waiters).chain(offers).min().map(|end| end.after(self.grace))
     }
 
     /// Returns whether the records differ in more than the expiry times, which change with every renewal.

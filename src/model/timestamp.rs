@@ -28,6 +28,11 @@ impl Timestamp {
         Self(self.0.saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
     }
 
+    /// Returns the time `span` earlier, but not before the epoch.
+    pub(crate) fn before(self, span: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
+    }
+
     /// Converts the timestamp to a clock that is `ahead` microseconds ahead.
     #[must_use]
     pub const fn moved(self, ahead: i64) -> Self {

@@ -19,6 +19,11 @@ pub struct BootInstant(Duration);
 /// The safety margin for clocks that differ in speed: each deadline is earlier by 1/`DRIFT` of the TTL.
 const DRIFT: u32 = 100;
 
+/// Returns the least that another clock has measured while this one has measured `span`.
+pub(crate) fn least_elsewhere(span: Duration) -> Duration {
+    span.saturating_sub(span / DRIFT)
+}
+
 /// The local time after which a lease must no longer be relied on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(BootInstant);
@@ -61,7 +66,7 @@ impl BootInstant {
 
     /// Returns the earliest time at which another clock can have measured `span` since this time.
     pub(crate) fn after_elsewhere(self, span: Duration) -> Self {
-        self.after(span.saturating_sub(span / DRIFT))
+        self.after(least_elsewhere(span))
     }
 
     /// Returns the time `span` earlier.

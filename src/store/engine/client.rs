@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::overflow::OwnEntries;
 use super::snapshot::Snapshot;
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::model::{Key, LevelId, Timestamp};
 use crate::store::lock;
 use crate::store::net::pool::{Pool, PooledConnection};
@@ -105,6 +105,12 @@ impl ServerClock {
     pub(in crate::store) fn estimate(&self) -> Option<(String, Timestamp)> {
         let now = |last: &Reading| last.time.after(BootInstant::now().since(last.received_at));
         lock(&self.last).as_ref().map(|last| (last.source.clone(), now(last)))
+    }
+
+    /// Returns the earliest time that the clock which was read last can show now, although this host's clock may drift.
+    pub(super) fn at_least(&self) -> Option<Timestamp> {
+        let now = |last: &Reading| last.time.after(clock::least_elsewhere(BootInstant::now().since(last.received_at)));
+        lock(&self.last).as_ref().map(now)
     }
 
     /// Returns the estimated time. It is zero until a record was read; without records there are no ages to compute.

@@ -13,6 +13,7 @@
 
 pub(super) mod backoff;
 mod client;
+mod coarse_clock;
 pub(super) mod notify;
 pub(super) mod overflow;
 mod plan;
@@ -28,6 +29,7 @@ mod wait_plan;
 
 pub(super) use self::backoff::{Backoff, Pause};
 pub(super) use self::client::Client;
+pub(super) use self::coarse_clock::CoarseTime;
 pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};
 pub(super) use self::plan::Write;
 pub(super) use self::remote::{Operations, Remote};

@@ -94,7 +94,7 @@ pub(super) fn plan(stored: &Record, now: Timestamp, watch: &WaitFor, patience: D
             let left = record.holders.iter().filter(|hold| leases.contains(&hold.lease));
             let ends: Vec<Option<Timestamp>> = left.map(Holder::ends_at).collect();
             (!ends.is_empty()).then(|| WaitPlan {
-                instant: ends.into_iter().flatten().min(),
+                instant: ends.into_iter().flatten().min().map(|end| end.after(record.grace)),
                 watches: true,
                 signed: None,
                 yields: Yields::Never,

@@ -10,8 +10,8 @@ use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{
-    Client, Entry, Liveness, Overflow, Place, QueueLimits, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait,
-    Waits, Write,
+    Client, CoarseTime, Entry, Overflow, Place, QueueLimits, Read, Remote, Server, Swapped, Transactions, Wait, Waits,
+    Write,
 };
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
@@ -129,12 +129,13 @@ impl Server for MemoryBackend {
     }
 
     fn read(&self, _: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let asked = key.clone();
+        let (asked, sent) = (key.clone(), BootInstant::now());
         let (stored, now) = self.network.request(until, move |tables| {
             (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
         })?;
         let (record, version) = stored.unzip();
-        Ok(Some(Snapshot::new(key, record, Liveness::new(), self.client.clock.note(now), version.unwrap_or(0))))
+        let time = CoarseTime { shown: now, grain: self.resolution(), sent };
+        Ok(Some(self.client.clock.snapshot(key, record, time, version.unwrap_or(0))))
     }
 
     fn swap(&self, _: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {

@@ -96,7 +96,7 @@ impl Process {
 
     /// Relies on a lease and renews it for a while. Returns its last deadline.
     fn hold(&self, request: &AcquireRequest, asked: BootInstant) -> Result<BootInstant, Ended> {
-        let deadline_of = |asked| Deadline::of_lease(asked, TTL.saturating_sub(self.store.clock_grain())).moment();
+        let deadline_of = |asked| Deadline::of_lease(asked, TTL).moment();
         let mut deadline = deadline_of(asked);
         for renewals in (0..=below(3)).rev() {
             if deadline.left().is_zero() {
