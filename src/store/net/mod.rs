@@ -4,10 +4,14 @@ pub(super) mod cancel;
 pub(super) mod credentials;
 pub(super) mod drivers;
 pub(super) mod error;
+#[cfg(feature = "http")]
+pub(super) mod http;
 pub(super) mod location;
 pub(super) mod masking;
 pub(super) mod pem;
 pub(super) mod pool;
+#[cfg(feature = "http")]
+mod proxy;
 pub(super) mod socket;
 pub(super) mod stream;
 pub(super) mod tls;
