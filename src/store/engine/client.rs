@@ -123,6 +123,10 @@ impl ServerClock {
         lock(&self.fixed).unwrap_or(time)
     }
 
+    pub(super) fn is_fixed(&self) -> bool {
+        lock(&self.fixed).is_some()
+    }
+
     /// Sets a fixed time for the lock rules, or returns to the server's clock with `None`.
     pub(in crate::store) fn fix(&self, time: Option<Timestamp>) {
         *lock(&self.fixed) = time;
