@@ -16,6 +16,7 @@ pub(crate) enum Backend {
     Mysql,
     Nats,
     Etcd,
+    Kubernetes,
 }
 
 /// A scheme of a store on a server.
@@ -39,7 +40,7 @@ const fn scheme(
 }
 
 /// All schemes, also those of stores that this build lacks.
-pub(crate) static SCHEMES: [Scheme; 17] = [
+pub(crate) static SCHEMES: [Scheme; 18] = [
     scheme("redis", Backend::Redis, Some("HOST"), &[]),
     scheme("rediss", Backend::Redis, Some("HOST"), &["redis+tls", "redis+ssl"]),
     scheme("redis+unix", Backend::Redis, Some("/SOCKET"), &["redis+socket"]),
@@ -79,6 +80,7 @@ pub(crate) static SCHEMES: [Scheme; 17] = [
     scheme("nats+tls", Backend::Nats, Some("HOST"), &[]),
     scheme("etcd", Backend::Etcd, Some("HOST,HOST"), &[]),
     scheme("etcds", Backend::Etcd, Some("HOST,HOST"), &[]),
+    scheme("kubernetes", Backend::Kubernetes, Some("NAMESPACE"), &["k8s"]),
 ];
 
 /// Parts of words after a `+` that name no driver, but a way to connect. To ignore them could switch off encryption.
@@ -93,6 +95,7 @@ impl Backend {
             Self::Mysql => cfg!(feature = "mysql"),
             Self::Nats => cfg!(feature = "nats"),
             Self::Etcd => cfg!(feature = "etcd"),
+            Self::Kubernetes => cfg!(feature = "kubernetes"),
         }
     }
 }

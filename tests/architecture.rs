@@ -40,7 +40,7 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 36] = [
+const FOLDERS: [&str; 37] = [
     "child",
     "cli",
     "codes",
@@ -63,6 +63,7 @@ const FOLDERS: [&str; 36] = [
     "store/etcd",
     "store/etcd/wire",
     "store/file",
+    "store/kubernetes",
     "store/multi",
     "store/multi/quorum",
     "store/multi/ring",
@@ -80,9 +81,10 @@ const FOLDERS: [&str; 36] = [
 ];
 
 /// The types of each backend, which no other backend may use.
-const BACKENDS: [(&str, &str); 6] = [
+const BACKENDS: [(&str, &str); 7] = [
     ("etcd", "EtcdBackend"),
     ("file", "FileBackend"),
+    ("kubernetes", "KubernetesBackend"),
     ("mysql", "MysqlBackend"),
     ("nats", "NatsBackend"),
     ("postgres", "PostgresBackend"),

@@ -29,6 +29,8 @@ mod guard;
 mod history;
 mod holder;
 mod input;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod lock_rules;
 #[cfg(all(feature = "mysql", feature = "postgres"))]
 mod long_queue;

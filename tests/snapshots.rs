@@ -363,6 +363,7 @@ fn findings_of_the_doctor(store: &Store) {
         Some(("redis+ring", _)) => "ring",
         Some(("redis+quorum", _)) => "quorum",
         Some(("postgres", _)) => "postgres",
+        Some(("kubernetes", _)) => "kubernetes",
         Some(("mysql", _)) => "mysql",
         #[cfg(feature = "nats")]
         Some(("nats", _)) => crate::support::nats::set_up().snapshots(),

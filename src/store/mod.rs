@@ -10,6 +10,8 @@ mod engine;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod file;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 #[cfg(feature = "redis")]
 mod multi;
 #[cfg(feature = "mysql")]
@@ -46,6 +48,8 @@ pub use self::registry::url::{InvalidUrl, StoreUrl};
 #[cfg(feature = "etcd")]
 pub use etcd::{EtcdAddress, EtcdBackend};
 pub use file::FileBackend;
+#[cfg(feature = "kubernetes")]
+pub use kubernetes::{KubernetesAddress, KubernetesBackend};
 #[cfg(feature = "mysql")]
 pub use mysql::{MysqlAddress, MysqlBackend};
 #[cfg(feature = "nats")]

@@ -16,6 +16,8 @@ pub(crate) mod etcd;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 pub(crate) mod fake;
 pub(crate) mod journal;
+#[cfg(feature = "kubernetes")]
+pub(crate) mod kubernetes;
 #[cfg(any(feature = "etcd", feature = "nats"))]
 pub(crate) mod load;
 pub(crate) mod mutex;
@@ -39,7 +41,7 @@ pub(crate) mod schema;
 #[cfg(feature = "remote")]
 mod server_log;
 pub(crate) mod shared;
-#[cfg(feature = "etcd")]
+#[cfg(any(feature = "etcd", feature = "kubernetes"))]
 pub(crate) mod sockets;
 pub(crate) mod stores;
 pub(crate) mod strace;
@@ -89,6 +91,8 @@ pub(crate) struct Store {
     url: String,
     #[cfg(feature = "redis")]
     servers: Option<redis::Servers>,
+    #[cfg(feature = "kubernetes")]
+    kubernetes: Option<kubernetes::Place>,
     #[cfg(feature = "postgres")]
     postgres: Option<postgres::Place>,
     #[cfg(feature = "mysql")]
@@ -125,6 +129,8 @@ impl Store {
             url,
             #[cfg(feature = "redis")]
             servers: None,
+            #[cfg(feature = "kubernetes")]
+            kubernetes: None,
             #[cfg(feature = "postgres")]
             postgres: None,
             #[cfg(feature = "mysql")]
@@ -154,16 +160,24 @@ impl Store {
 
     /// Returns the shortest lease that the store grants. It extends shorter ones to this length.
     pub(crate) fn least_ttl(&self) -> Duration {
-        Duration::from_secs(if self.url.starts_with("etcd") { 2 } else { 0 })
+        Duration::from_secs(if self.url.starts_with("etcd") || self.url.starts_with("kubernetes") { 2 } else { 0 })
     }
 
     /// Returns how late other clients may see a lease end. etcd reports the remaining time in whole seconds.
     pub(crate) fn grain(&self) -> Duration {
+        if self.url.starts_with("kubernetes") {
+            // A step of its clock, and the grace for that.
+            return Duration::from_millis(2250);
+        }
         self.least_ttl() / 2
     }
 
     /// Returns whether the store is still empty.
     pub(crate) fn is_untouched(&self) -> bool {
+        #[cfg(feature = "kubernetes")]
+        if let Some(place) = &self.kubernetes {
+            return place.keys().is_empty();
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.keys().is_empty();
@@ -185,6 +199,10 @@ impl Store {
 
     /// Returns whether the store has data of a key. The key's name must need no encoding.
     pub(crate) fn keeps(&self, key: &str) -> bool {
+        #[cfg(feature = "kubernetes")]
+        if let Some(place) = &self.kubernetes {
+            return place.keys().iter().any(|name| name == key);
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.keys().iter().any(|name| name == key);
@@ -210,6 +228,10 @@ impl Store {
 
     /// Returns all data besides the records that keys leave behind after a release.
     pub(crate) fn leftovers(&self) -> Vec<String> {
+        #[cfg(feature = "kubernetes")]
+        if let Some(place) = &self.kubernetes {
+            return place.leftovers();
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.leftovers();
@@ -244,6 +266,10 @@ impl Store {
 
     /// Returns the name of the store in the output of `dlock status`.
     pub(crate) fn identity(&self) -> String {
+        #[cfg(feature = "kubernetes")]
+        if let Some(place) = &self.kubernetes {
+            return place.identity();
+        }
         #[cfg(feature = "postgres")]
         if self.postgres.is_some() {
             return postgres::Place::identity(&self.url);
@@ -278,6 +304,10 @@ impl Store {
 
     /// Returns the name of a networked store in messages.
     pub(crate) fn words(&self) -> String {
+        #[cfg(feature = "kubernetes")]
+        if let Some(place) = &self.kubernetes {
+            return format!("kubernetes at {}:{}", place.api.host, address::PORT);
+        }
         let (scheme, rest) = self.url.split_once("://").unwrap_or(("", &self.url));
         match scheme {
             "postgres" | "mysql" => {
@@ -297,6 +327,10 @@ impl Store {
     #[cfg_attr(not(feature = "remote"), expect(clippy::unused_self, reason = "with a server feature, self is used"))]
     pub(crate) fn await_listening(&self, holder: &Running) {
         let listens = || {
+            #[cfg(feature = "kubernetes")]
+            if let Some(place) = &self.kubernetes {
+                return place.is_asleep(holder);
+            }
             #[cfg(feature = "postgres")]
             if let Some(place) = &self.postgres {
                 return place.is_asleep(holder);
@@ -402,7 +436,7 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", death.as_str().trim_start_matches("SIG"), program]);
     for (name, _) in std::env::vars_os() {
-        if ["DLOCK_", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+        if ["DLOCK_", "KUBE", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
             command.env_remove(name);
         }
     }

@@ -21,7 +21,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "other servers tell whether a client waits"))]
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "kubernetes")),
+        expect(dead_code, reason = "other servers tell whether a client waits")
+    )]
     pub(super) fn is_idle(&self) -> bool {
         let is_confirmation = self.since_received.saturating_sub(self.since_sent) < 50 && self.since_sent > 200;
         self.since_received <= self.since_sent || is_confirmation

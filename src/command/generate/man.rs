@@ -374,7 +374,7 @@ pub(super) const COMMON: [(&str, &str); 6] = [
 ];
 
 /// The forms of URLs, for the page of dlock itself.
-pub(super) const STORES: [(&str, &str); 11] = [
+pub(super) const STORES: [(&str, &str); 12] = [
     ("file:DIR", "a directory of this machine"),
     (
         "redis://USER:PASSWORD@HOST:PORT/DB?prefix=NAME",
@@ -393,6 +393,7 @@ pub(super) const STORES: [(&str, &str); 11] = [
         "a bucket in NATS JetStream, with ?replicas=3 on three servers of a cluster. nats+tls:// uses TLS",
     ),
     ("etcd://HOST,HOST,HOST", "an etcd cluster. etcds:// uses TLS"),
+    ("kubernetes://NAMESPACE", "Leases in Kubernetes, with the service account of a pod or with a kubeconfig"),
 ];
 
 pub(super) const ENVIRONMENT: [(&str, &str); 14] = [

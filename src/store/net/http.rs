@@ -24,6 +24,7 @@ use super::stream::{self, DeadlineSocket, Stream};
 use super::tls::{self, TlsConfig};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::secret::Secret;
 use crate::store::engine::CoarseTime;
 use crate::store::lock;
 
@@ -42,12 +43,14 @@ pub(in crate::store) struct Security {
     read: Box<dyn Fn() -> Result<ClientConfig, String> + Send + Sync>,
     /// The name that the server's certificate must have, if it is not the host of the URL.
     pub(in crate::store) server_name: Option<String>,
+    /// The URL of a proxy that takes the place of `HTTPS_PROXY`.
+    pub(in crate::store) proxy: Option<Secret>,
 }
 
 impl Security {
     /// Creates settings that the first `https` connection reads with `read`, for example with [`tls::read`].
     pub(in crate::store) fn new(read: impl Fn() -> Result<ClientConfig, String> + Send + Sync + 'static) -> Self {
-        Self { config: TlsConfig::default(), read: Box::new(read), server_name: None }
+        Self { config: TlsConfig::default(), read: Box::new(read), server_name: None, proxy: None }
     }
 }
 
@@ -217,9 +220,9 @@ impl Connector for Dialer {
         let direct = || server.connect(until).map(|socket| DeadlineSocket::over(socket, until));
         let stream = if details.needs_tls() {
             let invalid = |message: String| ureq::Error::Other(message.into());
-            let Security { config, read, server_name } = &*self.security;
+            let Security { config, read, server_name, proxy } = &*self.security;
             let session = config.session(server_name.as_ref().unwrap_or(host), read).map_err(invalid)?;
-            let proxy = Proxy::for_host(host, port).map_err(invalid)?;
+            let proxy = proxy.as_ref().map_or_else(|| Proxy::for_host(host, port), Proxy::named).map_err(invalid)?;
             tls::secured(proxy.map_or_else(direct, |proxy| proxy.tunnel(server, until))?, session)?
         } else {
             Stream::Plain(direct()?)

@@ -11,6 +11,7 @@ use ureq::http::Uri;
 use super::socket::Endpoint;
 use super::stream::DeadlineSocket;
 use crate::clock::BootInstant;
+use crate::secret::Secret;
 
 /// The longest answer of a proxy, in bytes.
 const MAX_ANSWER: usize = 16 * 1024;
@@ -31,6 +32,11 @@ impl Proxy {
         let url = read(["https_proxy", "HTTPS_PROXY"]).filter(|_| !is_listed(&exceptions, host, port));
         // The message leaves out the URL, which may have a password.
         url.map(|url| Self::parse(&url).ok_or_else(|| "HTTPS_PROXY must look like http://HOST:PORT".into())).transpose()
+    }
+
+    /// Returns the proxy that a setting of the store names.
+    pub(super) fn named(url: &Secret) -> Result<Option<Self>, String> {
+        Self::parse(url.expose()).map(Some).ok_or_else(|| "the URL of the proxy must look like http://HOST:PORT".into())
     }
 
     fn parse(url: &str) -> Option<Self> {

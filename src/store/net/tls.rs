@@ -122,7 +122,7 @@ pub(in crate::store) fn config(
 }
 
 /// Joins a client certificate with its key. Its version of X.509 does not matter: only the server verifies it.
-fn certified_key(
+pub(in crate::store) fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<CertifiedKey, rustls::Error> {

@@ -75,6 +75,19 @@ impl Trusted {
         Ok(Self { verifier, certificates, accepts_common_name })
     }
 
+    /// Trusts these authorities.
+    ///
+    /// # Errors
+    /// If one of them cannot be used.
+    #[cfg(feature = "kubernetes")]
+    pub(in crate::store) fn of(certificates: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        certificates.iter().try_for_each(|one| roots.add(one.clone())).map_err(|error| format!("tls: {error}"))?;
+        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
+        let verifier = builder.build().map_err(|error| format!("tls: {error}"))?;
+        Ok(Self { verifier, certificates, accepts_common_name: false })
+    }
+
     /// Returns whether the error is only that a server shows a trusted certificate itself.
     ///
     /// That is the usual way to set up a single server, and OpenSSL accepts it.

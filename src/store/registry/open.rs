@@ -6,6 +6,8 @@ use std::time::Duration;
 
 #[cfg(feature = "etcd")]
 use crate::store::EtcdBackend;
+#[cfg(feature = "kubernetes")]
+use crate::store::KubernetesBackend;
 #[cfg(feature = "mysql")]
 use crate::store::MysqlBackend;
 #[cfg(feature = "nats")]
@@ -42,6 +44,8 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
         StoreUrl::Ring(servers) => Arc::new(ring(servers, timeout)),
         #[cfg(feature = "redis")]
         StoreUrl::Quorum(servers) => Arc::new(quorum(servers, timeout)),
+        #[cfg(feature = "kubernetes")]
+        StoreUrl::Kubernetes(address) => Arc::new(RecordStore::new(KubernetesBackend::new(address, timeout))),
         #[cfg(feature = "postgres")]
         StoreUrl::Postgres(address) => Arc::new(RecordStore::new(PostgresBackend::new(address, may_create, timeout))),
         #[cfg(feature = "mysql")]

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use super::scheme;
 #[cfg(feature = "etcd")]
 use crate::store::EtcdAddress;
+#[cfg(feature = "kubernetes")]
+use crate::store::KubernetesAddress;
 #[cfg(feature = "mysql")]
 use crate::store::MysqlAddress;
 #[cfg(feature = "nats")]
@@ -46,6 +48,9 @@ pub enum StoreUrl {
     /// `etcd://…`: keys in etcd.
     #[cfg(feature = "etcd")]
     Etcd(Box<EtcdAddress>),
+    /// `kubernetes://…`: the Leases of a namespace in Kubernetes.
+    #[cfg(feature = "kubernetes")]
+    Kubernetes(Box<KubernetesAddress>),
 }
 
 /// The error for a text that is not the URL of a store.
@@ -61,6 +66,8 @@ macro_rules! match_url {
             StoreUrl::Redis($address) => $of_address,
             #[cfg(feature = "redis")]
             StoreUrl::Ring($address) | StoreUrl::Quorum($address) => $of_address,
+            #[cfg(feature = "kubernetes")]
+            StoreUrl::Kubernetes($address) => $of_address,
             #[cfg(feature = "postgres")]
             StoreUrl::Postgres($address) => $of_address,
             #[cfg(feature = "mysql")]
@@ -108,6 +115,8 @@ impl StoreUrl {
             Some(Backend::Postgres) => on_server(scheme, Self::Postgres, PostgresAddress::parse(typed, here)),
             #[cfg(feature = "etcd")]
             Some(Backend::Etcd) => on_server(scheme, Self::Etcd, EtcdAddress::parse(text, here)),
+            #[cfg(feature = "kubernetes")]
+            Some(Backend::Kubernetes) => on_server(scheme, Self::Kubernetes, KubernetesAddress::parse(text, here)),
             #[cfg(feature = "mysql")]
             Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
             #[cfg(feature = "nats")]

@@ -1,0 +1,68 @@
+//! Classifies the errors of the API server.
+
+use super::url::Address;
+use crate::store::ErrorKind;
+use crate::store::net::error::{self, ClassifyError};
+use crate::store::net::tls;
+
+pub(super) type RequestError = error::RequestError<ServerError>;
+
+/// An error that is specific to Kubernetes.
+#[derive(Debug)]
+pub(in crate::store) enum ServerError {
+    /// The server has answered a request with this `verb` of RBAC with an unexpected status. `message` has no token.
+    Status { code: u16, verb: &'static str, message: String },
+    /// The plug-in of the kubeconfig still runs, so no request was sent.
+    SlowPlugin,
+    /// The Lease has no room for another waiter.
+    Full,
+}
+
+impl ClassifyError for ServerError {
+    type Address = Address;
+
+    const SERVER: &str = "kubernetes";
+    const PROTOCOL: &str = "the API of Kubernetes";
+    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
+
+    fn of_tls(error: &rustls::Error) -> (ErrorKind, String) {
+        tls::words(error, "certificate-authority", "client-certificate")
+    }
+
+    fn without_password(_: &Address, message: &str) -> String {
+        message.into()
+    }
+
+    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
+        self
+    }
+
+    fn is_definite(&self) -> bool {
+        !matches!(self, Self::Status { code: 408 | 499.., .. })
+    }
+
+    fn meaning(self, address: &Address) -> (ErrorKind, String) {
+        let (code, verb, message) = match self {
+            Self::Status { code, verb, message } => (code, verb, message),
+            Self::SlowPlugin => return (ErrorKind::Unreachable, "the plug-in of the kubeconfig is too slow".into()),
+            Self::Full => return (ErrorKind::Crowded, "the Lease of the key has no room for another waiter".into()),
+        };
+        let namespace = &address.namespace;
+        let cause = if message.is_empty() { format!("status {code}") } else { format!("status {code}: {message}") };
+        match code {
+            401 | 407 => (ErrorKind::Refused, format!("it does not accept the credentials ({cause})")),
+            403 => {
+                let refusal = format!("dlock may not {verb} leases in the namespace '{namespace}'");
+                (
+                    ErrorKind::Refused,
+                    format!("{refusal} ({message}); 'dlock setup --print' shows the Role that it needs"),
+                )
+            }
+            404 if verb == "create" => {
+                (ErrorKind::Unfit, format!("it has no namespace '{namespace}'; create it, or name another one"))
+            }
+            408 | 409 | 410 | 429 | 499.. => (ErrorKind::Unreachable, format!("it cannot {verb} leases now ({cause})")),
+            _ => (ErrorKind::Unfit, format!("it refuses to {verb} leases ({cause})")),
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The Lease of a key. An annotation has the record, and the `spec` shows the holders to `kubectl`.
+
+use serde_json::{Value, json};
+
+use super::error::RequestError;
+use super::url::Address;
+use crate::model::{Holder, Key, Record, Timestamp};
+use crate::store::api::error::no_record;
+use crate::store::net::into_text;
+
+/// The label whose value is the prefix of the store.
+pub(super) const PREFIX_LABEL: &str = "dlock/prefix";
+const KEY_ANNOTATION: &str = "dlock/key";
+const RECORD_ANNOTATION: &str = "dlock/record";
+
+/// A Lease as the server has sent it. The default value stands for a missing one.
+#[derive(Clone, Default)]
+pub(in crate::store) struct Lease(pub(super) Value);
+
+impl Lease {
+    pub(super) fn name(&self) -> Option<&str> {
+        self.0["metadata"]["name"].as_str()
+    }
+
+    pub(super) fn version(&self) -> Option<&str> {
+        self.0["metadata"]["resourceVersion"].as_str()
+    }
+
+    /// Returns the key, or `None` if this is not the Lease that the store uses for it.
+    pub(super) fn key(&self, address: &Address) -> Option<Key> {
+        let key = Key::parse(self.0["metadata"]["annotations"][KEY_ANNOTATION].as_str()?).ok()?;
+        (self.name()? == address.lease_name(&key)).then_some(key)
+    }
+
+    /// Returns the record, or `None` if the Lease is missing. The Lease of another program is an error.
+    pub(super) fn record(&self, key: &Key) -> Result<Option<Record>, RequestError> {
+        let Some(name) = self.name() else { return Ok(None) };
+        let text = self.0["metadata"]["annotations"][RECORD_ANNOTATION].as_str().unwrap_or_default();
+        let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in the Lease '{name}'"), &why));
+        Record::decode(key, text.as_bytes()).map(Some).map_err(invalid)
+    }
+
+    /// Returns the Lease with the record `after` in place of `before`.
+    ///
+    /// It keeps its `resourceVersion` and its `uid`. Without the `uid`, an update would create a deleted Lease again.
+    pub(super) fn with_record(&self, address: &Address, before: &Record, after: &Record, now: Timestamp) -> Value {
+        let mut metadata = self.0["metadata"].clone();
+        metadata["name"] = address.lease_name(&after.key).into();
+        metadata["labels"][PREFIX_LABEL] = address.prefix.as_str().into();
+        metadata["annotations"][KEY_ANNOTATION] = after.key.as_str().into();
+        metadata["annotations"][RECORD_ANNOTATION] = into_text(after.encode()).into();
+        // This stops the server from tracking who has set each field, which costs time in each update.
+        metadata["managedFields"] = json!([{}]);
+        let is_same = self.name().is_some() && before.holders == after.holders;
+        let spec = if is_same { self.0["spec"].clone() } else { spec(after, now) };
+        json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec })
+    }
+}
+
+/// Returns the `spec` for holders that have changed or renewed their leases `now`. dlock never reads it.
+fn spec(record: &Record, now: Timestamp) -> Value {
+    let Some(first) = record.holders.first() else { return json!({}) };
+    let state = if first.pause.is_some() { "paused by " } else { "" };
+    let others =
+        if record.holders.len() > 1 { format!(" and {} more", record.holders.len() - 1) } else { String::new() };
+    let left = record.holders.iter().filter_map(Holder::ends_at).max().unwrap_or(now).since(now);
+    let time = |time: Timestamp| {
+        Some(format!("{:.6}", jiff::Timestamp::from_microsecond(time.micros().try_into().ok()?).ok()?))
+    };
+    json!({
+        "holderIdentity": format!("{state}{}{others}", first.info),
+        "acquireTime": time(first.granted_at),
+        "renewTime": time(now),
+        "leaseDurationSeconds": i32::try_from(left.as_millis().div_ceil(1000).max(1)).unwrap_or(i32::MAX),
+    })
+}

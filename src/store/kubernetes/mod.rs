@@ -1,0 +1,224 @@
+//! Backend for the Lease objects of Kubernetes.
+//!
+//! Each key has one Lease, which dlock replaces only if its `resourceVersion` is unchanged. The server lets no Lease expire.
+//! Clients judge that by the `Date` of its answers, which has whole seconds.
+
+mod api;
+mod auth;
+mod doctor;
+mod error;
+mod kubeconfig;
+mod lease;
+mod plugin;
+mod url;
+mod wait;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::api::{Api, Connection, encoded};
+use self::error::{RequestError, ServerError};
+use self::lease::Lease;
+pub use self::url::Address as KubernetesAddress;
+use super::engine::{Backoff, Client, CoarseTime, Overflow, Read, Remote, Server, Swapped, Transactions, Write};
+use super::net::http::DATE_GRAIN;
+use super::net::socket::Endpoint;
+use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use crate::clock::BootInstant;
+use crate::message_code::log_warn;
+use crate::model::{Key, Timestamp};
+
+/// The size of a record, in bytes, beyond which no waiter joins it. Annotations have 256 KiB, and holders need some room.
+const MAX_RECORD: usize = 224 << 10;
+
+/// The number of keys from which on one list is faster than a request for each.
+const MIN_LISTED: usize = 8;
+
+/// A store in the Leases of a Kubernetes namespace.
+pub struct KubernetesBackend {
+    client: Client<Connection, Lease>,
+    api: Arc<Api>,
+}
+
+impl KubernetesBackend {
+    /// Returns the store at `address`. It connects with the first operation.
+    ///
+    /// An operation without a time limit of its own may take up to `timeout`.
+    #[must_use]
+    pub fn new(address: &KubernetesAddress, timeout: Duration) -> Self {
+        let client = Client::new(address.identity(), address.to_string(), false, timeout);
+        Self { client, api: Arc::new(Api::new(address)) }
+    }
+
+    /// Sets a fixed time for all later operations, or returns to the server's clock with `None`.
+    ///
+    /// Only tests of the lock rules need it.
+    pub fn set_clock(&self, now: Option<Timestamp>) {
+        self.client.clock.fix(now);
+    }
+
+    /// Reads the Lease with this name, and the server's time.
+    fn get(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        until: BootInstant,
+    ) -> Result<(Lease, CoarseTime), RequestError> {
+        let answer = self.api.send(connection, "get", &self.api.leases(&format!("/{name}")), &[], until)?;
+        if answer.is_missing_lease() {
+            return Ok((Lease::default(), answer.time()?));
+        }
+        let answer = answer.of_kind("Lease")?;
+        let time = answer.time()?;
+        let lease = Lease(answer.body);
+        // An update without a version would have no condition.
+        if lease.name() == Some(name) && lease.version().is_some() {
+            Ok((lease, time))
+        } else {
+            Err(RequestError::Protocol)
+        }
+    }
+
+    /// Reads all Leases of the store as they were at one moment, and the server's time then.
+    fn list(&self, connection: &mut Connection) -> Result<(BTreeMap<Key, Lease>, CoarseTime), RequestError> {
+        let (mut leases, mut first_time, mut next) = (BTreeMap::new(), None, String::new());
+        loop {
+            let path = format!("{}&limit=200&continue={next}", self.api.selection(None));
+            let mut page = self.api.send(connection, "list", &path, &[], self.until())?.of_kind("LeaseList")?;
+            let time = *first_time.get_or_insert(page.time()?);
+            for lease in page.body["items"].as_array_mut().into_iter().flatten().map(|item| Lease(item.take())) {
+                if let Some(key) = lease.key(&self.api.address) {
+                    leases.insert(key, lease);
+                } else {
+                    log_warn!(ForeignEntry, "the Lease '{}' belongs to no valid key", lease.name().unwrap_or_default());
+                }
+            }
+            next = encoded(page.body["metadata"]["continue"].as_str().unwrap_or_default());
+            if next.is_empty() {
+                return Ok((leases, time));
+            }
+        }
+    }
+
+    fn snapshot(&self, key: &Key, lease: Lease, time: CoarseTime) -> Read<Self> {
+        Ok(Some(self.client.clock.snapshot(key, lease.record(key)?, time, lease)))
+    }
+}
+
+impl Remote for KubernetesBackend {
+    type Reported = ServerError;
+    type Connection = Connection;
+    type Version = Lease;
+
+    /// A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
+    const LEAST_TTL: Duration = Duration::from_secs(2);
+
+    fn client(&self) -> &Client<Connection, Lease> {
+        &self.client
+    }
+
+    fn error(&self, failure: RequestError) -> StoreError {
+        failure.into_store_error(&self.api.address)
+    }
+
+    /// Does nothing: the URL has no credentials, and those of the kubeconfig are read again after each refusal.
+    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+        false
+    }
+
+    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+        let listed = self.with_connection(self.until(), |connection| self.list(connection));
+        Ok(listed.map_err(RequestError::unchanged)?.0.into_keys().collect())
+    }
+
+    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+        let until = self.until();
+        let read = self.with_connection(until, |connection| self.get(connection, &self.api.address.prefix, until));
+        Ok(self.client.clock.note_coarse(read.map_err(RequestError::unchanged)?.1))
+    }
+
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.with_connection(self.until(), |connection| self.examine_server(connection))
+    }
+
+    fn resolution(&self) -> Duration {
+        DATE_GRAIN
+    }
+
+    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+        self.with_connection(until, |connection| self.check_rights(connection)).map(|()| SetupOutcome::NotNeeded)
+    }
+
+    fn setup_script(&self) -> Option<String> {
+        Some(doctor::role(&self.api.address.namespace))
+    }
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        Ok(Box::new(watch::Listener::new(self, key)?))
+    }
+}
+
+impl Server for KubernetesBackend {
+    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
+        self.api.connect(until)
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.http.endpoint
+    }
+
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
+        self.snapshot(key, lease, time)
+    }
+
+    fn read_many(
+        &self,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        if keys.len() < MIN_LISTED {
+            return Ok(keys.iter().map(|key| self.read(connection, key, until)).collect());
+        }
+        let (leases, time) = self.list(connection)?;
+        Ok(keys.iter().map(|key| self.snapshot(key, leases.get(key).cloned().unwrap_or_default(), time)).collect())
+    }
+
+    fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {
+        let (before, after) = (write.before, &write.after);
+        if after.queue.len() > before.current.queue.len() && after.encode().len() > MAX_RECORD {
+            return Err(RequestError::Server(ServerError::Full));
+        }
+        let body = before.version.with_record(&self.api.address, &before.current, after, before.now).to_string();
+        let (verb, rest) =
+            before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
+        let answer = self.api.send(connection, verb, &self.api.leases(&rest), body.as_bytes(), write.call.until)?;
+        // The server takes the update of a deleted Lease for a creation, and may refuse that for a missing namespace.
+        if answer.code == 409 || answer.code == 404 && verb == "update" {
+            return Ok(Swapped::Lost);
+        }
+        let lease = Lease(answer.of_kind("Lease")?.body);
+        Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
+    }
+}
+
+impl Transactions for KubernetesBackend {
+    /// Returns a backoff that suits requests of several milliseconds.
+    fn backoff(&self, _: &Lease) -> Backoff {
+        Backoff { first: Duration::from_millis(20), ..Backoff::SWAP }
+    }
+}
+
+impl Overflow for KubernetesBackend {
+    type Queued = ();
+}
+
+impl fmt::Debug for KubernetesBackend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KubernetesBackend").field("address", &self.api.address).finish_non_exhaustive()
+    }
+}
