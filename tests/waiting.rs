@@ -319,7 +319,7 @@ fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     let start = Instant::now();
     holder.finish().is(0, "", "");
     journal.await_entry("w2");
-    assert!((OFFER..OFFER * 3).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!((OFFER..OFFER * 3 + store.grain()).contains(&start.elapsed()), "{:?}", start.elapsed());
     assert_eq!(store.queue("k"), [third.pid().as_raw()]);
     // The thawed waiter finds that it has lost its place, and queues at the end.
     frozen.signal(Signal::SIGCONT);

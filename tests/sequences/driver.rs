@@ -57,7 +57,7 @@ impl<'a> Driver<'a> {
         let (directory, group) = (store.path(&format!("locks{number}")), number / SEQUENCES_PER_PREFIX);
         let url = match store.url() {
             url if url.starts_with("file:") => format!("file:{}", directory.display()),
-            url if url.contains("prefix=") => url.replace("prefix=", &format!("prefix=s{group}_")),
+            url if url.contains("prefix=") => url.replace("prefix=", &format!("prefix=s{group}p")),
             url => format!("{url}?prefix=s{group}"),
         };
         let (runs, scripts, transcript) = Default::default();

@@ -436,7 +436,10 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", death.as_str().trim_start_matches("SIG"), program]);
     for (name, _) in std::env::vars_os() {
-        if ["DLOCK_", "KUBE", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+        if ["DLOCK_", "HTTPS_PROXY", "KUBE", "LANG", "LC_", "https_proxy"]
+            .iter()
+            .any(|start| name.to_string_lossy().starts_with(start))
+        {
             command.env_remove(name);
         }
     }

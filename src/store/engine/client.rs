@@ -123,7 +123,8 @@ impl ServerClock {
         lock(&self.fixed).unwrap_or(time)
     }
 
-    pub(super) fn is_fixed(&self) -> bool {
+    /// Returns whether a test has set the time for the lock rules.
+    pub(in crate::store) fn is_fixed(&self) -> bool {
         lock(&self.fixed).is_some()
     }
 

@@ -20,7 +20,7 @@ use crate::store::net::pool::PooledConnection;
 /// A client for the Leases of one namespace.
 pub(super) struct Api {
     pub(super) address: Address,
-    login: Login,
+    pub(super) login: Login,
 }
 
 /// A connection with the credentials of its TLS session.

@@ -63,6 +63,11 @@ impl Login {
         }
     }
 
+    /// Kills a plug-in that still runs. It would keep the standard error of dlock open.
+    pub(super) fn stop_plugin(&self) {
+        lock(&self.0).running = None;
+    }
+
     /// Forgets credentials that the server has refused, and reads the kubeconfig again.
     pub(super) fn discard(&self, refused: &Arc<Credentials>) {
         let mut state = lock(&self.0);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::error::RequestError;
 use super::url::Address;
-use crate::model::{Holder, Key, Record, Timestamp};
+use crate::model::{Holder, Key, LevelId, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::net::into_text;
 
@@ -12,6 +12,14 @@ use crate::store::net::into_text;
 pub(super) const PREFIX_LABEL: &str = "dlock/prefix";
 const KEY_ANNOTATION: &str = "dlock/key";
 const RECORD_ANNOTATION: &str = "dlock/record";
+
+/// The start of the labels of the waiters that a change may concern. Each waiter watches only Leases with its own label.
+///
+/// Each event has the whole queue. If all waiters got all events, the traffic would grow with the cube of their number.
+const WAITER_LABEL: &str = "waiter.dlock/";
+
+/// The number of waiters at the head of a queue that have a label, and take over from those before them that are dead.
+pub(super) const HEAD: usize = 4;
 
 /// A Lease as the server has sent it. The default value stands for a missing one.
 #[derive(Clone, Default)]
@@ -46,6 +54,14 @@ impl Lease {
     pub(super) fn with_record(&self, address: &Address, before: &Record, after: &Record, now: Timestamp) -> Value {
         let mut metadata = self.0["metadata"].clone();
         metadata["name"] = address.lease_name(&after.key).into();
+        if let Some(labels) = metadata["labels"].as_object_mut() {
+            labels.retain(|name, _| !name.starts_with(WAITER_LABEL));
+        }
+        let concerned =
+            after.queue.iter().enumerate().filter(|(place, waiter)| *place < HEAD || waiter.offered_at.is_some());
+        for waiter in concerned.map(|(_, waiter)| waiter.lease).chain(after.dismissed_since(before)) {
+            metadata["labels"][waiter_label(waiter)] = "".into();
+        }
         metadata["labels"][PREFIX_LABEL] = address.prefix.as_str().into();
         metadata["annotations"][KEY_ANNOTATION] = after.key.as_str().into();
         metadata["annotations"][RECORD_ANNOTATION] = into_text(after.encode()).into();
@@ -55,6 +71,10 @@ impl Lease {
         let spec = if is_same { self.0["spec"].clone() } else { spec(after, now) };
         json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec })
     }
+}
+
+pub(super) fn waiter_label(waiter: LevelId) -> String {
+    format!("{WAITER_LABEL}{}", waiter.short())
 }
 
 /// Returns the `spec` for holders that have changed or renewed their leases `now`. dlock never reads it.

@@ -23,13 +23,15 @@ use self::api::{Api, Connection, encoded};
 use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
-use super::engine::{Backoff, Client, CoarseTime, Overflow, Read, Remote, Server, Swapped, Transactions, Write};
+use super::engine::{
+    Backoff, Client, CoarseTime, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Write,
+};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
 use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
-use crate::model::{Key, Timestamp};
+use crate::model::{Key, Record, Timestamp};
 
 /// The size of a record, in bytes, beyond which no waiter joins it. Annotations have 256 KiB, and holders need some room.
 const MAX_RECORD: usize = 224 << 10;
@@ -103,6 +105,26 @@ impl KubernetesBackend {
         }
     }
 
+    /// Writes a record on the condition that its Lease is as in `before`, or still missing.
+    fn replace(
+        &self,
+        connection: &mut Connection,
+        before: &Snapshot<Lease>,
+        after: &Record,
+        until: BootInstant,
+    ) -> Result<Swapped<Lease>, RequestError> {
+        let body = before.version.with_record(&self.api.address, &before.current, after, before.now).to_string();
+        let (verb, rest) =
+            before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
+        let answer = self.api.send(connection, verb, &self.api.leases(&rest), body.as_bytes(), until)?;
+        // The server takes the update of a deleted Lease for a creation, and may refuse that for a missing namespace.
+        if answer.code == 409 || answer.code == 404 && verb == "update" {
+            return Ok(Swapped::Lost);
+        }
+        let lease = Lease(answer.of_kind("Lease")?.body);
+        Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
+    }
+
     fn snapshot(&self, key: &Key, lease: Lease, time: CoarseTime) -> Read<Self> {
         Ok(Some(self.client.clock.snapshot(key, lease.record(key)?, time, lease)))
     }
@@ -131,7 +153,9 @@ impl Remote for KubernetesBackend {
 
     fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         let listed = self.with_connection(self.until(), |connection| self.list(connection));
-        Ok(listed.map_err(RequestError::unchanged)?.0.into_keys().collect())
+        let (leases, time) = listed.map_err(RequestError::unchanged)?;
+        self.client.clock.note_coarse(time);
+        Ok(leases.into_keys().collect())
     }
 
     fn read_clock(&self) -> Result<Timestamp, RequestError> {
@@ -154,6 +178,10 @@ impl Remote for KubernetesBackend {
 
     fn setup_script(&self) -> Option<String> {
         Some(doctor::role(&self.api.address.namespace))
+    }
+
+    fn disconnect(&self) {
+        self.api.login.stop_plugin();
     }
 
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
@@ -193,16 +221,7 @@ impl Server for KubernetesBackend {
         if after.queue.len() > before.current.queue.len() && after.encode().len() > MAX_RECORD {
             return Err(RequestError::Server(ServerError::Full));
         }
-        let body = before.version.with_record(&self.api.address, &before.current, after, before.now).to_string();
-        let (verb, rest) =
-            before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
-        let answer = self.api.send(connection, verb, &self.api.leases(&rest), body.as_bytes(), write.call.until)?;
-        // The server takes the update of a deleted Lease for a creation, and may refuse that for a missing namespace.
-        if answer.code == 409 || answer.code == 404 && verb == "update" {
-            return Ok(Swapped::Lost);
-        }
-        let lease = Lease(answer.of_kind("Lease")?.body);
-        Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
+        self.replace(connection, before, after, write.call.until)
     }
 }
 

@@ -1,15 +1,15 @@
 //! Waits for a key with a watch of its Lease.
 
 use super::KubernetesBackend;
-use super::api::Connection;
+use super::api::{Connection, encoded};
 use super::error::RequestError;
-use super::lease::Lease;
+use super::lease::{HEAD, Lease, waiter_label};
 use super::watch::{Event, next_event};
 use crate::clock::{self, BootInstant};
-use crate::model::{LevelState, OFFERS, Record};
+use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::store::WaitFor;
 use crate::store::engine::{
-    Liveness, POLL, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Wait, Waits, Woken,
+    Liveness, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Swapped, Wait, Waits, Woken,
 };
 use crate::store::net::http::Lines;
 
@@ -17,17 +17,41 @@ use crate::store::net::http::Lines;
 #[derive(Default)]
 pub(in crate::store) struct Waiting {
     events: Option<Lines>,
-    /// The Lease in the last event, which takes the place of the next read. It only decides when to wake.
+    /// The Lease in the last event, which takes the place of the next read. Its time is only an estimate.
     announced: Option<Snapshot<Lease>>,
     /// Whether the server has ended a watch, perhaps because it has forgotten the version of the Lease.
     was_ended: bool,
+    is_at_head: bool,
 }
 
 impl Waits for KubernetesBackend {
     type Waiting = Waiting;
 
     fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Waiting) -> Read<Self> {
-        state.announced.take().map_or_else(|| self.read(connection, wait.key, deadline(wait)), |last| Ok(Some(last)))
+        let last = state.announced.take();
+        let snapshot = if last.is_some() { last } else { self.read(connection, wait.key, deadline(wait))? };
+        if let (WaitFor::Turn(me), Some(snapshot)) = (wait.watch, &snapshot) {
+            state.is_at_head = matches!(snapshot.current.standing(*me), LevelState::Waiting(..HEAD));
+        }
+        Ok(snapshot)
+    }
+
+    fn must_watch(&self, _: &Record, state: &mut Waiting) -> bool {
+        state.is_at_head
+    }
+
+    /// Writes the new expiry without leaving the wait, which would cost two reads and a new watch.
+    fn renew_liveness(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Lease>,
+        me: LevelId,
+        expiry: Timestamp,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let mut after = snapshot.current.clone();
+        after.queue.iter_mut().filter(|waiter| waiter.lease == me).for_each(|waiter| waiter.until = Some(expiry));
+        Ok(matches!(self.replace(connection, snapshot, &after, until)?, Swapped::Written(_)))
     }
 
     fn sleep(
@@ -41,17 +65,13 @@ impl Waits for KubernetesBackend {
             clock::sleep(wake.left().min(span));
             Ok(if wait.is_over() { Woken::Act } else { Woken::Read })
         };
-        // Each event has the whole queue. If all waiters of a long one watched, the traffic would grow with its cube.
-        if let WaitFor::Turn(me) = wait.watch
-            && matches!(snapshot.current.standing(*me), LevelState::Waiting(place) if place >= OFFERS)
-        {
-            state.events = None;
-            return pause(POLL);
-        }
         let events = if let Some(events) = &mut state.events {
             events
         } else {
-            let selection = self.api.selection(snapshot.version.name());
+            let mut selection = self.api.selection(snapshot.version.name());
+            if let WaitFor::Turn(me) = wait.watch {
+                selection = format!("{selection}&labelSelector={}", encoded(&waiter_label(*me)));
+            }
             let version = snapshot.version.version().filter(|_| !state.was_ended);
             state.events.insert(self.api.watch(connection, &selection, version, deadline(wait))?)
         };
@@ -78,9 +98,11 @@ impl KubernetesBackend {
     /// Creates a Lease again that a user has deleted under its holders, and asks them to release the key.
     ///
     /// Otherwise the next client would get the key while their commands still run. A second deletion is final.
+    ///
+    /// A Lease that loses the label of a waiter looks deleted to that waiter. The server then refuses to create it.
     fn restore(&self, connection: &mut Connection, deleted: Snapshot<Lease>, until: BootInstant) {
         let before = deleted.current.seen(&deleted.now);
-        let mut after: Record = before.clone();
+        let mut after = before.clone();
         for holder in after.holders.iter_mut().filter(|holder| holder.pause.is_none() && !holder.is_cooling()) {
             holder.revoked = true;
         }

@@ -64,7 +64,7 @@ impl Server {
     /// Starts a server, and waits until the user `dlock` has its rights.
     pub(crate) fn start() -> Self {
         let (dir, host) = (tempfile::tempdir().expect("a directory for the server"), new_host());
-        certify(dir.path(), &format!("IP:{host}"));
+        certify_for_all_times(dir.path(), &host);
         openssl(dir.path(), "ecparam -name prime256v1 -genkey -noout -out accounts.key");
         let tokens = format!("{ADMIN_TOKEN},admin,1,system:masters\n{TOKEN},dlock,2\n{GUEST_TOKEN},guest,3\n");
         fs::write(dir.path().join("tokens.csv"), tokens).expect("a file");
@@ -119,11 +119,30 @@ impl Drop for Server {
     }
 }
 
-/// Starts the API server. It makes a certificate that is valid since an hour ago, which suits clients with wrong clocks.
+/// Creates the certificates of [`certify`], and `apiserver.crt`. That one signs itself, and suits clients with wrong clocks.
+fn certify_for_all_times(dir: &Path, host: &str) {
+    certify(dir, &format!("IP:{host}"));
+    let settings = format!(
+        "[ca]\ndefault_ca=d\n[d]\ndatabase=index\nserial=serial\nnew_certs_dir=.\ndefault_md=sha256\npolicy=p\n\
+         x509_extensions=x\n[p]\ncommonName=supplied\n[x]\nsubjectAltName=IP:{host},DNS:kubernetes.default.svc\n"
+    );
+    for (name, text) in [("settings", &*settings), ("index", ""), ("serial", "01\n")] {
+        fs::write(dir.join(name), text).expect("a file");
+    }
+    let dates = "-startdate 20000101000000Z -enddate 20991231000000Z";
+    openssl(
+        dir,
+        &format!(
+            "ca -batch -notext -config settings -selfsign -keyfile server.key -in server.csr -out apiserver.crt {dates}"
+        ),
+    );
+}
+
 fn spawn_api_server(dir: &Path, host: &str) -> Child {
     let settings = format!(
         "--etcd-servers=http://{host}:{} --bind-address={host} --advertise-address={host} --secure-port={PORT} \
-         --endpoint-reconciler-type=none --cert-dir=. --token-auth-file=tokens.csv --client-ca-file=ca.pem \
+         --endpoint-reconciler-type=none --tls-cert-file=apiserver.crt --tls-private-key-file=server.key \
+         --token-auth-file=tokens.csv --client-ca-file=ca.pem \
          --authorization-mode=RBAC --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key \
          --service-account-issuer=https://{host}:{PORT} --service-cluster-ip-range=127.1.0.0/24",
         PORT + 1

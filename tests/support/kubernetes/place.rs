@@ -61,7 +61,7 @@ impl Place {
         });
         let (path, new) = (self.dir.join(name), self.dir.join("new"));
         fs::write(&new, config.to_string()).and_then(|()| fs::rename(new, &path)).expect("a file");
-        format!("kubernetes://{}?kubeconfig={}", self.namespace, path.display())
+        format!("kubernetes://{}?prefix=dlock&context=c&kubeconfig={}", self.namespace, path.display())
     }
 
     /// Returns a command that runs `kubectl` as the administrator.

@@ -1,0 +1,96 @@
+//! The Leases of keys, and what happens when users change them.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{await_renewal, hold_at};
+use crate::support::journal::Journal;
+use crate::support::kubernetes::on_a_share;
+use crate::support::{Running, finish, host_name, wait_for};
+
+#[test]
+fn kubectl_shows_the_holder_and_its_last_renewal() {
+    on_a_share(|store| {
+        let holder = hold_at(store, store.url());
+        let listed = finish(&mut store.kubernetes().kubectl(&["get", "leases"])).stdout;
+        assert!(listed.contains(&format!("dlock.k   {} pid {} (", host_name(), holder.pid())), "{listed}");
+        await_renewal(store);
+        assert_eq!(store.kubernetes().leases()[0]["spec"]["leaseDurationSeconds"], 6);
+        holder.finish().is(0, "", "");
+        assert_eq!(store.kubernetes().leases()[0]["spec"], json!({}));
+    });
+}
+
+#[test]
+fn keys_that_differ_in_case_or_punctuation_are_different_locks() {
+    on_a_share(|store| {
+        let long = ["a".repeat(200), "A".repeat(200), "A".repeat(199) + "a"];
+        let keys =
+            ["a-b", "A-b", "a/b", "a.b", "a_b", "a b", "a--b", "a-b-", "ä", "ö", "..", &long[0], &long[1], &long[2]];
+        for key in keys {
+            assert!(store.run(&["acquire", "-n", "--ttl", "1h", key]).status.success(), "{key}");
+        }
+        let other = store.url().replace("prefix=dlock", "prefix=other");
+        store.run(&["run", "-S", &other, "-n", "a-b", "--", "true"]).is(0, "", "");
+        let status: Value = serde_json::from_str(&store.run(&["status", "--json"]).stdout).expect("JSON");
+        let listed = status["keys"].as_array().expect("a list").iter().filter_map(|key| key["key"].as_str());
+        assert_eq!(listed.collect::<BTreeSet<_>>(), keys.into());
+    });
+}
+
+#[test]
+fn the_lease_of_another_program_is_left_alone() {
+    on_a_share(|store| {
+        let place = store.kubernetes();
+        let lease = json!({ "metadata": { "name": "dlock.k" }, "spec": { "holderIdentity": "other" } });
+        let before = place.api.must("POST", &place.path(), &lease);
+        store.run(&["run", "k", "--", "true"]).says(78, &["in the Lease 'dlock.k' is not a valid dlock record"]);
+        assert_eq!(place.leases()[0]["metadata"], before["metadata"]);
+    });
+}
+
+#[test]
+fn a_deleted_lease_stops_its_holder_before_the_next_one_starts() {
+    on_a_share(|store| {
+        let (place, journal) = (store.kubernetes(), Journal::new(store));
+        let script = journal.visit("first", "trap 'echo stopping' TERM; echo ready; until read -r line; do :; done");
+        let mut holder = store.holding("k", &["--ttl", "10m", "-k", "60"], &script);
+        let waiter = store.waiting("k", &[], &journal.visit("second", ":"));
+        store.await_listening(&holder);
+        store.await_listening(&waiter);
+        place.clear();
+        holder.await_line("stopping");
+        wait_for("the Lease to be back", || store.keeps("k"));
+        store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k'"]);
+        holder.write_line("end");
+        holder.finish().says(76, &["'k'"]);
+        waiter.finish().is(0, "", "");
+        assert_eq!((journal.entered().len(), journal.most_at_once()), (2, 1));
+        assert!(journal.fences().is_sorted_by(|earlier, later| earlier < later));
+    });
+}
+
+#[test]
+fn a_late_write_does_not_bring_a_deleted_lease_back() {
+    use dlock::model::{Key, Record};
+    use dlock::store::{KubernetesAddress, KubernetesBackend, RecordBackend as _};
+
+    use crate::lock_rules::differential::{WITHIN, one_of_the_past};
+    on_a_share(|store| {
+        let holder: Running = store.holding("k", &["--ttl", "10m", "-s"], "echo ready; cat");
+        holder.freeze();
+        let address = KubernetesAddress::parse(store.url(), "/".as_ref()).expect("a URL");
+        let mut holders = Vec::new();
+        let change = |record: &mut Record, clock: &dyn dlock::model::Clock| {
+            holders.push(record.holders.len());
+            store.kubernetes().clear();
+            record.last_ticket += 1;
+            record.acquire(clock, &one_of_the_past(1));
+        };
+        KubernetesBackend::new(&address, WITHIN)
+            .transact(&Key::parse("k").expect("a key"), None, None, change)
+            .expect("it answers");
+        assert_eq!(holders, [1, 0], "the change is applied again, to an empty record");
+    });
+}
