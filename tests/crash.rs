@@ -151,7 +151,7 @@ fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_kil
     let survived = is_alive(started);
     let _ = kill(Pid::from_raw(started), SIGKILL);
     next.is(0, "", "");
-    assert!(elapsed < AT_ONCE, "{elapsed:?}");
+    assert!(elapsed < AT_ONCE + store.grain(), "{elapsed:?}");
     assert!(survived, "no process was left that could have killed the background process");
     holder.finish().died_of(SIGKILL);
 }

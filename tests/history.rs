@@ -118,7 +118,8 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     assert_eq!(endings(store, "k"), ["expired"]);
     assert_eq!(events(&json(store, "k")), ["granted", "expired"]);
     // With `--min-hold`, the key stays taken after the lease has expired. The end of that time is a second event.
-    let id = acquired(store, &["--ttl", "500ms", "--min-hold", "3s"]);
+    let min_hold = Duration::from_secs(3 + store.grain().as_secs());
+    let id = acquired(store, &["--ttl", "500ms", "--min-hold", &min_hold.as_secs().to_string()]);
     wait_for("the end of the lease", || store.status("k")["holders"][0]["cooling"] == true);
     assert_eq!(endings(store, "k"), ["expired", "expired, cooling"], "lease {id}");
     // An attempt that finds the key busy records no event.
@@ -130,7 +131,7 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     let history = json(store, "k");
     assert_eq!(events(&history)[2..], ["granted", "expired", "cooled"]);
     let held = [3, 4].map(|at| history["events"][at]["held_ms"].as_u64().map(Duration::from_millis).expect("a span"));
-    let due = [Duration::from_millis(500).max(store.least_ttl()), Duration::from_secs(3)];
+    let due = [Duration::from_millis(500).max(store.least_ttl()), min_hold];
     if store.grain().is_zero() {
         return assert_eq!(held, due);
     }

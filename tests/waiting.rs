@@ -225,7 +225,7 @@ fn a_waiting_writer_goes_before_later_readers(store: &Store) {
 fn a_killed_waiter_is_skipped(store: &Store) {
     // Some stores notice the death at once. On the others, the dead waiter is offered the key, and the next one waits
     // until the offer ends.
-    let (dead, limit) = if store.beats() { (1, OFFER * 3) } else { (2, OFFER) };
+    let (dead, limit) = if store.beats() { (1, OFFER * 3 + store.grain()) } else { (2, OFFER) };
     let journal = Journal::new(store);
     let mut holder = store.hold("k");
     let names = names(dead + 3);

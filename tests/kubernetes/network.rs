@@ -23,6 +23,14 @@ fn is_write(method: &str) -> bool {
     ["POST", "PUT"].contains(&method)
 }
 
+/// Returns a script that takes this many seconds in its first run, and no time afterwards.
+fn first_stays(store: &Store, seconds: u32) -> String {
+    format!(
+        "! mkdir '{}' 2>/dev/null || sleep {seconds}",
+        tempfile::tempdir_in(&store.dir).expect("a directory").keep().join("first").display()
+    )
+}
+
 /// Runs `count` commands under `k` at once. Checks that each runs once and alone, and that the key is free afterwards.
 fn all_run(store: &Store, url: &str, count: usize, options: &[&str], body: &str) {
     let journal = Journal::new(store);
@@ -75,7 +83,7 @@ fn clients_take_turns_while_every_third_write_fails() {
                 writes += usize::from(is_write(method));
                 if is_write(method) && writes % 3 == 0 { fault } else { Fate::Forward }
             });
-            all_run(store, &proxy.url, 8, &["--ttl", "5"], "sleep 2");
+            all_run(store, &proxy.url, 8, &["--ttl", "10"], &first_stays(store, 8));
         }
     });
 }
@@ -85,7 +93,7 @@ fn clients_take_turns_while_every_third_write_fails() {
 fn clients_take_turns_with_a_delay_of_100_ms() {
     on_a_share(|store| {
         let proxy = Proxy::before(store, |_| Fate::Delay(Duration::from_millis(100)));
-        all_run(store, &proxy.url, 20, &["--ttl", "5"], "sleep 2");
+        all_run(store, &proxy.url, 21, &[], &first_stays(store, 30));
     });
 }
 
@@ -101,9 +109,7 @@ fn twenty_waiters_do_not_starve_a_holder_at_one_write_a_second() {
             last = is_write(method).then(Instant::now).or(last);
             Fate::Forward
         });
-        // The first holder stays while all others wait.
-        let body = format!("! mkdir '{}' 2>/dev/null || sleep 60", store.path("first").display());
-        all_run(store, &proxy.url, 21, &["--store-timeout", "2m"], &body);
+        all_run(store, &proxy.url, 21, &["--store-timeout", "2m"], &first_stays(store, 60));
     });
 }
 

@@ -10,31 +10,27 @@ mod error;
 mod kubeconfig;
 mod lease;
 mod plugin;
+mod transact;
 mod url;
 mod wait;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::api::{Api, Connection, encoded};
 use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
-use super::engine::{
-    Backoff, Client, CoarseTime, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Write,
-};
+use super::engine::{Client, CoarseTime, Overflow, Read, Remote, Server, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
 use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
-use crate::model::{Key, Record, Timestamp};
-
-/// The size of a record, in bytes, beyond which no waiter joins it. Annotations have 256 KiB, and holders need some room.
-const MAX_RECORD: usize = 224 << 10;
+use crate::model::{Key, Timestamp};
 
 /// The number of keys from which on one list is faster than a request for each.
 const MIN_LISTED: usize = 8;
@@ -43,6 +39,7 @@ const MIN_LISTED: usize = 8;
 pub struct KubernetesBackend {
     client: Client<Connection, Lease>,
     api: Arc<Api>,
+    pace: Mutex<transact::Pace>,
 }
 
 impl KubernetesBackend {
@@ -52,7 +49,7 @@ impl KubernetesBackend {
     #[must_use]
     pub fn new(address: &KubernetesAddress, timeout: Duration) -> Self {
         let client = Client::new(address.identity(), address.to_string(), false, timeout);
-        Self { client, api: Arc::new(Api::new(address)) }
+        Self { client, api: Arc::new(Api::new(address)), pace: Mutex::default() }
     }
 
     /// Sets a fixed time for all later operations, or returns to the server's clock with `None`.
@@ -103,26 +100,6 @@ impl KubernetesBackend {
                 return Ok((leases, time));
             }
         }
-    }
-
-    /// Writes a record on the condition that its Lease is as in `before`, or still missing.
-    fn replace(
-        &self,
-        connection: &mut Connection,
-        before: &Snapshot<Lease>,
-        after: &Record,
-        until: BootInstant,
-    ) -> Result<Swapped<Lease>, RequestError> {
-        let body = before.version.with_record(&self.api.address, &before.current, after, before.now).to_string();
-        let (verb, rest) =
-            before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
-        let answer = self.api.send(connection, verb, &self.api.leases(&rest), body.as_bytes(), until)?;
-        // The server takes the update of a deleted Lease for a creation, and may refuse that for a missing namespace.
-        if answer.code == 409 || answer.code == 404 && verb == "update" {
-            return Ok(Swapped::Lost);
-        }
-        let lease = Lease(answer.of_kind("Lease")?.body);
-        Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
     }
 
     fn snapshot(&self, key: &Key, lease: Lease, time: CoarseTime) -> Read<Self> {
@@ -217,18 +194,7 @@ impl Server for KubernetesBackend {
     }
 
     fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {
-        let (before, after) = (write.before, &write.after);
-        if after.queue.len() > before.current.queue.len() && after.encode().len() > MAX_RECORD {
-            return Err(RequestError::Server(ServerError::Full));
-        }
-        self.replace(connection, before, after, write.call.until)
-    }
-}
-
-impl Transactions for KubernetesBackend {
-    /// Returns a backoff that suits requests of several milliseconds.
-    fn backoff(&self, _: &Lease) -> Backoff {
-        Backoff { first: Duration::from_millis(20), ..Backoff::SWAP }
+        self.replace(connection, write.before, &mut write.after, write.call.me, write.call.until)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Waits for a key with a watch of its Lease.
 
+use std::time::Duration;
+
 use super::KubernetesBackend;
 use super::api::{Connection, encoded};
 use super::error::RequestError;
@@ -12,6 +14,9 @@ use crate::store::engine::{
     Liveness, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Swapped, Wait, Waits, Woken,
 };
 use crate::store::net::http::Lines;
+
+/// How long a client relies on a silent watch. Its connection may be dead, and so may all waiters at the head.
+const MAX_SILENCE: Duration = Duration::from_secs(17);
 
 /// What a client remembers during a wait.
 #[derive(Default)]
@@ -51,7 +56,7 @@ impl Waits for KubernetesBackend {
     ) -> Result<bool, RequestError> {
         let mut after = snapshot.current.clone();
         after.queue.iter_mut().filter(|waiter| waiter.lease == me).for_each(|waiter| waiter.until = Some(expiry));
-        Ok(matches!(self.replace(connection, snapshot, &after, until)?, Swapped::Written(_)))
+        Ok(matches!(self.replace(connection, snapshot, &mut after, Some(me), until)?, Swapped::Written(_)))
     }
 
     fn sleep(
@@ -60,7 +65,8 @@ impl Waits for KubernetesBackend {
         sleep: &Sleep<'_, Lease>,
         state: &mut Waiting,
     ) -> Result<Woken, RequestError> {
-        let Sleep { wait, snapshot, wake, .. } = *sleep;
+        let Sleep { wait, snapshot, .. } = *sleep;
+        let wake = sleep.wake.min(BootInstant::now().after(MAX_SILENCE));
         let pause = |span| {
             clock::sleep(wake.left().min(span));
             Ok(if wait.is_over() { Woken::Act } else { Woken::Read })

@@ -107,6 +107,9 @@ impl Server {
 
     fn await_ready(&self) {
         let is_ready = || matches!(self.api().ask(ADMIN_TOKEN, "GET", "/readyz", &Value::Null), Ok((200, _)));
+        // On a busy machine, the whole start takes longer than one wait may.
+        wait_for("the API server to listen", || TcpStream::connect((&*self.host, PORT)).is_ok());
+        wait_for("the API server to answer", || self.api().ask(ADMIN_TOKEN, "GET", "/version", &Value::Null).is_ok());
         wait_for("the API server to be ready", is_ready);
     }
 }
