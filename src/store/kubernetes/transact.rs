@@ -65,6 +65,8 @@ impl KubernetesBackend {
                 let is_holder = holds(&before.current) || holds(after);
                 clock::sleep(if is_holder { THROTTLED_HOLDER } else { jitter(THROTTLED_WAITER) }.min(until.left()));
                 if is_holder && until.left() > THROTTLED_HOLDER {
+                    // A load balancer may give a new socket to a server with less load.
+                    connection.http.close();
                     return Ok(Swapped::Again);
                 }
             }
