@@ -75,6 +75,12 @@ fn a_missing_page_of_a_proxy_is_not_taken_for_a_free_key() {
 
 #[test]
 #[ignore = "it takes long"]
+fn a_hundred_runs_at_once_all_run() {
+    on_a_share(|store| all_run(store, store.url(), 100, &[], ":"));
+}
+
+#[test]
+#[ignore = "it takes long"]
 fn clients_take_turns_while_every_third_write_fails() {
     on_a_share(|store| {
         for fault in FAULTS {

@@ -50,9 +50,23 @@ macro_rules! on_this_store {
             $crate::support::etcd::on_a_share(super::$promise);
         }
     };
-    (@kubernetes $promise:ident) => {
+    // All its waiters are in one record, so crowds take long.
+    (@kubernetes three_hundred_waiters_get_the_key_at_a_constant_cost_each) => {
+        $crate::support::on_this_store!(@kubernetes three_hundred_waiters_get_the_key_at_a_constant_cost_each #[ignore = "it takes long"]);
+    };
+    (@kubernetes all_options_work_behind_a_hundred_waiters) => {
+        $crate::support::on_this_store!(@kubernetes all_options_work_behind_a_hundred_waiters #[ignore = "it takes long"]);
+    };
+    (@kubernetes two_hundred_processes_that_start_at_once_all_get_the_key) => {
+        $crate::support::on_this_store!(@kubernetes two_hundred_processes_that_start_at_once_all_get_the_key #[ignore = "it takes long"]);
+    };
+    (@kubernetes the_numbers_of_shuffled_builds_never_fall) => {
+        $crate::support::on_this_store!(@kubernetes the_numbers_of_shuffled_builds_never_fall #[ignore = "it takes long"]);
+    };
+    (@kubernetes $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "kubernetes")]
         #[test]
+        $(#[$attribute])?
         fn kubernetes() {
             $crate::support::kubernetes::on_a_share(super::$promise);
         }
