@@ -63,6 +63,9 @@ macro_rules! on_this_store {
     (@kubernetes the_numbers_of_shuffled_builds_never_fall) => {
         $crate::support::on_this_store!(@kubernetes the_numbers_of_shuffled_builds_never_fall #[ignore = "it takes long"]);
     };
+    (@kubernetes concurrent_runs_lose_no_update_and_fences_rise) => {
+        $crate::support::on_this_store!(@kubernetes concurrent_runs_lose_no_update_and_fences_rise #[ignore = "it takes long"]);
+    };
     (@kubernetes $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "kubernetes")]
         #[test]
