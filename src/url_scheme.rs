@@ -15,6 +15,7 @@ pub(crate) enum Backend {
     Postgres,
     Mysql,
     Nats,
+    S3,
     Etcd,
 }
 
@@ -39,7 +40,7 @@ const fn scheme(
 }
 
 /// All schemes, also those of stores that this build lacks.
-pub(crate) static SCHEMES: [Scheme; 17] = [
+pub(crate) static SCHEMES: [Scheme; 18] = [
     scheme("redis", Backend::Redis, Some("HOST"), &[]),
     scheme("rediss", Backend::Redis, Some("HOST"), &["redis+tls", "redis+ssl"]),
     scheme("redis+unix", Backend::Redis, Some("/SOCKET"), &["redis+socket"]),
@@ -77,6 +78,7 @@ pub(crate) static SCHEMES: [Scheme; 17] = [
     ),
     scheme("nats", Backend::Nats, Some("HOST"), &[]),
     scheme("nats+tls", Backend::Nats, Some("HOST"), &[]),
+    scheme("s3", Backend::S3, Some("BUCKET/PATH"), &[]),
     scheme("etcd", Backend::Etcd, Some("HOST,HOST"), &[]),
     scheme("etcds", Backend::Etcd, Some("HOST,HOST"), &[]),
 ];
@@ -92,6 +94,7 @@ impl Backend {
             Self::Postgres => cfg!(feature = "postgres"),
             Self::Mysql => cfg!(feature = "mysql"),
             Self::Nats => cfg!(feature = "nats"),
+            Self::S3 => cfg!(feature = "s3"),
             Self::Etcd => cfg!(feature = "etcd"),
         }
     }

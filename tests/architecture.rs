@@ -40,7 +40,7 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 36] = [
+const FOLDERS: [&str; 37] = [
     "child",
     "cli",
     "codes",
@@ -76,17 +76,19 @@ const FOLDERS: [&str; 36] = [
     "store/redis",
     "store/redis/doctor",
     "store/registry",
+    "store/s3",
     "store/sql",
 ];
 
 /// The types of each backend, which no other backend may use.
-const BACKENDS: [(&str, &str); 6] = [
+const BACKENDS: [(&str, &str); 7] = [
     ("etcd", "EtcdBackend"),
     ("file", "FileBackend"),
     ("mysql", "MysqlBackend"),
     ("nats", "NatsBackend"),
     ("postgres", "PostgresBackend"),
     ("redis", "RedisStore"),
+    ("s3", "S3Backend"),
 ];
 
 /// A source file: its path below `src`, and its text.

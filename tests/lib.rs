@@ -61,6 +61,8 @@ mod report;
 #[cfg(feature = "remote")]
 mod rotation;
 mod run;
+#[cfg(feature = "s3")]
+mod s3;
 mod schedule;
 mod screen;
 mod secrets;

@@ -121,6 +121,10 @@ fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
 
 /// Returns a shell command that makes a store lose the lease of `k`.
 fn loss(store: &Store) -> String {
+    #[cfg(feature = "s3")]
+    if store.url().starts_with("s3") {
+        return store.s3().loss("k");
+    }
     #[cfg(feature = "nats")]
     if store.url().starts_with("nats") {
         return store.bucket().loss("k");

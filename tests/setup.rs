@@ -26,6 +26,10 @@ fn setup_print_only_prints_the_manual_steps(store: &Store) {
         assert!(done.stdout.contains("CREATE TABLE IF NOT EXISTS"), "{done:#?}");
         return done.is(0, &done.stdout, "");
     }
+    if store.url().starts_with("s3") {
+        assert!(done.stdout.contains("s3:PutObject"), "{done:#?}");
+        return done.is(0, &done.stdout, "");
+    }
     if store.url().starts_with("nats") {
         assert!(done.stdout.contains("nats stream add KV_"), "{done:#?}");
         return done.is(0, &done.stdout, "");

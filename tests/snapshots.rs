@@ -364,6 +364,7 @@ fn findings_of_the_doctor(store: &Store) {
         Some(("redis+quorum", _)) => "quorum",
         Some(("postgres", _)) => "postgres",
         Some(("mysql", _)) => "mysql",
+        Some(("s3", _)) => "s3",
         #[cfg(feature = "nats")]
         Some(("nats", _)) => crate::support::nats::set_up().snapshots(),
         Some(("etcd", _)) => "etcd",

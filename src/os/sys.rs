@@ -378,6 +378,12 @@ impl SignalState {
         Ok(Self { mask: SigSet::thread_get_mask()?, child_ignored })
     }
 
+    /// Returns the settings of a helper program, which blocks no signal.
+    #[cfg(feature = "http")]
+    pub(crate) fn plain() -> Self {
+        Self { mask: SigSet::empty(), child_ignored: false }
+    }
+
     /// Makes `command` start with these settings, and die when this process dies.
     ///
     /// dlock itself uses `spawn`, which is faster. This is for programs that use dlock as a library.

@@ -24,6 +24,8 @@ mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 mod registry;
+#[cfg(feature = "s3")]
+mod s3;
 #[cfg(feature = "remote")]
 mod sql;
 mod type_aliases;
@@ -54,6 +56,8 @@ pub use nats::{NatsAddress, NatsBackend};
 pub use postgres::{PostgresAddress, PostgresBackend};
 #[cfg(feature = "redis")]
 pub use redis::{Address, RedisStore, ServerList};
+#[cfg(feature = "s3")]
+pub use s3::{S3Address, S3Backend};
 
 #[doc(hidden)]
 pub use self::type_aliases::*;

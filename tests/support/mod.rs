@@ -35,6 +35,8 @@ pub(crate) mod race;
 pub(crate) mod redis;
 #[cfg(feature = "remote")]
 pub(crate) mod relay;
+#[cfg(feature = "s3")]
+pub(crate) mod s3;
 pub(crate) mod schema;
 #[cfg(feature = "remote")]
 mod server_log;
@@ -91,6 +93,8 @@ pub(crate) struct Store {
     servers: Option<redis::Servers>,
     #[cfg(feature = "postgres")]
     postgres: Option<postgres::Place>,
+    #[cfg(feature = "s3")]
+    s3: Option<s3::Place>,
     #[cfg(feature = "mysql")]
     mysql: Option<mysql::Place>,
     #[cfg(feature = "nats")]
@@ -127,6 +131,8 @@ impl Store {
             servers: None,
             #[cfg(feature = "postgres")]
             postgres: None,
+            #[cfg(feature = "s3")]
+            s3: None,
             #[cfg(feature = "mysql")]
             mysql: None,
             #[cfg(feature = "nats")]
@@ -159,11 +165,16 @@ impl Store {
 
     /// Returns how late other clients may see a lease end. etcd reports the remaining time in whole seconds.
     pub(crate) fn grain(&self) -> Duration {
-        self.least_ttl() / 2
+        // S3 has a clock of whole seconds. Its clients add a grace, and may be behind themselves.
+        if self.url.starts_with("s3:") { Duration::from_millis(2250) } else { self.least_ttl() / 2 }
     }
 
     /// Returns whether the store is still empty.
     pub(crate) fn is_untouched(&self) -> bool {
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return place.keys().is_empty();
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.keys().is_empty();
@@ -185,6 +196,10 @@ impl Store {
 
     /// Returns whether the store has data of a key. The key's name must need no encoding.
     pub(crate) fn keeps(&self, key: &str) -> bool {
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return place.keys().iter().any(|name| name == key);
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.keys().iter().any(|name| name == key);
@@ -210,6 +225,10 @@ impl Store {
 
     /// Returns all data besides the records that keys leave behind after a release.
     pub(crate) fn leftovers(&self) -> Vec<String> {
+        #[cfg(feature = "s3")]
+        if self.s3.is_some() {
+            return Vec::new();
+        }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
             return place.leftovers();
@@ -244,6 +263,10 @@ impl Store {
 
     /// Returns the name of the store in the output of `dlock status`.
     pub(crate) fn identity(&self) -> String {
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return format!("s3://locks/{}?endpoint={}", place.path, place.endpoint);
+        }
         #[cfg(feature = "postgres")]
         if self.postgres.is_some() {
             return postgres::Place::identity(&self.url);
@@ -278,6 +301,10 @@ impl Store {
 
     /// Returns the name of a networked store in messages.
     pub(crate) fn words(&self) -> String {
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return place.endpoint.replace("http://", "s3 at ");
+        }
         let (scheme, rest) = self.url.split_once("://").unwrap_or(("", &self.url));
         match scheme {
             "postgres" | "mysql" => {
@@ -297,6 +324,11 @@ impl Store {
     #[cfg_attr(not(feature = "remote"), expect(clippy::unused_self, reason = "with a server feature, self is used"))]
     pub(crate) fn await_listening(&self, holder: &Running) {
         let listens = || {
+            #[cfg(feature = "s3")]
+            if self.s3.is_some() {
+                // It polls.
+                return true;
+            }
             #[cfg(feature = "postgres")]
             if let Some(place) = &self.postgres {
                 return place.is_asleep(holder);
@@ -402,13 +434,15 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", death.as_str().trim_start_matches("SIG"), program]);
     for (name, _) in std::env::vars_os() {
-        if ["DLOCK_", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+        if ["AWS_", "DLOCK_", "LANG", "LC_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
             command.env_remove(name);
         }
     }
     // Ignore the configuration files of the machine and of the user.
     command.env("DLOCK_CONFIG", "/dev/null").env("HOME", "/nonexistent").env_remove("XDG_CONFIG_HOME");
     command.env("TZ", "UTC0");
+    // No test may reach a cloud or its metadata service. A URL of S3 without an endpoint is invalid with this.
+    command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL", "none");
     harness::mark(&mut command);
     command
 }

@@ -50,6 +50,13 @@ macro_rules! on_this_store {
             $crate::support::etcd::on_a_share(super::$promise);
         }
     };
+    (@s3 $promise:ident) => {
+        #[cfg(feature = "s3")]
+        #[test]
+        fn s3() {
+            $crate::support::s3::on_a_share(super::$promise);
+        }
+    };
     (@quorum $promise:ident) => {
         #[cfg(feature = "redis")]
         #[test]
@@ -102,7 +109,7 @@ pub(crate) use on_file_and_redis;
 macro_rules! on_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd s3: $promise];
         })+
     };
 }
@@ -114,7 +121,7 @@ pub(crate) use on_stores;
 macro_rules! on_stores_and_quorum {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd quorum: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd s3 quorum: $promise];
         })+
     };
 }
@@ -124,7 +131,7 @@ pub(crate) use on_stores_and_quorum;
 macro_rules! on_all_ordered_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd valkey sentinel cluster ring: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd s3 valkey sentinel cluster ring: $promise];
         })+
     };
 }
@@ -134,7 +141,7 @@ pub(crate) use on_all_ordered_stores;
 macro_rules! on_all_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd valkey sentinel cluster ring quorum: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd s3 valkey sentinel cluster ring quorum: $promise];
         })+
     };
 }

@@ -374,7 +374,7 @@ pub(super) const COMMON: [(&str, &str); 6] = [
 ];
 
 /// The forms of URLs, for the page of dlock itself.
-pub(super) const STORES: [(&str, &str); 11] = [
+pub(super) const STORES: [(&str, &str); 12] = [
     ("file:DIR", "a directory of this machine"),
     (
         "redis://USER:PASSWORD@HOST:PORT/DB?prefix=NAME",
@@ -392,6 +392,7 @@ pub(super) const STORES: [(&str, &str); 11] = [
         "nats://HOST,HOST",
         "a bucket in NATS JetStream, with ?replicas=3 on three servers of a cluster. nats+tls:// uses TLS",
     ),
+    ("s3://BUCKET/PATH", "objects in a bucket of S3, with ?endpoint=URL on another server than AWS"),
     ("etcd://HOST,HOST,HOST", "an etcd cluster. etcds:// uses TLS"),
 ];
 

@@ -123,6 +123,11 @@ impl ServerClock {
         lock(&self.fixed).unwrap_or(time)
     }
 
+    /// Returns whether a test has set the time for the lock rules.
+    pub(in crate::store) fn is_fixed(&self) -> bool {
+        lock(&self.fixed).is_some()
+    }
+
     /// Sets a fixed time for the lock rules, or returns to the server's clock with `None`.
     pub(in crate::store) fn fix(&self, time: Option<Timestamp>) {
         *lock(&self.fixed) = time;

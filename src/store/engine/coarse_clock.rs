@@ -46,7 +46,8 @@ impl ServerClock {
         // The times in the record are lower bounds, too. With them, events keep their order within a step.
         let now = self.raise(time, stored.as_ref().map(last_written));
         let mut snapshot = Snapshot::new(key, stored, Liveness::new(), self.for_rules(now), version);
-        snapshot.current.grace = CoarseTime::grace(time.grain);
+        // A time that a test has set is exact.
+        snapshot.current.grace = if self.is_fixed() { Duration::ZERO } else { CoarseTime::grace(time.grain) };
         snapshot
     }
 

@@ -12,6 +12,8 @@ use crate::store::MysqlBackend;
 use crate::store::NatsBackend;
 #[cfg(feature = "postgres")]
 use crate::store::PostgresBackend;
+#[cfg(feature = "s3")]
+use crate::store::S3Backend;
 #[cfg(feature = "redis")]
 use crate::store::{Address, ErrorKind, Node, NodeList, Quorum, RedisStore, Ring, ServerList, Voter};
 use crate::store::{FileBackend, RecordStore, Store, StoreError, StoreUrl};
@@ -42,6 +44,8 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
         StoreUrl::Ring(servers) => Arc::new(ring(servers, timeout)),
         #[cfg(feature = "redis")]
         StoreUrl::Quorum(servers) => Arc::new(quorum(servers, timeout)),
+        #[cfg(feature = "s3")]
+        StoreUrl::S3(address) => Arc::new(RecordStore::new(S3Backend::new(address, timeout))),
         #[cfg(feature = "postgres")]
         StoreUrl::Postgres(address) => Arc::new(RecordStore::new(PostgresBackend::new(address, may_create, timeout))),
         #[cfg(feature = "mysql")]

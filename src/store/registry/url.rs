@@ -16,6 +16,8 @@ use crate::store::MysqlAddress;
 use crate::store::NatsAddress;
 #[cfg(feature = "postgres")]
 use crate::store::PostgresAddress;
+#[cfg(feature = "s3")]
+use crate::store::S3Address;
 #[cfg(feature = "redis")]
 use crate::store::{Address, ServerList};
 use crate::url_scheme::{self, Backend, Scheme};
@@ -43,6 +45,9 @@ pub enum StoreUrl {
     /// `nats://…`: a bucket in NATS JetStream.
     #[cfg(feature = "nats")]
     Nats(Box<NatsAddress>),
+    /// `s3://…`: objects in a bucket of S3.
+    #[cfg(feature = "s3")]
+    S3(Box<S3Address>),
     /// `etcd://…`: keys in etcd.
     #[cfg(feature = "etcd")]
     Etcd(Box<EtcdAddress>),
@@ -67,6 +72,8 @@ macro_rules! match_url {
             StoreUrl::Mysql($address) => $of_address,
             #[cfg(feature = "nats")]
             StoreUrl::Nats($address) => $of_address,
+            #[cfg(feature = "s3")]
+            StoreUrl::S3($address) => $of_address,
             #[cfg(feature = "etcd")]
             StoreUrl::Etcd($address) => $of_address,
         }
@@ -108,6 +115,8 @@ impl StoreUrl {
             Some(Backend::Postgres) => on_server(scheme, Self::Postgres, PostgresAddress::parse(typed, here)),
             #[cfg(feature = "etcd")]
             Some(Backend::Etcd) => on_server(scheme, Self::Etcd, EtcdAddress::parse(text, here)),
+            #[cfg(feature = "s3")]
+            Some(Backend::S3) => on_server(scheme, Self::S3, S3Address::parse(text, here)),
             #[cfg(feature = "mysql")]
             Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
             #[cfg(feature = "nats")]

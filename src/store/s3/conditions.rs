@@ -1,0 +1,87 @@
+//! Checks that a server obeys the conditions of writes. Some ignore them without an error.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::S3Backend;
+use super::error::RequestError;
+use super::request::{Condition, hash};
+use crate::clock::BootInstant;
+use crate::model::Timestamp;
+use crate::store::net::http::Connection;
+
+/// How long a good result counts.
+const VALID: Duration = Duration::from_secs(86_400);
+
+/// An `ETag` that no object has.
+const WRONG_ETAG: &str = "\"0123456789abcdef0123456789abcdef\"";
+
+/// A good result.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Checked {
+    /// The URL of the bucket. A copy of the bucket on another server needs a check of its own.
+    bucket: String,
+    at: Timestamp,
+}
+
+impl S3Backend {
+    /// Returns the name of the object that has the result for this endpoint.
+    pub(super) fn check_object(&self) -> String {
+        format!("checks/{}.json", &hash(self.address.base.as_bytes())[..16])
+    }
+
+    /// Returns a good result of the last day: the `known` one, that in the bucket, or a new one.
+    pub(super) fn check_conditions(
+        &self,
+        connection: &mut Connection,
+        known: Option<Checked>,
+        until: BootInstant,
+    ) -> Result<Checked, RequestError> {
+        let now = self.client.clock.now();
+        let is_valid = |it: &Checked| it.bucket == self.address.base && now.since(it.at).max(it.at.since(now)) < VALID;
+        if let Some(known) = known.filter(is_valid) {
+            return Ok(known);
+        }
+        let name = self.check_object();
+        let (object, _) = self.get(connection, &name, until)?;
+        if let Some(stored) = object.as_ref().and_then(|it| serde_json::from_slice(&it.body).ok()).filter(is_valid) {
+            return Ok(stored);
+        }
+        self.probe(connection, &name, object.is_some(), until)?;
+        let checked = Checked { bucket: self.address.base.clone(), at: now };
+        // If this fails, another client checks again.
+        let _ = self.put(connection, &name, &serde_json::to_vec(&checked).unwrap_or_default(), Condition::None, until);
+        Ok(checked)
+    }
+
+    /// Sends two writes that the server has to refuse. Creates the object first, unless it `exists`.
+    pub(super) fn probe(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        exists: bool,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        if !exists {
+            self.put(connection, name, b"{}", Condition::Missing, until)?;
+        }
+        for (header, condition) in
+            [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))]
+        {
+            if self.put(connection, name, b"{}", condition, until)? {
+                return Err(RequestError::Config(format!(
+                    "the server ignores conditional writes ({header}), so two clients could hold the same key; use \
+                     another server or store"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the spelling of `If-Match` if the server has refused the `ETag` that is `current`. Ceph wants no quotes.
+    pub(super) fn note_refused_etag(&self, refused: Option<&str>, current: Option<&str>) {
+        self.wants_bare_etags.fetch_xor(refused.is_some() && refused == current, Ordering::Relaxed);
+    }
+}

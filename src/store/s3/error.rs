@@ -1,0 +1,138 @@
+//! The errors of an S3 server, and what they mean for dlock.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::request::elements;
+use super::url::Address;
+use crate::store::ErrorKind;
+use crate::store::net::error::{self, ClassifyError};
+use crate::store::net::http::Response;
+use crate::store::net::tls;
+
+pub(super) type RequestError = error::RequestError<Reported>;
+
+/// How far the time in a signature may be from that of the server.
+const MAX_SKEW: Duration = Duration::from_secs(15 * 60);
+
+/// Why a request had no success, although the network works.
+#[derive(Clone, Debug)]
+pub(in crate::store) enum Reported {
+    /// The server has answered with an error. Its message is left out, because it may repeat the request.
+    Status {
+        status: u16,
+        code: String,
+        action: &'static str,
+        region: Option<String>,
+    },
+    /// The server refuses the signature, and its clock is this far from that of this host.
+    Skew(Duration),
+    /// The server takes no write now.
+    Throttled {
+        is_urgent: bool,
+    },
+    NoCredentials {
+        why: String,
+        may_pass: bool,
+    },
+}
+
+impl Reported {
+    /// Returns the error in the answer to a request for this `action` of IAM.
+    pub(super) fn of(response: &Response, action: &'static str) -> Self {
+        let host_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(host_time));
+        let word = |text: &str| text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect();
+        let body = String::from_utf8_lossy(&response.body);
+        let code: String = elements(&body, "Code").next().map(word).unwrap_or_default();
+        let is_skewed = |skew: &Duration| *skew > MAX_SKEW || code == "RequestTimeTooSkewed";
+        if let (400 | 403, Some(skew)) = (response.status, skew.filter(is_skewed)) {
+            return Self::Skew(skew);
+        }
+        let region = response.header("x-amz-bucket-region").or_else(|| elements(&body, "Region").next()).map(word);
+        Self::Status { status: response.status, code, action, region }
+    }
+
+    pub(super) fn has_code(&self, wanted: &str) -> bool {
+        matches!(self, Self::Status { code, .. } if code == wanted)
+    }
+
+    /// Returns whether the server asks for fewer requests.
+    pub(super) fn is_throttling(&self) -> bool {
+        matches!(self, Self::Status { status: 429, .. }) || self.has_code("SlowDown")
+    }
+
+    /// Returns whether newer credentials may help.
+    pub(super) fn is_about_credentials(&self) -> bool {
+        [
+            "ExpiredToken",
+            "InvalidToken",
+            "InvalidTokenId",
+            "TokenRefreshRequired",
+            "InvalidAccessKeyId",
+            "SignatureDoesNotMatch",
+        ]
+        .iter()
+        .any(|code| self.has_code(code))
+    }
+}
+
+impl ClassifyError for Reported {
+    type Address = Address;
+
+    const SERVER: &str = "s3";
+    const PROTOCOL: &str = "HTTP and the API of S3";
+    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
+
+    fn of_tls(error: &rustls::Error) -> (ErrorKind, String) {
+        tls::words(error, "AWS_CA_BUNDLE", "a proxy")
+    }
+
+    fn without_password(_: &Address, message: &str) -> String {
+        message.into()
+    }
+
+    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
+        self
+    }
+
+    fn is_definite(&self) -> bool {
+        !matches!(self, Self::Status { status: 408 | 500.., .. })
+    }
+
+    fn meaning(self, address: &Address) -> (ErrorKind, String) {
+        let is_about_credentials = self.is_about_credentials();
+        let (status, code, action, region) = match self {
+            Self::Status { status, code, action, region } => (status, code, action, region),
+            Self::Skew(skew) => {
+                let minutes = (skew.as_secs() + 30) / 60;
+                let why = "a signature allows 15; set the clock of this host";
+                return (
+                    ErrorKind::Unfit,
+                    format!("its clock and that of this host are {minutes} minutes apart, and {why}"),
+                );
+            }
+            Self::Throttled { .. } => return (ErrorKind::Unreachable, "it limits the rate of writes".into()),
+            Self::NoCredentials { why, may_pass } => {
+                let kind = if may_pass { ErrorKind::Unreachable } else { ErrorKind::Refused };
+                return (kind, format!("found no credentials: {why}"));
+            }
+        };
+        let (answer, bucket) = (format!("{status} {code}").trim_end().to_owned(), &address.bucket);
+        match (status, region.filter(|region| *region != address.region && !region.is_empty())) {
+            (301 | 307 | 400, Some(region)) => {
+                (ErrorKind::Unfit, format!("the bucket '{bucket}' is in another region; add '?region={region}'"))
+            }
+            _ if is_about_credentials => (ErrorKind::Refused, format!("it refuses the credentials ({answer})")),
+            _ if code == "NoSuchBucket" => (ErrorKind::Unfit, format!("it has no bucket '{bucket}'; create it first")),
+            (401 | 403, _) => {
+                let remedy = "'dlock setup --print' shows the policy that dlock needs";
+                (ErrorKind::Refused, format!("it refuses {action} in the bucket '{bucket}' ({answer}); {remedy}"))
+            }
+            (501, _) => (ErrorKind::Unfit, format!("it does not support conditional writes ({answer})")),
+            _ if matches!(status, 408 | 409 | 429 | 500..) || code == "RequestTimeout" => {
+                (ErrorKind::Unreachable, format!("it answers {action} with {answer}"))
+            }
+            _ => (ErrorKind::Unfit, format!("it answers {action} with {answer}")),
+        }
+    }
+}
