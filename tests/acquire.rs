@@ -64,7 +64,7 @@ fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "500ms"]);
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let waited = start.elapsed();
-    assert!((Duration::from_millis(450)..Duration::from_secs(3)).contains(&waited), "{waited:?}");
+    assert!((Duration::from_millis(450)..Duration::from_secs(3) + store.grain()).contains(&waited), "{waited:?}");
     store.run(&["renew", "k", &id]).says(76, &["not held"]);
 }
 

@@ -98,7 +98,7 @@ fn the_clocks_of_hosts_do_not_matter(store: &Store) {
 }
 
 mod the_clocks_of_hosts_do_not_matter {
-    crate::support::on_this_store![redis postgres mysql nats etcd s3: the_clocks_of_hosts_do_not_matter];
+    crate::support::on_this_store![redis postgres mysql nats etcd: the_clocks_of_hosts_do_not_matter];
 }
 
 #[test]

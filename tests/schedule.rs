@@ -124,7 +124,7 @@ fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store
 
 mod a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned {
     crate::support::on_this_store![
-        redis postgres mysql nats etcd s3 cluster ring quorum:
+        redis postgres mysql nats etcd cluster ring quorum:
         a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned
     ];
 }

@@ -182,7 +182,9 @@ impl WatchView {
         let text = if self.json {
             // The events include holds that began and ended between two updates.
             let to_json = |record: &Record| {
-                let events = record.events_after(before.get(&record.key), self.since).map(event_json);
+                // With a coarse clock, a later event may have an earlier time.
+                let since = if first { self.since } else { self.since.before(record.grace) };
+                let events = record.events_after(before.get(&record.key), since).map(event_json);
                 let mut key = key_json(record, clock.0);
                 add(&mut key, &json!({ "events": events.collect::<Vec<_>>() }));
                 key

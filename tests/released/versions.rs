@@ -11,9 +11,20 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::released;
-use crate::support::{DLOCK, Done, Running, Store, finish, on_all_ordered_stores, on_all_stores, on_stores, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, finish, wait_for};
 
-on_all_stores![
+/// Creates tests on one store of each kind that the released version has, and on the further ones that are named.
+macro_rules! on_released_stores {
+    (@[$($more:ident)*] $promise:ident) => {
+        mod $promise {
+            crate::support::on_this_store![file redis postgres mysql nats etcd $($more)*: $promise];
+        }
+    };
+    ($more:tt $($promise:ident),+ $(,)?) => { $(on_released_stores!(@$more $promise);)+ };
+}
+
+on_released_stores![
+    [valkey sentinel cluster ring quorum]
     each_version_shows_the_holder_of_the_other_and_waits_for_it,
     each_version_can_unlock_a_holder_of_the_other,
     each_version_can_reenter_a_lease_of_the_other,
@@ -27,18 +38,19 @@ on_all_stores![
     both_versions_show_the_same_fence_and_history,
 ];
 
-on_all_ordered_stores![both_versions_use_the_same_queue_and_can_share_a_key];
+on_released_stores![[valkey sentinel cluster ring] both_versions_use_the_same_queue_and_can_share_a_key];
 
-on_stores![
+on_released_stores![
+    []
     the_released_version_frees_the_lease_of_an_owner_only_after_the_run_inside,
     the_released_version_keeps_the_terms_of_a_queue_and_a_key,
 ];
 
 // Crowds of clients take all processors.
 mod on_a_calm_machine {
-    use super::{each_version_keeps_the_order_of_a_long_queue_of_the_other, on_stores};
+    use super::each_version_keeps_the_order_of_a_long_queue_of_the_other;
 
-    on_stores![each_version_keeps_the_order_of_a_long_queue_of_the_other];
+    on_released_stores![[] each_version_keeps_the_order_of_a_long_queue_of_the_other];
 }
 
 #[test]

@@ -47,6 +47,14 @@ fn with_faulty_writes(fault: impl Fn(&Request, &str) -> Vec<u8> + Send + Sync + 
 }
 
 #[test]
+#[ignore = "takes all processors"]
+fn a_hundred_runs_at_once_all_run() {
+    if let Some(server) = crate::support::s3::shared_server() {
+        take_turns(&Store::on_s3(server), 100);
+    }
+}
+
+#[test]
 fn a_lost_reply_to_a_successful_write_loses_no_lease() {
     with_faulty_writes(|request, host| {
         request.forward(host);

@@ -134,7 +134,7 @@ fn a_holder_whose_record_is_deleted_stops_and_an_unlock_frees_the_key() {
     wait_for("the holder to end", || holder.has_ended());
     holder.finish().says(76, &["no longer has this lease"]);
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["deleted record"]);
-    assert!(store.run(&["unlock", "k"]).status.success());
+    assert!(store.run(&["unlock", "--yes", "k"]).status.success());
     store.run(&RUN).is(0, "ran\n", "");
 }
 

@@ -51,7 +51,8 @@ impl ServerClock {
         snapshot
     }
 
-    fn raise(&self, time: CoarseTime, passed: Option<Timestamp>) -> Timestamp {
+    /// Does what [`Self::note_coarse`] does, and takes a time that is known to have `passed` as another lower bound.
+    pub(in crate::store) fn raise(&self, time: CoarseTime, passed: Option<Timestamp>) -> Timestamp {
         let latest = time.shown.after(time.grain + BootInstant::now().since(time.sent));
         // A bound that contradicts the reply comes from a clock that has been set back since.
         let bounds = [self.at_least(), passed].into_iter().flatten().filter(|bound| *bound < latest);

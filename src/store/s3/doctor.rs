@@ -1,16 +1,16 @@
 //! Checks a server for `dlock doctor`: its conditions, also in a race, and its encryption.
 
 use std::net::IpAddr;
-use std::sync::Barrier;
 use std::time::Duration;
 use std::{io, thread};
 
 use super::S3Backend;
 use super::error::RequestError;
 use super::request::Condition;
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::signal;
 use crate::store::engine::{Remote as _, Server as _};
+use crate::store::net::http::Connection;
 use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding, FindingId, Severity};
 
@@ -21,7 +21,13 @@ const RACE: &str = "checks/race.json";
 const RACERS: usize = 8;
 
 /// The number of rounds, and the time after which no further round begins.
-const ROUNDS: (u32, Duration) = (25, Duration::from_secs(5));
+const ROUNDS: (u32, Duration) = (20, Duration::from_secs(15));
+
+/// The time in which the threads of a round get ready.
+const HEAD_START: Duration = Duration::from_millis(5);
+
+/// The size of each write, in bytes. It is that of a record with a history, since servers treat tiny objects differently.
+const BODY: usize = 16 << 10;
 
 impl S3Backend {
     pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
@@ -52,32 +58,58 @@ impl S3Backend {
     }
 
     /// Lets clients replace the same version of an object at once. Returns `false` if two of them succeed.
+    ///
+    /// Fails if no round has a winner, since that shows nothing.
     fn race(&self) -> Result<bool, RequestError> {
         let end = BootInstant::now().after(ROUNDS.1);
         let mut connections = (0..RACERS).map(|_| self.connect(end)).collect::<Result<Vec<_>, _>>()?;
-        let mut refused = None;
+        let (mut refused, mut result) = (None, Err(RequestError::Contended));
         for _ in (0..ROUNDS.0).take_while(|_| !end.left().is_zero()) {
-            let (until, start) = (self.until(), Barrier::new(RACERS));
-            let etag = self.get(&mut connections[0], RACE, until)?.0.map(|object| object.etag);
+            let etag = self.get(&mut connections[0], RACE, self.until())?.0.map(|object| object.etag);
             self.note_refused_etag(refused.as_deref(), etag.as_deref());
-            let write = |connection: &mut _| {
-                // The read opens the connection, so that the writes arrive together.
-                let _ = self.get(connection, RACE, until);
-                let body = getrandom::u64().unwrap_or_default().to_string();
-                start.wait();
-                matches!(self.put(connection, RACE, body.as_bytes(), Condition::of(etag.as_deref()), until), Ok(true))
-            };
-            let winners = signal::with_signals_blocked(|| {
-                thread::scope(|scope| {
-                    let racers: Vec<_> = connections.iter_mut().map(|it| scope.spawn(|| write(it))).collect();
-                    io::Result::Ok(racers.into_iter().filter_map(|racer| racer.join().ok()).filter(|won| *won).count())
-                })
-            })?;
-            if winners > 1 {
-                return Ok(false);
+            let writes = self.write_at_once(&mut connections, Condition::of(etag.as_deref()))?;
+            match writes.iter().filter(|write| matches!(write, Ok(true))).count() {
+                0 => refused = etag,
+                1 => (refused, result) = (None, Ok(true)),
+                _ => return Ok(false),
             }
-            refused = etag.filter(|_| winners == 0);
+            if let Some(failure) = writes.into_iter().find_map(Result::err) {
+                result = result.or(Err(failure));
+            }
         }
-        Ok(true)
+        result
     }
+
+    /// Sends a write on each connection, all at the same time.
+    fn write_at_once(
+        &self,
+        connections: &mut [Connection],
+        condition: Condition<'_>,
+    ) -> io::Result<Vec<Result<bool, RequestError>>> {
+        // The reads open the connections, so that the writes arrive together.
+        let reads = in_parallel(connections, |connection| self.get(connection, RACE, self.until()).map(drop))?;
+        if let Some(failure) = reads.into_iter().find_map(Result::err) {
+            return Ok(vec![Err(failure)]);
+        }
+        let start = BootInstant::now().after(HEAD_START);
+        in_parallel(connections, |connection| {
+            let body = format!("{:BODY$}", getrandom::u64().unwrap_or_default());
+            clock::sleep(start.left());
+            self.put(connection, RACE, body.as_bytes(), condition, self.until())
+        })
+    }
+}
+
+/// Runs `work` for each connection in a thread of its own.
+fn in_parallel<T: Send>(
+    connections: &mut [Connection],
+    work: impl Fn(&mut Connection) -> T + Sync,
+) -> io::Result<Vec<T>> {
+    signal::with_signals_blocked(|| {
+        thread::scope(|scope| {
+            let start = |connection| thread::Builder::new().spawn_scoped(scope, || work(connection));
+            let threads = connections.iter_mut().map(start).collect::<io::Result<Vec<_>>>()?;
+            Ok(threads.into_iter().filter_map(|thread| thread.join().ok()).collect())
+        })
+    })
 }

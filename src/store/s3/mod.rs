@@ -18,6 +18,7 @@ mod runtime;
 mod transact;
 mod url;
 mod wait;
+mod watch;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -34,7 +35,7 @@ use crate::model::{Key, Timestamp};
 use crate::store::engine::{Client, Remote, Server as _};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
 use crate::store::net::tls::{self, Tls};
-use crate::store::{Diagnosis, Scope, StoreError, StoreUrl};
+use crate::store::{Diagnosis, Observer, Scope, StoreError, StoreUrl};
 
 /// The records in a bucket.
 pub struct S3Backend {
@@ -95,7 +96,7 @@ impl Remote for S3Backend {
     }
 
     fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        let mut keys: Vec<Key> = self.list(KEYS)?.iter().filter_map(|name| url::key_of(name)).collect();
+        let mut keys: Vec<Key> = self.list(KEYS)?.keys().filter_map(|name| url::key_of(name)).collect();
         keys.sort_unstable();
         Ok(keys)
     }
@@ -108,6 +109,11 @@ impl Remote for S3Backend {
 
     fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server()
+    }
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        let own = Self::new(&self.address, self.until().left());
+        Ok(Box::new(watch::Watch::new(Self { credentials: Arc::clone(&self.credentials), ..own }, key.cloned())?))
     }
 
     fn resolution(&self) -> Duration {

@@ -1,5 +1,6 @@
 //! Signs and sends the three requests that dlock needs: it reads, writes and lists objects.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
@@ -46,21 +47,31 @@ impl S3Backend {
         name: &str,
         until: BootInstant,
     ) -> Result<(Option<Object>, CoarseTime), RequestError> {
+        self.get_changed(connection, name, None, until)
+    }
+
+    /// Does the same, but returns the `known` version without a body if the object still has it.
+    pub(super) fn get_changed(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        known: Option<&str>,
+        until: BootInstant,
+    ) -> Result<(Option<Object>, CoarseTime), RequestError> {
         let target = format!("{}/{name}", self.address.path);
-        let response = self.send(connection, &Method::GET, &target, Some(("cache-control", "no-cache")), &[], until)?;
-        if response.status != 200 {
-            let reported = Reported::of(&response, "s3:GetObject");
-            if !reported.has_code("NoSuchKey") {
-                return Err(RequestError::Server(reported));
-            }
-        }
+        let header = known.map_or(("cache-control", "no-cache"), |etag| ("if-none-match", etag));
+        let response = self.send(connection, &Method::GET, &target, Some(header), &[], until)?;
         let missing = |header| RequestError::Config(format!("its answers have no valid header '{header}'"));
+        let etag = match (response.status, known) {
+            (200, _) => Some(response.header("etag").ok_or_else(|| missing("ETag"))?.to_owned()),
+            (304, Some(known)) => Some(known.to_owned()),
+            _ => match Reported::of(&response, "s3:GetObject") {
+                reported if reported.has_code("NoSuchKey") => None,
+                reported => return Err(RequestError::Server(reported)),
+            },
+        };
         let time = response.date().ok_or_else(|| missing("Date"))?;
-        if response.status != 200 {
-            return Ok((None, time));
-        }
-        let etag = response.header("etag").ok_or_else(|| missing("ETag"))?.to_owned();
-        Ok((Some(Object { body: response.body, etag }), time))
+        Ok((etag.map(|etag| Object { body: response.body, etag }), time))
     }
 
     /// Writes an object of the store. Returns `false` if the condition does not hold.
@@ -93,10 +104,10 @@ impl S3Backend {
         }
     }
 
-    /// Returns the names of the objects in a folder of the store, without the folder.
-    pub(super) fn list(&self, folder: &str) -> Result<Vec<String>, RequestError> {
+    /// Returns the names of the objects in a folder of the store, without the folder, and their `ETag`s.
+    pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, String>, RequestError> {
         let prefix = format!("{}/{folder}/", self.address.path);
-        let (mut names, mut next) = (Vec::new(), String::new());
+        let (mut names, mut next) = (BTreeMap::new(), String::new());
         loop {
             let (target, until) =
                 (format!("?{next}list-type=2&prefix={}", utf8_percent_encode(&prefix, PLAIN)), self.until());
@@ -111,7 +122,10 @@ impl S3Backend {
             if !page.contains("<ListBucketResult") {
                 return Err(RequestError::Protocol);
             }
-            names.extend(elements(&page, "Key").filter_map(|name| name.strip_prefix(&prefix)).map(str::to_owned));
+            names.extend(page.split("<Contents>").skip(1).filter_map(|object| {
+                let [name, etag] = ["Key", "ETag"].map(|element| elements(object, element).next());
+                Some((name?.strip_prefix(&prefix)?.to_owned(), etag.unwrap_or_default().to_owned()))
+            }));
             let token = elements(&page, "NextContinuationToken").find(|token| !token.is_empty());
             let Some(token) = token else { return Ok(names) };
             next = format!("continuation-token={}&", utf8_percent_encode(token, PLAIN));

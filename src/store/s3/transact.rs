@@ -12,7 +12,7 @@ use super::request::Condition;
 use super::url::object_of;
 use super::wait::turn_after_throttling;
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, LevelState, Record, RecordError};
+use crate::model::{Clock, Key, LevelState, Record, RecordError, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::{Backoff, Call, Overflow, Pause, Read, Server, Snapshot, Swapped, Transactions, Write};
 use crate::store::net::http::Connection;
@@ -32,6 +32,9 @@ pub(in crate::store) struct Version {
     pub(super) etag: Option<String>,
     /// A random id for each of the last writes, the newest first. So no two versions have the same `ETag`.
     writes: Vec<String>,
+    /// The time by which the last write was made. No later reader uses an earlier one.
+    #[serde(default)]
+    written_at: Timestamp,
     /// The last check of the server's conditions. This copy saves a request.
     #[serde(default)]
     checked: Option<Checked>,
@@ -60,21 +63,7 @@ impl Server for S3Backend {
     }
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let name = format!("{KEYS}/{}", object_of(key));
-        let (object, time) = self.get(connection, &name, until)?;
-        let Some(object) = object else {
-            return Ok(Some(self.client.clock.snapshot(key, None, time, Version::default())));
-        };
-        let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in '{}/{name}'", self.address.path), &why));
-        let stored: Stored<&RawValue> =
-            serde_json::from_slice(&object.body).map_err(|error| invalid(RecordError::Corrupt(error.to_string())))?;
-        let record = Record::decode(key, stored.record.get().as_bytes()).map_err(invalid)?;
-        Ok(Some(self.client.clock.snapshot(
-            key,
-            Some(record),
-            time,
-            Version { etag: Some(object.etag), ..stored.object },
-        )))
+        self.read_again(connection, key, None, until)
     }
 
     fn swap(
@@ -99,6 +88,29 @@ impl Server for S3Backend {
 }
 
 impl S3Backend {
+    /// Reads a record. The server does not send it if it is still that of the `last` snapshot.
+    pub(super) fn read_again(
+        &self,
+        connection: &mut Connection,
+        key: &Key,
+        last: Option<Snapshot<Version>>,
+        until: BootInstant,
+    ) -> Read<Self> {
+        let (name, clock) = (format!("{KEYS}/{}", object_of(key)), &self.client.clock);
+        let known = last.as_ref().and_then(|last| last.version.etag.as_deref());
+        let (object, time) = self.get_changed(connection, &name, known, until)?;
+        let Some(object) = object else { return Ok(Some(clock.snapshot(key, None, time, Version::default()))) };
+        if let Some(last) = last.filter(|last| last.version.etag.as_ref() == Some(&object.etag)) {
+            return Ok(Some(clock.snapshot(key, Some(last.current), time, last.version)));
+        }
+        let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in '{}/{name}'", self.address.path), &why));
+        let stored: Stored<&RawValue> =
+            serde_json::from_slice(&object.body).map_err(|error| invalid(RecordError::Corrupt(error.to_string())))?;
+        let record = Record::decode(key, stored.record.get().as_bytes()).map_err(invalid)?;
+        clock.raise(time, Some(stored.object.written_at.after(Duration::from_micros(1))));
+        Ok(Some(clock.snapshot(key, Some(record), time, Version { etag: Some(object.etag), ..stored.object })))
+    }
+
     /// Writes a record, with the checks and the trace that a new lease needs.
     fn replace(
         &self,
@@ -106,7 +118,7 @@ impl S3Backend {
         write: &Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
         let (before, Call { key, until, .. }) = (write.before, *write.call);
-        let mut next = before.version.clone();
+        let mut next = Version { written_at: before.now, ..before.version.clone() };
         if !before.is_stored || write.after.counters.grants != before.current.counters.grants {
             next.checked =
                 Some(self.check_conditions(connection, next.checked, until).map_err(RequestError::unchanged)?);

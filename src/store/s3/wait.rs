@@ -7,7 +7,7 @@ use super::error::{Reported, RequestError};
 use super::transact::Version;
 use crate::clock::{self, BootInstant, jitter};
 use crate::model::{LevelState, WAITER_TTL};
-use crate::store::engine::{POLL_AT_HEAD, Sleep, Waits, Woken, Write};
+use crate::store::engine::{POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken, Write};
 use crate::store::net::http::Connection;
 use crate::store::{WaitFor, lock};
 
@@ -69,9 +69,20 @@ impl S3Backend {
 }
 
 impl Waits for S3Backend {
-    type Waiting = ();
+    /// The last snapshot.
+    type Waiting = Option<Snapshot<Version>>;
 
-    fn sleep(&self, _: &mut Connection, sleep: &Sleep<'_, Version>, (): &mut ()) -> Result<Woken, RequestError> {
+    fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, last: &mut Self::Waiting) -> Read<Self> {
+        *last = self.read_again(connection, wait.key, last.take(), wait.deadline())?;
+        Ok(last.clone())
+    }
+
+    fn sleep(
+        &self,
+        _: &mut Connection,
+        sleep: &Sleep<'_, Version>,
+        _: &mut Self::Waiting,
+    ) -> Result<Woken, RequestError> {
         let poll = match sleep.wait.watch {
             WaitFor::Hold(_) => HOLDER_POLL,
             WaitFor::Ends(_) => POLL_AT_HEAD,

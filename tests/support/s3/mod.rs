@@ -90,15 +90,17 @@ impl Server {
         if self.program == GARAGE {
             self.prepare_garage();
         }
-        let put = |target| curl(&self.endpoint(), &["-X", "PUT", "--data-binary", ""], target).0;
-        wait_for("the bucket to take a write", || put("locks") > 0 && put("locks/ready") == 200);
+        let put = |target, body: &str| curl(&self.endpoint(), &["-X", "PUT", "--data-binary", body], target).0;
+        // SeaweedFS takes tiny objects before it has room for others.
+        wait_for("the bucket to take a write", || put("locks", "") > 0 && put("locks/ready", &"x".repeat(4096)) == 200);
     }
 
     /// Returns the command of the server, with everything turned off that would contact another host.
     fn command(&self) -> Command {
         let (host, dir) = (&self.host, self.dir.path().display());
         let mut server = command(self.program);
-        server.current_dir(self.dir.path());
+        // MinIO creates a folder in its home.
+        server.current_dir(self.dir.path()).env("HOME", self.dir.path());
         let words = match self.program {
             MINIO => {
                 server.env("MINIO_ROOT_USER", ACCESS_KEY).env("MINIO_ROOT_PASSWORD", SECRET_KEY);
