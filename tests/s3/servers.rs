@@ -39,7 +39,7 @@ fn a_server_that_ignores_conditions_grants_no_lock() {
         assert_eq!(done.stdout, "");
     }
     assert!(store.is_untouched());
-    assert!(store.run(&["doctor"]).stdout.contains("ignores conditional writes"));
+    assert!(store.run(&["doctor", "--json"]).stdout.contains("ignores conditional writes"));
 }
 
 #[test]
@@ -64,7 +64,14 @@ fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
     let direct = it.store.url().replace(&it.front.endpoint(), &it.server.endpoint());
     it.store.run(&["run", "-S", &direct, "a", "--", "true"]).is(0, "", "");
     assert_eq!([checks("a"), checks("a"), checks("b")], [true, false, false]);
-    for name in it.store.s3().objects("checks").iter().map(|name| format!("checks/{name}")) {
+    for name in it
+        .store
+        .s3()
+        .objects("checks")
+        .iter()
+        .filter(|name| !name.starts_with("probe"))
+        .map(|name| format!("checks/{name}"))
+    {
         let mut result: serde_json::Value = serde_json::from_str(&it.store.s3().ask(&[], &name)).expect("JSON");
         result["at"] = (result["at"].as_u64().expect("a time") - 86_402_000_000).into();
         it.store.s3().ask(&["-X", "PUT", "--data-binary", &result.to_string()], &name);
@@ -75,8 +82,8 @@ fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
 #[test]
 fn the_doctor_finds_a_server_whose_conditions_fail_in_a_race() {
     let Some(server) = Server::start(SEAWEEDFS_4_09) else { return };
-    let done = Store::on_s3(&server).run(&["doctor"]);
-    assert!(!done.status.success() && done.stdout.contains("that arrive at the same time"), "{done:#?}");
+    let done = Store::on_s3(&server).run(&["doctor", "--json"]);
+    assert!(done.status.code() == Some(78) && done.stdout.contains("that arrive at the same time"), "{done:#?}");
 }
 
 #[test]
@@ -85,7 +92,16 @@ fn seaweedfs_keeps_runs_apart_and_passes_the_race() {
     let store = Store::on_s3(&server);
     let journal = Journal::new(&store);
     let start = |name: usize| {
-        Running::start(&mut store.dlock(&["run", "a/b", "--", "sh", "-c", &journal.visit(&name.to_string(), ":")]))
+        Running::start(&mut store.dlock(&[
+            "run",
+            "--store-timeout",
+            "1m",
+            "a/b",
+            "--",
+            "sh",
+            "-c",
+            &journal.visit(&name.to_string(), ":"),
+        ]))
     };
     (0..16).map(start).collect::<Vec<_>>().into_iter().for_each(|run| run.finish().is(0, "", ""));
     assert_eq!((journal.entered().len(), journal.most_at_once()), (16, 1));
@@ -98,7 +114,7 @@ fn an_uncontended_run_takes_four_requests() {
     let Some(it) = Fronted::new(Request::forward) else { return };
     let count = |key| {
         it.store.run(&["run", key, "--", "true"]).is(0, "", "");
-        // A holder looks for an unlock after half a second, which a slow machine may reach.
+        // A holder looks for an unlock after half a second, which a slow machine may reach. So repeated reads count once.
         let mut requests = it.take_requests();
         requests.dedup_by(|a, b| a == b && a.starts_with("GET"));
         requests

@@ -56,6 +56,7 @@ impl<'a> Driver<'a> {
     pub(super) fn new(store: &'a Store, number: usize, timeout: Duration) -> Self {
         let (directory, group) = (store.path(&format!("locks{number}")), number / SEQUENCES_PER_PREFIX);
         let url = match store.url() {
+            url if url.starts_with("s3:") => url.replacen('?', &format!("/s{group}?"), 1),
             url if url.starts_with("file:") => format!("file:{}", directory.display()),
             url if url.contains("prefix=") => url.replace("prefix=", &format!("prefix=s{group}_")),
             url => format!("{url}?prefix=s{group}"),

@@ -15,6 +15,9 @@ use crate::store::net::http::Connection;
 /// How long a good result counts.
 const VALID: Duration = Duration::from_secs(86_400);
 
+/// The number of objects on which clients check, so that a crowd in a new place does not compete for one.
+const PROBES: u32 = 16;
+
 /// An `ETag` that no object has.
 const WRONG_ETAG: &str = "\"0123456789abcdef0123456789abcdef\"";
 
@@ -45,31 +48,34 @@ impl S3Backend {
             return Ok(known);
         }
         let name = self.check_object();
-        let (object, _) = self.get(connection, &name, until)?;
-        if let Some(stored) = object.as_ref().and_then(|it| serde_json::from_slice(&it.body).ok()).filter(is_valid) {
+        let stored = |connection: &mut _| {
+            let (object, _) = self.get(connection, &name, until)?;
+            Ok::<_, RequestError>(object.and_then(|it| serde_json::from_slice(&it.body).ok()).filter(is_valid))
+        };
+        if let Some(stored) = stored(connection)? {
             return Ok(stored);
         }
-        self.probe(connection, &name, object.is_some(), until)?;
+        let probe = getrandom::u32().unwrap_or_default() % PROBES;
+        self.probe(connection, &format!("checks/probe-{probe}.json"), until)?;
+        if let Some(stored) = stored(connection)? {
+            return Ok(stored);
+        }
         let checked = Checked { bucket: self.address.base.clone(), at: now };
         // If this fails, another client checks again.
         let _ = self.put(connection, &name, &serde_json::to_vec(&checked).unwrap_or_default(), Condition::None, until);
         Ok(checked)
     }
 
-    /// Sends two writes that the server has to refuse. Creates the object first, unless it `exists`.
+    /// Creates an object if it is missing, and sends two writes that the server has to refuse.
     pub(super) fn probe(
         &self,
         connection: &mut Connection,
         name: &str,
-        exists: bool,
         until: BootInstant,
     ) -> Result<(), RequestError> {
-        if !exists {
-            self.put(connection, name, b"{}", Condition::Missing, until)?;
-        }
-        for (header, condition) in
-            [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))]
-        {
+        let is_new = self.put(connection, name, b"{}", Condition::Missing, until)?;
+        let conditions = [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))];
+        for (header, condition) in conditions.into_iter().skip(usize::from(!is_new)) {
             if self.put(connection, name, b"{}", condition, until)? {
                 return Err(RequestError::Config(format!(
                     "the server ignores conditional writes ({header}), so two clients could hold the same key; use \

@@ -12,7 +12,7 @@ use crate::signal;
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::http::Connection;
 use crate::store::net::socket::Endpoint;
-use crate::store::{Diagnosis, Finding, FindingId, Severity};
+use crate::store::{Diagnosis, Finding};
 
 /// The object that the clients of the race write.
 const RACE: &str = "checks/race.json";
@@ -36,20 +36,14 @@ impl S3Backend {
         diagnosis.know("region", &address.region);
         diagnosis.know("credentials", self.credentials.get(self.estimate_time(), until)?.source);
         self.list("checks")?;
-        let raced = self.with_connection(until, |it| self.probe(it, RACE, false, until)).and_then(|()| self.race());
-        match raced {
-            Ok(true) => diagnosis.know("conditions", "obeyed, also in a race"),
-            Ok(false) => diagnosis.findings.push(Finding {
-                severity: Severity::Error,
-                ..Finding::warning(
-                    FindingId::Unfit,
-                    "the server ignores conditional writes that arrive at the same time",
-                    "two clients can hold the same key, and a run does not notice that",
-                    "upgrade the server, or use another store",
-                )
-            }),
-            Err(failure) => diagnosis.findings.push(Finding::from(&self.error(failure))),
+        self.with_connection(until, |connection| self.probe(connection, RACE, until))?;
+        if !self.race()? {
+            return Err(RequestError::Config(
+                "the server ignores conditional writes that arrive at the same time, so two clients could hold the same \
+                 key; upgrade it, or use another store".into(),
+            ));
         }
+        diagnosis.know("conditions", "obeyed, also in a race");
         let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         if address.base.starts_with("http:") && !matches!(&address.server, Endpoint::Tcp(host, _) if is_local(host)) {
             diagnosis.findings.push(Finding::not_encrypted("use an endpoint with 'https://'"));

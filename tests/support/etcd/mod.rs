@@ -22,6 +22,7 @@ pub(crate) use self::place::Place;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host};
 use super::certificates::certify;
+use super::shared::in_memory;
 use super::wall_clock::WallClock;
 use super::{Done, Store, command, finish, has, server_log, wait_for};
 
@@ -211,28 +212,6 @@ pub(crate) fn certify_since_yesterday(dir: &Path, host: &str) {
 /// Returns the name of a server in its cluster.
 fn name(host: &str) -> String {
     format!("e-{host}")
-}
-
-/// Creates a directory in memory if the machine has `/dev/shm`.
-///
-/// Members wait for their disk before they answer. A busy disk would make them lose their leader. The directories of
-/// shared servers are left behind, and the next test process removes them.
-fn in_memory() -> TempDir {
-    const MEMORY: &str = "/dev/shm";
-    const NAME: &str = "dlock-test-";
-    if !Path::new(MEMORY).is_dir() {
-        return tempfile::tempdir().expect("a directory for the server");
-    }
-    for entry in fs::read_dir(MEMORY).into_iter().flatten().flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let owner = name.strip_prefix(NAME).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
-        if owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
-            // Another process may be removing it at the same time.
-            let _ = fs::remove_dir_all(entry.path());
-        }
-    }
-    let name = format!("{NAME}{}-", std::process::id());
-    tempfile::Builder::new().prefix(&name).tempdir_in(MEMORY).expect("a directory for the server")
 }
 
 fn spawn(program: &'static str, host: &str, dir: &TempDir, settings: &[String]) -> Child {

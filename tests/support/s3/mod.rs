@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub(crate) use self::place::Place;
 use super::address::{PORT, new_host};
 use super::certificates::certify;
-use super::shared::start_shared;
+use super::shared::{in_memory, start_shared};
 use super::{Store, command, finish, has, server_log, wait_for};
 
 pub(crate) const MINIO: &str = "minio";
@@ -66,7 +66,7 @@ impl Server {
     }
 
     fn launch(program: &'static str, scheme: &'static str) -> Self {
-        let dir = tempfile::tempdir().expect("a directory for the server");
+        let dir = in_memory();
         let mut server = Self { program, dir, host: new_host(), scheme, child: None };
         let keys = format!("[default]\naws_access_key_id={ACCESS_KEY}\naws_secret_access_key={SECRET_KEY}\n");
         fs::write(server.file("credentials"), keys).expect("a file");
@@ -105,7 +105,7 @@ impl Server {
             MINIO => {
                 server.env("MINIO_ROOT_USER", ACCESS_KEY).env("MINIO_ROOT_PASSWORD", SECRET_KEY);
                 server.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-                // Other tests keep the disk busy.
+                // These let it use a directory in memory, and take a crowd of clients.
                 server.env("MINIO_CI_CD", "1").env("MINIO_API_ODIRECT", "off").env("MINIO_API_REQUESTS_MAX", "1000");
                 format!("server --quiet --address {host}:{PORT} --certs-dir certs data")
             }
