@@ -112,8 +112,9 @@ fn a_server_that_takes_no_write_ends_a_run_in_time() {
     }
 }
 
+/// Run it with `DLOCK_TEST_LIMIT=15m`.
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "takes four minutes"]
 fn twenty_waiters_do_not_starve_a_holder_at_one_write_a_second() {
     for ttl in ["30s", "5s"] {
         let last = Mutex::new(None::<Instant>);

@@ -56,9 +56,13 @@ macro_rules! on_this_store {
     (@s3 an_hourly_job_succeeds_in_every_real_hour) => {};
     // Its waiters poll.
     (@s3 three_hundred_waiters_get_the_key_at_a_constant_cost_each) => {};
+    // These take a minute or more, and run by name.
     (@s3 all_options_work_behind_a_hundred_waiters) => { $crate::support::on_this_store!(@s3 slow all_options_work_behind_a_hundred_waiters); };
     (@s3 the_numbers_of_shuffled_builds_never_fall) => { $crate::support::on_this_store!(@s3 slow the_numbers_of_shuffled_builds_never_fall); };
     (@s3 two_hundred_processes_that_start_at_once_all_get_the_key) => { $crate::support::on_this_store!(@s3 slow two_hundred_processes_that_start_at_once_all_get_the_key); };
+    (@s3 clients_with_and_without_timeouts_leave_no_waiter_behind) => { $crate::support::on_this_store!(@s3 slow clients_with_and_without_timeouts_leave_no_waiter_behind); };
+    (@s3 concurrent_runs_lose_no_update_and_fences_rise) => { $crate::support::on_this_store!(@s3 slow concurrent_runs_lose_no_update_and_fences_rise); };
+    (@s3 readers_and_writers_never_overlap) => { $crate::support::on_this_store!(@s3 slow readers_and_writers_never_overlap); };
     (@s3 slow $promise:ident) => { $crate::support::on_this_store!(@s3 $promise #[ignore = "takes long on S3"]); };
     (@s3 $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "s3")]

@@ -11,7 +11,10 @@ use crate::store::engine::{POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Wok
 use crate::store::net::http::Connection;
 use crate::store::{WaitFor, lock};
 
-/// The longest time between two reads of a waiter. An offer lasts longer.
+/// The longest time between two reads of a waiter on a slow server.
+const LONGEST_RELIEF: Duration = Duration::from_secs(8);
+
+/// The same on a fast server. An offer lasts longer.
 const SLOWEST_POLL: Duration = Duration::from_millis(800);
 
 /// The time between two reads of a holder, which looks for an unlock.
@@ -25,6 +28,17 @@ const THROTTLED_LIFE: Duration = Duration::from_secs(10 * 60);
 
 /// How long a record must be unchanged before a waiter writes it on such a server. The time after the first second is the holder's.
 const QUIET: Duration = Duration::from_millis(1400);
+
+/// A waiter does not write on such a server while a running holder has less than this left of its lease.
+const RESERVE: Duration = Duration::from_secs(10);
+
+/// What a client remembers during one wait.
+#[derive(Default)]
+pub(in crate::store) struct Polling {
+    last: Option<Snapshot<Version>>,
+    /// How long the last two reads took.
+    took: [Duration; 2],
+}
 
 /// What a process knows since the server has asked it for fewer writes.
 pub(super) struct Throttling {
@@ -53,7 +67,9 @@ impl S3Backend {
             let etag = &write.before.version.etag;
             seen.take_if(|(seen, _)| seen != etag);
             let (_, since) = seen.get_or_insert_with(|| (etag.clone(), BootInstant::now()));
-            if !since.after(QUIET).left().is_zero() {
+            let mut ends =
+                write.after.holders.iter().filter(|it| it.attended).flat_map(|it| &it.levels).filter_map(|it| it.until);
+            if !since.after(QUIET).left().is_zero() || ends.any(|end| end.since(write.before.now) < RESERVE) {
                 return Err(RequestError::Server(Reported::Throttled { is_urgent: false }));
             }
             life = life.max(THROTTLED_LIFE);
@@ -69,26 +85,33 @@ impl S3Backend {
 }
 
 impl Waits for S3Backend {
-    /// The last snapshot.
-    type Waiting = Option<Snapshot<Version>>;
+    type Waiting = Polling;
 
-    fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, last: &mut Self::Waiting) -> Read<Self> {
-        *last = self.read_again(connection, wait.key, last.take(), wait.deadline())?;
-        Ok(last.clone())
+    fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Polling) -> Read<Self> {
+        let sent = BootInstant::now();
+        state.last = self.read_again(connection, wait.key, state.last.take(), wait.deadline())?;
+        state.took = [state.took[1], BootInstant::now().since(sent)];
+        Ok(state.last.clone())
     }
 
     fn sleep(
         &self,
         _: &mut Connection,
         sleep: &Sleep<'_, Version>,
-        _: &mut Self::Waiting,
+        state: &mut Polling,
     ) -> Result<Woken, RequestError> {
         let poll = match sleep.wait.watch {
             WaitFor::Hold(_) => HOLDER_POLL,
             WaitFor::Ends(_) => POLL_AT_HEAD,
             WaitFor::Turn(me) => match sleep.snapshot.current.standing(*me) {
                 LevelState::Waiting(ahead) => {
-                    POLL_AT_HEAD.saturating_mul(u32::try_from(ahead + 1).unwrap_or(u32::MAX)).min(SLOWEST_POLL)
+                    let ahead = u32::try_from(ahead).unwrap_or(u32::MAX);
+                    // Each waiter ahead needs four requests. So a crowd can read a slow server less often, and leave it to writes.
+                    let relief = state.took[0].min(state.took[1]).saturating_mul(ahead).saturating_mul(3);
+                    POLL_AT_HEAD
+                        .saturating_mul(ahead.saturating_add(1))
+                        .min(SLOWEST_POLL)
+                        .max(relief.min(LONGEST_RELIEF))
                 }
                 LevelState::Holding { .. } | LevelState::Gone => Duration::ZERO,
             },
