@@ -177,7 +177,7 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
 }
 
 fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
-    let (moments, limit) = (times(store, MOMENTS), AT_ONCE.as_secs().to_string());
+    let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; echo $DLOCK_FENCE", store.alone());
     let start = || Running::start(&mut store.dlock(&["run", "--ttl", "1s", "k", "--", "sh", "-c", &script]));
     let mut last = 0;
@@ -187,7 +187,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
         victim.signal(SIGKILL);
         let killed = Instant::now();
         let done = other.finish();
-        assert!(killed.elapsed() < AT_ONCE, "{:?} after the kill", killed.elapsed());
+        assert!(killed.elapsed() < AT_ONCE + store.grain(), "{:?} after the kill", killed.elapsed());
         let fence: u64 = done.stdout.trim_end().parse().unwrap_or_else(|_| panic!("{done:#?}"));
         done.is(0, &format!("{fence}\n"), "");
         assert_rule!(fence != last, "{fence} was given twice");
@@ -208,7 +208,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
 }
 
 fn the_command_never_survives_a_dlock_killed_at_any_moment(store: &Store) {
-    let (moments, limit) = (times(store, MOMENTS), AT_ONCE.as_secs().to_string());
+    let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; sleep 60; :", store.alone());
     for moment in 0..moments {
         let victim = Running::start(&mut store.dlock(&["run", "--ttl", "1s", "k", "--", "sh", "-c", &script]));

@@ -160,7 +160,7 @@ impl Store {
 
     /// Returns the shortest lease that the store grants. It extends shorter ones to this length.
     pub(crate) fn least_ttl(&self) -> Duration {
-        Duration::from_secs(if self.url.starts_with("etcd") { 2 } else { 0 })
+        Duration::from_secs(if self.url.starts_with("etcd") || self.url.starts_with("s3:") { 2 } else { 0 })
     }
 
     /// Returns how late other clients may see a lease end. etcd reports the remaining time in whole seconds.

@@ -81,6 +81,9 @@ impl Remote for S3Backend {
     type Connection = Connection;
     type Version = Version;
 
+    /// A renewal takes two requests, and the first grant of a key several more.
+    const LEAST_TTL: Duration = Duration::from_secs(2);
+
     fn client(&self) -> &Client<Connection, Version> {
         &self.client
     }
