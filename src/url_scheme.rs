@@ -15,6 +15,7 @@ pub(crate) enum Backend {
     Postgres,
     Mysql,
     Nats,
+    S3,
     Etcd,
     Kubernetes,
 }
@@ -40,7 +41,7 @@ const fn scheme(
 }
 
 /// All schemes, also those of stores that this build lacks.
-pub(crate) static SCHEMES: [Scheme; 18] = [
+pub(crate) static SCHEMES: [Scheme; 19] = [
     scheme("redis", Backend::Redis, Some("HOST"), &[]),
     scheme("rediss", Backend::Redis, Some("HOST"), &["redis+tls", "redis+ssl"]),
     scheme("redis+unix", Backend::Redis, Some("/SOCKET"), &["redis+socket"]),
@@ -78,6 +79,7 @@ pub(crate) static SCHEMES: [Scheme; 18] = [
     ),
     scheme("nats", Backend::Nats, Some("HOST"), &[]),
     scheme("nats+tls", Backend::Nats, Some("HOST"), &[]),
+    scheme("s3", Backend::S3, Some("BUCKET/PATH"), &[]),
     scheme("etcd", Backend::Etcd, Some("HOST,HOST"), &[]),
     scheme("etcds", Backend::Etcd, Some("HOST,HOST"), &[]),
     scheme("kubernetes", Backend::Kubernetes, Some("NAMESPACE"), &["k8s"]),
@@ -94,6 +96,7 @@ impl Backend {
             Self::Postgres => cfg!(feature = "postgres"),
             Self::Mysql => cfg!(feature = "mysql"),
             Self::Nats => cfg!(feature = "nats"),
+            Self::S3 => cfg!(feature = "s3"),
             Self::Etcd => cfg!(feature = "etcd"),
             Self::Kubernetes => cfg!(feature = "kubernetes"),
         }

@@ -125,6 +125,10 @@ fn loss(store: &Store) -> String {
     if store.url().starts_with("kubernetes") {
         return store.kubernetes().loss("k");
     }
+    #[cfg(feature = "s3")]
+    if store.url().starts_with("s3") {
+        return store.s3().loss("k");
+    }
     #[cfg(feature = "nats")]
     if store.url().starts_with("nats") {
         return store.bucket().loss("k");

@@ -37,6 +37,8 @@ pub(crate) mod race;
 pub(crate) mod redis;
 #[cfg(feature = "remote")]
 pub(crate) mod relay;
+#[cfg(feature = "s3")]
+pub(crate) mod s3;
 pub(crate) mod schema;
 #[cfg(feature = "remote")]
 mod server_log;
@@ -95,6 +97,8 @@ pub(crate) struct Store {
     kubernetes: Option<kubernetes::Place>,
     #[cfg(feature = "postgres")]
     postgres: Option<postgres::Place>,
+    #[cfg(feature = "s3")]
+    s3: Option<s3::Place>,
     #[cfg(feature = "mysql")]
     mysql: Option<mysql::Place>,
     #[cfg(feature = "nats")]
@@ -133,6 +137,8 @@ impl Store {
             kubernetes: None,
             #[cfg(feature = "postgres")]
             postgres: None,
+            #[cfg(feature = "s3")]
+            s3: None,
             #[cfg(feature = "mysql")]
             mysql: None,
             #[cfg(feature = "nats")]
@@ -160,12 +166,13 @@ impl Store {
 
     /// Returns the shortest lease that the store grants. It extends shorter ones to this length.
     pub(crate) fn least_ttl(&self) -> Duration {
-        Duration::from_secs(if self.url.starts_with("etcd") || self.url.starts_with("kubernetes") { 2 } else { 0 })
+        let has_least = ["etcd", "kubernetes", "s3:"].iter().any(|start| self.url.starts_with(start));
+        Duration::from_secs(if has_least { 2 } else { 0 })
     }
 
     /// Returns how late other clients may see a lease end. etcd reports the remaining time in whole seconds.
     pub(crate) fn grain(&self) -> Duration {
-        if self.url.starts_with("kubernetes") {
+        if self.url.starts_with("kubernetes") || self.url.starts_with("s3:") {
             // A step of its clock, and the grace for that.
             return Duration::from_millis(2250);
         }
@@ -176,6 +183,10 @@ impl Store {
     pub(crate) fn is_untouched(&self) -> bool {
         #[cfg(feature = "kubernetes")]
         if let Some(place) = &self.kubernetes {
+            return place.keys().is_empty();
+        }
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
             return place.keys().is_empty();
         }
         #[cfg(feature = "postgres")]
@@ -201,6 +212,10 @@ impl Store {
     pub(crate) fn keeps(&self, key: &str) -> bool {
         #[cfg(feature = "kubernetes")]
         if let Some(place) = &self.kubernetes {
+            return place.keys().iter().any(|name| name == key);
+        }
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
             return place.keys().iter().any(|name| name == key);
         }
         #[cfg(feature = "postgres")]
@@ -231,6 +246,10 @@ impl Store {
         #[cfg(feature = "kubernetes")]
         if let Some(place) = &self.kubernetes {
             return place.leftovers();
+        }
+        #[cfg(feature = "s3")]
+        if self.s3.is_some() {
+            return Vec::new();
         }
         #[cfg(feature = "postgres")]
         if let Some(place) = &self.postgres {
@@ -270,6 +289,10 @@ impl Store {
         if let Some(place) = &self.kubernetes {
             return place.identity();
         }
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return format!("s3://locks/{}?endpoint={}", place.path, place.endpoint);
+        }
         #[cfg(feature = "postgres")]
         if self.postgres.is_some() {
             return postgres::Place::identity(&self.url);
@@ -308,6 +331,10 @@ impl Store {
         if let Some(place) = &self.kubernetes {
             return format!("kubernetes at {}:{}", place.api.host, address::PORT);
         }
+        #[cfg(feature = "s3")]
+        if let Some(place) = &self.s3 {
+            return place.endpoint.replace("http://", "s3 at ");
+        }
         let (scheme, rest) = self.url.split_once("://").unwrap_or(("", &self.url));
         match scheme {
             "postgres" | "mysql" => {
@@ -330,6 +357,11 @@ impl Store {
             #[cfg(feature = "kubernetes")]
             if let Some(place) = &self.kubernetes {
                 return place.is_asleep(holder);
+            }
+            #[cfg(feature = "s3")]
+            if self.s3.is_some() {
+                // It polls.
+                return true;
             }
             #[cfg(feature = "postgres")]
             if let Some(place) = &self.postgres {
@@ -436,7 +468,7 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", death.as_str().trim_start_matches("SIG"), program]);
     for (name, _) in std::env::vars_os() {
-        if ["DLOCK_", "HTTPS_PROXY", "KUBE", "LANG", "LC_", "https_proxy"]
+        if ["AWS_", "DLOCK_", "HTTPS_PROXY", "KUBE", "LANG", "LC_", "https_proxy"]
             .iter()
             .any(|start| name.to_string_lossy().starts_with(start))
         {
@@ -446,6 +478,8 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     // Ignore the configuration files of the machine and of the user.
     command.env("DLOCK_CONFIG", "/dev/null").env("HOME", "/nonexistent").env_remove("XDG_CONFIG_HOME");
     command.env("TZ", "UTC0");
+    // No test may reach a cloud or its metadata service. A URL of S3 without an endpoint is invalid with this.
+    command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL", "none");
     harness::mark(&mut command);
     command
 }

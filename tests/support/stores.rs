@@ -74,6 +74,28 @@ macro_rules! on_this_store {
             $crate::support::kubernetes::on_a_share(super::$promise);
         }
     };
+    // S3 refuses the signature of a host whose clock is months wrong.
+    (@s3 a_run_that_waits_is_for_the_time_at_which_it_gets_the_key) => {};
+    (@s3 a_monthly_job_succeeds_once_a_month) => {};
+    (@s3 an_hourly_job_succeeds_in_every_real_hour) => {};
+    // Its waiters poll.
+    (@s3 three_hundred_waiters_get_the_key_at_a_constant_cost_each) => {};
+    // These take a minute or more, and run by name.
+    (@s3 all_options_work_behind_a_hundred_waiters) => { $crate::support::on_this_store!(@s3 slow all_options_work_behind_a_hundred_waiters); };
+    (@s3 the_numbers_of_shuffled_builds_never_fall) => { $crate::support::on_this_store!(@s3 slow the_numbers_of_shuffled_builds_never_fall); };
+    (@s3 two_hundred_processes_that_start_at_once_all_get_the_key) => { $crate::support::on_this_store!(@s3 slow two_hundred_processes_that_start_at_once_all_get_the_key); };
+    (@s3 clients_with_and_without_timeouts_leave_no_waiter_behind) => { $crate::support::on_this_store!(@s3 slow clients_with_and_without_timeouts_leave_no_waiter_behind); };
+    (@s3 concurrent_runs_lose_no_update_and_fences_rise) => { $crate::support::on_this_store!(@s3 slow concurrent_runs_lose_no_update_and_fences_rise); };
+    (@s3 readers_and_writers_never_overlap) => { $crate::support::on_this_store!(@s3 slow readers_and_writers_never_overlap); };
+    (@s3 slow $promise:ident) => { $crate::support::on_this_store!(@s3 $promise #[ignore = "takes long on S3"]); };
+    (@s3 $promise:ident $(#[$attribute:meta])?) => {
+        #[cfg(feature = "s3")]
+        #[test]
+        $(#[$attribute])?
+        fn s3() {
+            $crate::support::s3::on_a_share(super::$promise);
+        }
+    };
     (@quorum $promise:ident) => {
         #[cfg(feature = "redis")]
         #[test]
@@ -126,7 +148,7 @@ pub(crate) use on_file_and_redis;
 macro_rules! on_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3: $promise];
         })+
     };
 }
@@ -138,7 +160,7 @@ pub(crate) use on_stores;
 macro_rules! on_stores_and_quorum {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes quorum: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 quorum: $promise];
         })+
     };
 }
@@ -148,7 +170,7 @@ pub(crate) use on_stores_and_quorum;
 macro_rules! on_all_ordered_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes valkey sentinel cluster ring: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 valkey sentinel cluster ring: $promise];
         })+
     };
 }
@@ -158,7 +180,7 @@ pub(crate) use on_all_ordered_stores;
 macro_rules! on_all_stores {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes valkey sentinel cluster ring quorum: $promise];
+            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 valkey sentinel cluster ring quorum: $promise];
         })+
     };
 }

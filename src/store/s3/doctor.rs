@@ -1,0 +1,109 @@
+//! Checks a server for `dlock doctor`: its conditions, also in a race, and its encryption.
+
+use std::net::IpAddr;
+use std::time::Duration;
+use std::{io, thread};
+
+use super::S3Backend;
+use super::error::RequestError;
+use super::request::Condition;
+use crate::clock::{self, BootInstant};
+use crate::signal;
+use crate::store::engine::{Remote as _, Server as _};
+use crate::store::net::http::Connection;
+use crate::store::net::socket::Endpoint;
+use crate::store::{Diagnosis, Finding};
+
+/// The object that the clients of the race write.
+const RACE: &str = "checks/race.json";
+
+/// The number of clients in the race.
+const RACERS: usize = 8;
+
+/// The number of rounds, and the time after which no further round begins.
+const ROUNDS: (u32, Duration) = (20, Duration::from_secs(15));
+
+/// The time in which the threads of a round get ready.
+const HEAD_START: Duration = Duration::from_millis(5);
+
+/// The size of each write, in bytes. It is that of a record with a history, since servers treat tiny objects differently.
+const BODY: usize = 16 << 10;
+
+impl S3Backend {
+    pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
+        let (mut diagnosis, address, until) = (Diagnosis::default(), &self.address, self.until());
+        diagnosis.know("bucket", &address.bucket);
+        diagnosis.know("region", &address.region);
+        diagnosis.know("credentials", self.credentials.get(self.estimate_time(), until)?.source);
+        self.list("checks")?;
+        self.with_connection(until, |connection| self.probe(connection, RACE, until))?;
+        if !self.race()? {
+            return Err(RequestError::Config(
+                "the server ignores conditional writes that arrive at the same time, so two clients could hold the same \
+                 key; upgrade it, or use another store".into(),
+            ));
+        }
+        diagnosis.know("conditions", "obeyed, also in a race");
+        let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        if address.base.starts_with("http:") && !matches!(&address.server, Endpoint::Tcp(host, _) if is_local(host)) {
+            diagnosis.findings.push(Finding::not_encrypted("use an endpoint with 'https://'"));
+        }
+        Ok(diagnosis)
+    }
+
+    /// Lets clients replace the same version of an object at once. Returns `false` if two of them succeed.
+    ///
+    /// Fails if no round has a winner, since that shows nothing.
+    fn race(&self) -> Result<bool, RequestError> {
+        let end = BootInstant::now().after(ROUNDS.1);
+        let mut connections = (0..RACERS).map(|_| self.connect(end)).collect::<Result<Vec<_>, _>>()?;
+        let (mut refused, mut result) = (None, Err(RequestError::Contended));
+        for _ in (0..ROUNDS.0).take_while(|_| !end.left().is_zero()) {
+            let etag = self.get(&mut connections[0], RACE, self.until())?.0.map(|object| object.etag);
+            self.note_refused_etag(refused.as_deref(), etag.as_deref());
+            let writes = self.write_at_once(&mut connections, Condition::of(etag.as_deref()))?;
+            match writes.iter().filter(|write| matches!(write, Ok(true))).count() {
+                0 => refused = etag,
+                1 => (refused, result) = (None, Ok(true)),
+                _ => return Ok(false),
+            }
+            if let Some(failure) = writes.into_iter().find_map(Result::err) {
+                result = result.or(Err(failure));
+            }
+        }
+        result
+    }
+
+    /// Sends a write on each connection, all at the same time.
+    fn write_at_once(
+        &self,
+        connections: &mut [Connection],
+        condition: Condition<'_>,
+    ) -> io::Result<Vec<Result<bool, RequestError>>> {
+        // The reads open the connections, so that the writes arrive together.
+        let reads = in_parallel(connections, |connection| self.get(connection, RACE, self.until()).map(drop))?;
+        if let Some(failure) = reads.into_iter().find_map(Result::err) {
+            return Ok(vec![Err(failure)]);
+        }
+        let start = BootInstant::now().after(HEAD_START);
+        in_parallel(connections, |connection| {
+            let body = format!("{:BODY$}", getrandom::u64().unwrap_or_default());
+            clock::sleep(start.left());
+            self.put(connection, RACE, body.as_bytes(), condition, self.until())
+        })
+    }
+}
+
+/// Runs `work` for each connection in a thread of its own.
+fn in_parallel<T: Send>(
+    connections: &mut [Connection],
+    work: impl Fn(&mut Connection) -> T + Sync,
+) -> io::Result<Vec<T>> {
+    signal::with_signals_blocked(|| {
+        thread::scope(|scope| {
+            let start = |connection| thread::Builder::new().spawn_scoped(scope, || work(connection));
+            let threads = connections.iter_mut().map(start).collect::<io::Result<Vec<_>>>()?;
+            Ok(threads.into_iter().filter_map(|thread| thread.join().ok()).collect())
+        })
+    })
+}
