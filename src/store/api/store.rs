@@ -212,7 +212,7 @@ pub trait Store: Send + Sync {
 
     /// Ends the sessions with a server that would otherwise report them as abandoned.
     ///
-    /// Pending calls of [`Store::await_change`] fail. The caller sends no further requests.
+    /// Pending waits of holders in [`Store::await_change`] fail. The caller sends no further requests.
     fn close(&self) {}
 
     /// Returns a file descriptor that shows the store that the holder is alive.
