@@ -59,12 +59,10 @@ impl Record {
     }
 
     fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        let (terms, mut position) = (request.info.terms(), self.position(request));
-        let place = self.place_ahead(&terms, position);
-        if let Some((place, old)) = place.zip(position) {
-            self.queue[place..=old].rotate_right(1);
-            position = Some(place);
-        }
+        let terms = request.info.terms();
+        self.pass_pause(&terms);
+        let position = self.position(request);
+        let place = self.place_ahead(&terms).filter(|_| position.is_none());
         let ahead = match (request.proposal, position) {
             // Nodes may disagree about the order of the queue, so no waiter has to wait for another one.
             (Some(proposal), position) if proposal.again || position.is_some() => 0,

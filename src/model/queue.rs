@@ -28,19 +28,28 @@ pub const OFFERS: usize = 16;
 pub const WAITER_TTL: Duration = Duration::from_secs(24);
 
 impl Record {
-    /// Returns the place ahead of other waiters to which these terms entitle a request. `position` is its present one.
-    pub(super) fn place_ahead(&self, terms: &Terms, position: Option<usize>) -> Option<usize> {
-        let is_paused = self.pauses().next().is_some();
+    /// Moves all waiters that ignore pauses to the head of the queue, if these terms ignore a pause that is in force.
+    ///
+    /// They move together, so that their order does not depend on which of them repeats its request first.
+    pub(super) fn pass_pause(&mut self, terms: &Terms) {
+        if terms.ignore_pause && self.pauses().next().is_some() {
+            self.queue.sort_by_cached_key(|waiter| waiter.terms().rank_in_pause());
+        }
+    }
+
+    /// Returns the place in the queue to which these terms entitle a new request, or `None` if it has to go to the end.
+    pub(super) fn place_ahead(&self, terms: &Terms) -> Option<usize> {
         let others = || self.queue.iter().map(Waiter::terms);
-        let place = if is_paused && terms.ignore_pause {
-            others().position(|other| !other.ignore_pause || terms.first && !other.first)?
-        } else if terms.first && position.is_none() {
-            let passing = others().take_while(|other| is_paused && other.ignore_pause).count();
-            others().rposition(|other| other.first).map_or(0, |last| last + 1).max(passing)
-        } else {
-            return None;
-        };
-        (place < position.unwrap_or(self.queue.len())).then_some(place)
+        if terms.ignore_pause && self.pauses().next().is_some() {
+            return Some(others().take_while(|other| other.rank_in_pause() <= terms.rank_in_pause()).count());
+        }
+        terms.first.then(|| others().rposition(|other| other.first).map_or(0, |last| last + 1).max(self.passing()))
+    }
+
+    /// Returns the number of waiters at the head of the queue that pass a pause.
+    fn passing(&self) -> usize {
+        let is_paused = self.pauses().next().is_some();
+        self.queue.iter().take_while(|waiter| is_paused && waiter.terms().ignore_pause).count()
     }
 
     /// Adds a request to the queue, at `place` or at the end. If it is there already, this sets its expiry.

@@ -55,6 +55,15 @@ impl Terms {
     pub(crate) fn ttl(&self) -> Option<Duration> {
         self.ttl_ms.map(Duration::from_millis)
     }
+
+    /// Returns the rank of a waiter while the key is paused. A lower rank stands further ahead.
+    pub(super) const fn rank_in_pause(&self) -> u8 {
+        match (self.ignore_pause, self.first) {
+            (true, true) => 0,
+            (true, false) => 1,
+            (false, _) => 2,
+        }
+    }
 }
 
 impl OwnerInfo {

@@ -341,28 +341,46 @@ local function waiting_terms()
   return found
 end
 
--- Returns the place ahead of other waiters to which its terms entitle the caller, as in src/model/queue.rs.
-local function place_ahead(ask)
-  local terms = ask.terms
-  if not terms.first and not terms.ignore_pause then return end
-  local paused, position = crowd_of_holds().paused, call('ZRANK', queue, ask.lease)
-  local passes = paused and terms.ignore_pause
-  if not passes and (position or not terms.first) then return end
-  local line, known, place = call('ZRANGE', queue, 0, -1), waiting_terms(), 0
-  for at, lease in ipairs(line) do
-    local other = known[lease] or {}
-    if passes and (not other.ignore_pause or terms.first and not other.first) then break end
-    if passes or other.first or paused and other.ignore_pause and place == at - 1 then place = at end
-  end
-  if place < (position or #line) then return place end
-end
-
 -- Moves a waiter forward. The tickets stay in their places, because they give the order, also to older versions.
 local function move_up(lease, place)
   local passed, moves = call('ZRANGE', queue, place, call('ZRANK', queue, lease), 'WITHSCORES'), {}
   for at = 1, #passed, 2 do moves[at], moves[at + 1] = passed[at + 1], passed[at - 2] or lease end
   in_batches('ZADD', queue, moves)
   set_field('told', int(math.min(tonumber(fields.told or 0), passed[2] - 1)))
+end
+
+-- Moves all waiters that ignore pauses to the head of the queue. Returns the place of a new one with these terms.
+local function pass_pause(terms)
+  local line, known, passing, place = call('ZRANGE', queue, 0, -1), waiting_terms(), 0, 0
+  for _, first in ipairs({true, false}) do
+    for _, lease in ipairs(line) do
+      local other = known[lease] or {}
+      if other.ignore_pause and (other.first or false) == first then
+        if call('ZRANK', queue, lease) > passing then move_up(lease, passing) end
+        passing = passing + 1
+      end
+    end
+    if first or not terms.first then place = passing end
+  end
+  return place
+end
+
+-- Returns the place ahead of other waiters to which its terms entitle a new caller, as in src/model/queue.rs.
+local function place_ahead(ask)
+  local terms = ask.terms
+  if not terms.first and not terms.ignore_pause then return end
+  local paused = crowd_of_holds().paused
+  local place = paused and terms.ignore_pause and pass_pause(terms)
+  if call('ZSCORE', queue, ask.lease) or not place and not terms.first then return end
+  if not place then
+    local known = waiting_terms()
+    place = 0
+    for at, lease in ipairs(call('ZRANGE', queue, 0, -1)) do
+      local other = known[lease] or {}
+      if other.first or paused and other.ignore_pause and place == at - 1 then place = at end
+    end
+  end
+  if place < call('ZCARD', queue) then return place end
 end
 
 -- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
@@ -639,10 +657,6 @@ local function acquire(ask)
   end
   if contradicts(ask) then return {'refused', 'fence', int(fence)} end
   local place = place_ahead(ask)
-  if place and call('ZSCORE', queue, ask.lease) then
-    move_up(ask.lease, place)
-    place = nil
-  end
   local ticket, admitted = admits(ask, place)
   if admitted and not (ask.if_fence and crowd_of_holds().count > 0) then
     return ask.fence and objection(ask) or grant(ask, ticket and int(ticket))

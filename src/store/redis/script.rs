@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "523fc5cda666f9c797f76b6eb49f5092ded57f00";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "191b259c03d35733bf93c3dbe181ac0fa6074e9e";
 
 #[cfg(test)]
 mod tests {
