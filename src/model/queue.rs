@@ -92,14 +92,11 @@ impl Record {
         if self.removal(waiter.lease).is_some() {
             return;
         }
-        let is_paused = self.pauses().next().is_some();
-        let stays_behind = |other: &&Waiter| {
-            let terms = other.terms();
-            other.has_terms() && other.asked_at > waiter.asked_at && !terms.first && !(is_paused && terms.ignore_pause)
-        };
+        let stays_behind =
+            |other: &&Waiter| other.has_terms() && other.asked_at > waiter.asked_at && !other.terms().first;
         let place = self.queue.len() - self.queue.iter().rev().take_while(stays_behind).count();
         let ticket = self.next_ticket();
-        self.queue.insert(place, Waiter { ticket, ..waiter });
+        self.queue.insert(place.max(self.passing()), Waiter { ticket, ..waiter });
     }
 
     /// Returns the waiters that could as well be kept elsewhere.
