@@ -96,6 +96,12 @@ impl Record {
     /// Notes that a request with these terms has got the key, and sends away the waiters to which that is an obstacle.
     pub(super) fn apply_terms(&mut self, terms: &Terms) {
         self.sequence = self.sequence.max(terms.sequence);
+        if terms.sequence.is_some() {
+            // The number has to stay, even if an earlier grant to the same build is taken back.
+            for holder in self.holders.iter_mut().filter(|holder| holder.info.terms().sequence == terms.sequence) {
+                holder.sequence_before = terms.sequence;
+            }
+        }
         self.dismiss_superseded(terms);
         if terms.owner.is_some() && terms.ttl_ms.is_some() {
             self.queue.retain(|waiter| waiter.terms().owner != terms.owner);

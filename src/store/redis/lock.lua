@@ -420,6 +420,12 @@ end
 
 local function apply_terms(terms)
   if not fields.sequence or is_lower(fields.sequence, terms.sequence) then set_field('sequence', terms.sequence) end
+  -- The number has to stay, even if an earlier grant to the same build is taken back.
+  for _, hold in ipairs(terms.sequence and holds or {}) do
+    if terms_of(hold.info).sequence == terms.sequence then
+      hold.sequence_before, changed['h:' .. hold.lease] = terms.sequence, hold
+    end
+  end
   dismiss_all(terms.sequence, terms.ttl_ms and terms.owner)
 end
 

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "191b259c03d35733bf93c3dbe181ac0fa6074e9e";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "4f5ae2cca4f5f24b70bc566de6d23c066d3310c1";
 
 #[cfg(test)]
 mod tests {
