@@ -133,8 +133,9 @@ impl Holder {
     /// Returns `None` if the store itself sees whether the holder of one of its levels is alive.
     #[must_use]
     pub fn ends_at(&self) -> Option<Timestamp> {
-        let last =
-            self.levels.iter().map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
+        // The level of an owner whose lease is revoked ends with the last run inside.
+        let levels = self.levels.iter().filter(|level| !(self.entered && self.revoked && level.id == self.lease));
+        let last = levels.map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
         // The minimum hold time does not apply to a revoked lease: the next waiter gets the key at once.
         last.map(|last| last.max(self.hold_until.filter(|_| !self.revoked))).unwrap_or_default()
     }

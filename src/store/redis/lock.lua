@@ -194,7 +194,11 @@ local function is_before(time) return time ~= nil and now < tonumber(time) end
 -- Returns when a hold ends unless it is renewed.
 local function ends_at(hold)
   local last = 0
-  for _, level in ipairs(hold.levels) do last = math.max(last, tonumber(level['until'])) end
+  -- The level of an owner whose lease is revoked ends with the last run inside.
+  local owners = hold.entered and hold.revoked and hold.lease
+  for _, level in ipairs(hold.levels) do
+    if level.id ~= owners then last = math.max(last, tonumber(level['until'])) end
+  end
   if hold.hold_until and not hold.revoked then last = math.max(last, tonumber(hold.hold_until)) end
   return last
 end

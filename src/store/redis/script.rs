@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "4f5ae2cca4f5f24b70bc566de6d23c066d3310c1";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "97ad3969f7bff26b378be8aa2616930b9f0330a7";
 
 #[cfg(test)]
 mod tests {
