@@ -81,9 +81,13 @@ impl Record {
     /// Returns the waiters of `before` that have to learn that they were sent away.
     pub(crate) fn dismissed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = LeaseId> {
         let left = before.queue.iter().filter(|waiter| waiter.has_terms()).map(|waiter| waiter.lease);
-        let removed = self.removed.iter().map(|removal| removal.lease).filter(|lease| before.removal(*lease).is_none());
         let left = left.filter(|lease| self.removal(*lease).is_none());
-        left.filter(|lease| self.standing(*lease) == LevelState::Gone).chain(removed)
+        left.filter(|lease| self.standing(*lease) == LevelState::Gone).chain(self.removed_since(before))
+    }
+
+    /// Returns the waiters that users have removed since the state `before`, also those that are kept elsewhere.
+    pub(crate) fn removed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = LeaseId> {
+        self.removed.iter().map(|removal| removal.lease).filter(|lease| before.removal(*lease).is_none())
     }
 
     /// Sends away the waiters with a lower number than these terms.

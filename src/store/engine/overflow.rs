@@ -219,6 +219,21 @@ pub(super) fn wait<S: Overflow>(
     }
 }
 
+/// Lets a write delete the entries of the waiters that it removes. So they notice that, like a move to the record.
+pub(super) fn drop_removed<S: Overflow>(
+    server: &S,
+    connection: &mut S::Connection,
+    write: &mut Write<'_, S::Version>,
+) -> Result<(), Failure<S>> {
+    let removed: Vec<LevelId> = write.after.removed_since(&write.before.current).collect();
+    if write.after.has_overflow && !removed.is_empty() {
+        let entries = server.read_entries(connection, write.call.key, None, write.call.until)?;
+        let is_removed = |entry: &String| waiter(entry).is_some_and(|waiter| removed.contains(&waiter.lease));
+        write.overflow.gone.extend(entries.into_iter().map(|(entry, _)| entry).filter(is_removed));
+    }
+    Ok(())
+}
+
 /// A record to which waiters have moved, and what that does to the overflow queue.
 pub(in crate::store) struct Refill {
     pub(in crate::store) record: Record,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::backoff::{Backoff, Pause};
 use super::client::Written;
-use super::overflow::{Overflow, Refill};
+use super::overflow::{self, Overflow, Refill};
 use super::plan::{Queueing, Write, plan};
 use super::precedence;
 use super::remote::{Failure, Remote};
@@ -232,6 +232,9 @@ fn attempt<S: Transactions + Overflow, T>(
             }
             Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
         }
+    }
+    if let Err(failure) = overflow::drop_removed(server, &mut connection, &mut write) {
+        return Err(server.give_up(connection, failure, until).unchanged());
     }
     if let Err(failure) = server.prepare_entry(&mut connection, &mut write) {
         return Err(server.give_up(connection, failure, until));

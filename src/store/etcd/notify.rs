@@ -1,7 +1,8 @@
 //! Notifications about changes: a new value in the liveness key of another level.
 
 use super::EtcdBackend;
-use super::address::{END_SUFFIX, liveness_name};
+use super::address::{END_SUFFIX, liveness_name, range_end};
+use super::error::RequestError;
 use super::offer;
 use super::snapshot::{Snapshot, liveness_names};
 use super::wire::api::{self, Compare, Operation};
@@ -20,6 +21,29 @@ pub(super) struct Notification {
 }
 
 impl EtcdBackend {
+    /// Deletes the entries of the waiters that a change has removed from the overflow queue, and wakes them.
+    pub(super) fn notify_removed(
+        &self,
+        connection: &mut Connection,
+        before: &Record,
+        after: &Record,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        for waiter in after.removed_since(before).filter(|waiter| before.standing(*waiter) == LevelState::Gone) {
+            let (prefix, name) = (self.address.overflow_prefix(&after.key), liveness_name(waiter));
+            let entries = connection.request(&api::range(&prefix, &range_end(&prefix)), until)?;
+            let Some(entry) = entries.kvs.iter().find(|entry| entry.key().ends_with(&name)) else { continue };
+            // The waiter watches its liveness key. The next change deletes that again.
+            let liveness = format!("{}{name}", self.address.key_prefix(&after.key));
+            let operations = [api::delete(&entry.key()), api::put(&liveness, ACT.as_bytes(), Some(entry.lease))];
+            let requests = operations.map(|operation| api::conditional(None, operation));
+            for request in &requests {
+                connection.request(request, until)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sends the notifications that had no room in the transaction. A waiter that misses one notices the change later.
     pub(super) fn notify(&self, connection: &mut Connection, key: &Key, rest: Vec<Notification>, until: BootInstant) {
         let requests: Vec<_> = rest

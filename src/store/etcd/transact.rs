@@ -168,7 +168,11 @@ impl Swaps<'_> {
         }
         let WriteOutcome::Conflict(read) = written.map_err(after_losses)? else {
             writer.revoke_lease(connection, snapshot, &record);
-            if backend.may_refill(me, &snapshot.current, &record)
+            if let Err(failure) = backend.notify_removed(connection, &snapshot.current, &record, until) {
+                // The waiter notices it when it would move to the record.
+                log_info!(NotNotified, "'{key}': cannot notify the removed waiter: {}", backend.error(failure));
+                self.is_usable = false;
+            } else if backend.may_refill(me, &snapshot.current, &record)
                 && let Err(failure) = backend.refill(connection, key, me, until)
             {
                 // The oldest waiter moves itself.

@@ -178,7 +178,8 @@ impl Overflow for NatsBackend {
         let Some(Snapshot { current: record, now, .. }) = self.read(connection, wait.key, wait.deadline())? else {
             return Ok(Place::Lost);
         };
-        let Some(me) = overflow::waiter(entry) else { return Ok(Place::Lost) };
+        let me = overflow::waiter(entry).filter(|me| record.removal(me.lease).is_none());
+        let Some(me) = me else { return Ok(Place::Lost) };
         if record.standing(me.lease) != LevelState::Gone {
             return Ok(Place::Moved);
         }
