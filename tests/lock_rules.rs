@@ -6,6 +6,7 @@ mod examples;
 #[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(crate) mod long_queue;
 mod rules;
+pub(crate) mod terms;
 pub(crate) mod world;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use dlock::model::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use terms::Terms;
 use world::{Transition, World};
 
 /// The number of processes that compete for the key: enough for a queue, few enough to collide often.
@@ -32,12 +34,14 @@ pub(crate) struct RequestParams {
     min_hold: Duration,
     max_reentry: u32,
     attended: bool,
+    terms: Terms,
 }
 
 impl Default for RequestParams {
     fn default() -> Self {
         let (mode, patience, min_hold) = (Mode::Exclusive, WaitMode::None, Duration::ZERO);
-        Self { mode, ttl: None, patience, if_fence: None, min_hold, max_reentry: 0, attended: false }
+        let terms = Terms::default();
+        Self { mode, ttl: None, patience, if_fence: None, min_hold, max_reentry: 0, attended: false, terms }
     }
 }
 
@@ -66,10 +70,21 @@ pub(crate) enum Step {
     Resend(usize, Index),
     /// The owner of one of the current leases re-enters it.
     Reenter(Index, RequestParams),
+    /// A run enters one of the current leases in the name of its owner.
+    Enter(Index, RequestParams),
     Renew(Target, Duration),
     Release(Target),
     /// A user unlocks the leases of these processes, with or without force.
     Unlock(Vec<usize>, bool),
+    /// A user removes a waiter.
+    Remove(Target),
+    /// A client takes its request back, because most nodes of a quorum have refused it.
+    Withdraw(Target),
+    /// A user begins one of two pauses for this time. With an index, the pause takes the place of one of the holders.
+    Pause(usize, Duration, Option<Index>),
+    /// A user ends a pause.
+    Resume(usize),
+    Forget,
     Crash(usize),
     Advance(Duration),
     /// The clock advances to the next timestamp in the record, plus this many microseconds.
@@ -116,14 +131,11 @@ impl Simulation {
                 let request = select(&self.requests[*process], *index)?;
                 Some(self.world.acquire(&mut self.record, request))
             }
-            Step::Reenter(index, params) => {
-                let lease = select(&self.record.holders, *index)?.lease;
-                let process = self
-                    .requests
-                    .iter()
-                    .position(|requests| requests.first().is_some_and(|request| request.lease == lease))?;
-                let request = self.new_request(process, lease, params);
-                Some(self.world.acquire(&mut self.record, &request))
+            Step::Reenter(index, params) => self.reenter(*index, params),
+            Step::Enter(index, params) => {
+                let holder = select(&self.record.holders, *index)?;
+                let terms = Terms { owner: Some(Terms::of(&holder.info).owner?), ..params.terms.clone() };
+                self.reenter(*index, &RequestParams { mode: holder.mode, max_reentry: 1, terms, ..params.clone() })
             }
             Step::Renew(target, ttl) => {
                 let level = self.level(target)?;
@@ -138,6 +150,26 @@ impl Simulation {
                     processes.iter().filter_map(|process| Some(self.requests[*process].first()?.lease)).collect();
                 Some(self.world.unlock(&mut self.record, leases, *force))
             }
+            Step::Remove(target) => {
+                // Users see the ids of leases, but not those of their further levels.
+                let is_inner = |id: &LevelId| {
+                    self.record
+                        .holders
+                        .iter()
+                        .any(|it| it.lease != *id && it.levels.iter().any(|level| level.id == *id))
+                };
+                let lease = self.level(target).filter(|id| !is_inner(id))?;
+                Some(self.world.remove_waiter(&mut self.record, lease))
+            }
+            Step::Withdraw(target) => self.level(target).map(|level| self.world.withdraw(&mut self.record, level)),
+            Step::Pause(number, left, instead_of) => {
+                let instead_of = instead_of.and_then(|index| Some(select(&self.record.holders, index)?.lease));
+                Some(self.world.pause(&mut self.record, world::pause(*number, *left), instead_of))
+            }
+            Step::Resume(number) => {
+                Some(self.world.unlock(&mut self.record, vec![world::pause(*number, Duration::ZERO).lease], true))
+            }
+            Step::Forget => Some(self.world.forget(&mut self.record)),
             Step::Crash(process) => {
                 self.requests[*process].iter().for_each(|request| self.world.mark_dead(&self.record, request.level));
                 None
@@ -156,6 +188,14 @@ impl Simulation {
         }
     }
 
+    fn reenter(&mut self, index: Index, params: &RequestParams) -> Option<Transition> {
+        let lease = select(&self.record.holders, index)?.lease;
+        let process =
+            self.requests.iter().position(|requests| requests.first().is_some_and(|request| request.lease == lease))?;
+        let request = self.new_request(process, lease, params);
+        Some(self.world.acquire(&mut self.record, &request))
+    }
+
     fn new_lease(&mut self, process: usize, params: &RequestParams) -> AcquireRequest {
         self.requests[process].clear();
         self.new_request(process, id(self.levels.len()), params)
@@ -169,7 +209,7 @@ impl Simulation {
             Expected::Stale => Fence(1),
         });
         let &RequestParams { mode, ttl, patience, min_hold, max_reentry, attended, .. } = params;
-        let info = OwnerInfo::default();
+        let info = params.terms.add_to(OwnerInfo::default());
         let request = AcquireRequest {
             lease,
             level,
@@ -223,7 +263,7 @@ impl Simulation {
             .collect();
         let mut queue = self.record.clone().seen(&self.world).queue;
         queue.retain(|waiter| requests.iter().any(|request| request.lease == waiter.lease));
-        // A hold cools for at most 3 s, and a frozen waiter delays the others for one offer.
+        // A hold cools for at most 3 s, a pause lasts 5 s, and a frozen waiter delays the others for one offer.
         for _ in 0..PROCESSES * 41 {
             for waiter in queue.clone().iter().rev() {
                 let request =
@@ -279,12 +319,23 @@ fn params() -> impl Strategy<Value = RequestParams> {
             min_hold,
             max_reentry,
             attended,
+            terms: Terms::default(),
         },
     )
 }
 
 fn target() -> impl Strategy<Value = Target> {
     prop_oneof![3 => any::<Index>().prop_map(Target::Live), 1 => any::<Index>().prop_map(Target::Recent)]
+}
+
+/// Generates a step that begins a pause of at least `shortest`, or ends one.
+fn pause_step(shortest: Duration) -> impl Strategy<Value = Step> {
+    let left = proptest::sample::select(vec![shortest, Duration::from_millis(700), Duration::from_secs(5)]);
+    let pause = (0..2usize, left, proptest::option::weighted(0.3, any::<Index>()));
+    prop_oneof![
+        2 => pause.prop_map(|(number, left, instead_of)| Step::Pause(number, left, instead_of)),
+        1 => (0..2usize).prop_map(Step::Resume),
+    ]
 }
 
 pub(crate) fn step() -> impl Strategy<Value = Step> {

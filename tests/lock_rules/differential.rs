@@ -1,11 +1,12 @@
 //! Compares a store with the model. Both execute the same random operations under a clock that the test sets, and must
 //! return the same results and keep the same record.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Fence, Forgotten, Key, LeaseId, MAX_EVENTS, OwnerInfo, Pause, Record,
-    Timestamp, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, Ending, Fence, Holder, Key, LeaseId, MAX_EVENTS, OwnerInfo, Record, Timestamp,
+    WAITER_TTL, WaitMode, Waiter,
 };
 use dlock::store::{RecordBackend, Store};
 use proptest::prelude::*;
@@ -14,7 +15,7 @@ use proptest::test_runner::{TestCaseResult, TestRunner};
 use serde_json::json;
 
 use super::world::{Operation, Transition, operator};
-use super::{RequestParams, Simulation, Step, step};
+use super::{RequestParams, Simulation, Step, pause_step, step, terms};
 use crate::support::{ask, property};
 
 /// A timeout that no operation of these tests reaches.
@@ -26,15 +27,51 @@ enum SharedStep {
     Operation(Step),
     /// Sets the clock back by this span.
     ClockBack(Duration),
-    /// A user pauses the key for this time. With an index, the pause takes the place of one of the holders.
-    Pause(usize, Duration, Option<Index>),
-    /// A user ends a pause.
-    Resume(usize),
     /// A run stores one of two schedules.
     Schedule(u64),
     /// A scheduled run requests the key, and ends with one of [`endings`] if it gets it. Without one, it stays.
     ScheduledRun(Option<Index>),
-    Forget,
+}
+
+/// How the tickets of a store compare with those of the model.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tickets {
+    Equal,
+    /// Redis keeps its queue in the order of the tickets, so waiters exchange them when one moves forward.
+    Rotated,
+}
+
+impl Tickets {
+    /// Returns the part of a result that has to agree.
+    pub(crate) fn in_result(self, mut result: AcquireResult) -> AcquireResult {
+        if let AcquireResult::Busy(holders, _) = &mut result {
+            self.remove(holders, &mut []);
+        }
+        without_doubt(result)
+    }
+
+    /// Returns the part of a record that has to agree.
+    pub(crate) fn in_record(self, mut record: Record) -> Record {
+        let levels = record.holders.iter().flat_map(|holder| &holder.levels).map(|level| level.ticket);
+        let mut seen = BTreeSet::new();
+        let is_unique = levels.chain(record.queue.iter().map(|waiter| waiter.ticket)).all(|ticket| seen.insert(ticket));
+        assert!(is_unique && seen.last().is_none_or(|last| *last <= record.last_ticket), "{record:?}");
+        self.remove(&mut record.holders, &mut record.queue);
+        record
+    }
+
+    fn remove(self, holders: &mut [Holder], queue: &mut [Waiter]) {
+        if self == Self::Equal {
+            return;
+        }
+        for holder in holders {
+            let lease = holder.lease;
+            holder.levels.iter_mut().filter(|level| level.id == lease).for_each(|level| level.ticket = 0);
+        }
+        for waiter in queue {
+            waiter.ticket = 0;
+        }
+    }
 }
 
 /// Changes a step so that its leases and waiters end by time, as a server requires.
@@ -49,23 +86,20 @@ fn with_time_limits(step: Step) -> Step {
     match step {
         Step::Acquire(process, params) => Step::Acquire(process, limit(params)),
         Step::Reenter(index, params) => Step::Reenter(index, limit(params)),
+        Step::Enter(index, params) => Step::Enter(index, limit(params)),
         step => step,
     }
 }
 
-fn shared_step() -> impl Strategy<Value = SharedStep> {
+fn shared_step(operation: impl Strategy<Value = Step> + 'static) -> impl Strategy<Value = SharedStep> {
     let back = prop_oneof![Just(1), Just(600_000), Just(30_000_000)].prop_map(Duration::from_micros);
-    let operation = step().prop_map(with_time_limits).prop_map(SharedStep::Operation);
-    let left = prop_oneof![Just(0), Just(700), Just(5_000)].prop_map(Duration::from_millis);
-    let pause = (0..2usize, left, proptest::option::weighted(0.3, any::<Index>()));
     prop_oneof![
-        40 => operation,
+        40 => operation.prop_map(with_time_limits).prop_map(SharedStep::Operation),
         1 => back.prop_map(SharedStep::ClockBack),
-        2 => pause.prop_map(|(number, left, instead_of)| SharedStep::Pause(number, left, instead_of)),
-        1 => (0..2usize).prop_map(SharedStep::Resume),
+        3 => pause_step(Duration::ZERO).prop_map(SharedStep::Operation),
         1 => (0..2u64).prop_map(SharedStep::Schedule),
         3 => proptest::option::weighted(0.8, any::<Index>()).prop_map(SharedStep::ScheduledRun),
-        1 => Just(SharedStep::Forget),
+        1 => Just(SharedStep::Operation(Step::Forget)),
     ]
 }
 
@@ -76,13 +110,6 @@ pub(crate) fn one_of_the_past(number: usize) -> AcquireRequest {
         info: OwnerInfo { note: Some(format!("{{}}% \"{number}\" é\r\n")), ..OwnerInfo::default() },
         ..ask::ask(lease, Duration::from_secs(2))
     }
-}
-
-/// Returns one of two pauses.
-fn pause(number: usize, left: Duration) -> Pause {
-    let AcquireRequest { lease, info, .. } = one_of_the_past(1_000 + number);
-    let since = Timestamp::from_micros(1_600_000_000_000_000 + number as u64);
-    Pause { lease, since, pattern: "k*".into(), left, info }
 }
 
 fn from_json<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
@@ -97,7 +124,13 @@ fn endings() -> [Option<Ending>; 4] {
 }
 
 /// Executes a step of a job with a schedule on the model and on the store. `number` is unique in the sequence.
-fn execute_for_job(simulation: &mut Simulation, store: &dyn Store, step: &SharedStep, number: usize) -> TestCaseResult {
+fn execute_for_job(
+    simulation: &mut Simulation,
+    store: &dyn Store,
+    step: &SharedStep,
+    number: usize,
+    tickets: Tickets,
+) -> TestCaseResult {
     let (record, now) = (&mut simulation.record, simulation.world.now);
     let key = record.key.clone();
     match step {
@@ -112,16 +145,13 @@ fn execute_for_job(simulation: &mut Simulation, store: &dyn Store, step: &Shared
             let mut request = AcquireRequest { min_hold: Duration::from_secs(1), ..one_of_the_past(2_000 + number) };
             request.info.unknown.insert("scheduled".into(), true.into());
             let answer = store.acquire(&key, &request, WITHIN).expect("it answers");
-            prop_assert_eq!(without_doubt(record.acquire(&now, &request)), without_doubt(answer));
+            prop_assert_eq!(tickets.in_result(record.acquire(&now, &request)), tickets.in_result(answer));
             if let Some(ending) = ending.map(|index| index.get(&endings()).clone()) {
                 let answer = store.release(&key, request.level, ending.clone(), WITHIN).expect("it answers");
                 prop_assert_eq!(record.release(&now, request.level, ending), answer);
             }
         }
-        _ => {
-            let state = Forgotten { fence: record.fence, at: now };
-            prop_assert_eq!(record.forget(&now, state), store.forget(&key, state).expect("it answers"));
-        }
+        SharedStep::Operation(_) | SharedStep::ClockBack(_) => panic!("{step:?} is no step of a job"),
     }
     Ok(())
 }
@@ -135,12 +165,12 @@ pub(crate) fn without_doubt(mut result: AcquireResult) -> AcquireResult {
 }
 
 /// Repeats an operation of the model on the store, and returns the results of both as text.
-fn results(store: &dyn Store, key: &Key, transition: &Transition) -> (String, String) {
+fn results(store: &dyn Store, key: &Key, transition: &Transition, tickets: Tickets) -> (String, String) {
     let text = |result: &dyn std::fmt::Debug| format!("{result:?}");
     match &transition.operation {
         Operation::Acquire(request, result) => {
             let answer = store.acquire(key, request, WITHIN).expect("it answers");
-            (text(&without_doubt(result.clone())), text(&without_doubt(answer)))
+            (text(&tickets.in_result(result.clone())), text(&tickets.in_result(answer)))
         }
         Operation::Renew(level, ttl, result) => {
             (text(result), text(&store.renew(key, *level, *ttl, WITHIN).expect("it answers")))
@@ -151,15 +181,38 @@ fn results(store: &dyn Store, key: &Key, transition: &Transition) -> (String, St
         Operation::Unlock(leases, force, result) => {
             (text(result), text(&store.revoke(key, leases, *force, &operator()).expect("it answers")))
         }
+        Operation::Remove(lease, result) => {
+            (text(result), text(&store.remove_waiter(key, *lease, &operator()).expect("it answers")))
+        }
+        Operation::Pause(pause, instead_of) => {
+            store.pause(key, pause, *instead_of).expect("it answers");
+            Default::default()
+        }
+        Operation::Forget(state, result) => (text(result), text(&store.forget(key, *state).expect("it answers"))),
+        Operation::Withdraw(_) => panic!("only a node of a quorum withdraws requests"),
         Operation::Read => Default::default(),
     }
 }
 
-/// Runs `cases` random sequences on the model and on a store, and fails at the first difference.
+/// Runs `cases` random sequences without terms and as many with terms on the model and on a store, and fails at the first
+/// difference.
 ///
 /// `set_clock` sets the clock of the store. `clear` deletes all its data before each sequence.
 pub(crate) fn agree(store: &dyn Store, set_clock: &dyn Fn(Timestamp), clear: &dyn Fn(), cases: u32) {
-    let sequences = proptest::collection::vec(shared_step(), 1..100);
+    agree_on(shared_step(step()), Tickets::Equal, store, set_clock, clear, cases);
+    let tickets = if store.describe().to_lowercase().starts_with("redis") { Tickets::Rotated } else { Tickets::Equal };
+    agree_on(shared_step(terms::step()), tickets, store, set_clock, clear, cases);
+}
+
+fn agree_on(
+    step: impl Strategy<Value = SharedStep>,
+    tickets: Tickets,
+    store: &dyn Store,
+    set_clock: &dyn Fn(Timestamp),
+    clear: &dyn Fn(),
+    cases: u32,
+) {
+    let sequences = proptest::collection::vec(step, 1..100);
     let outcome = TestRunner::new(property::config(cases)).run(&(any::<bool>(), sequences), |(has_past, steps)| {
         clear();
         let mut simulation = Simulation::new(0, Fence(0));
@@ -172,32 +225,16 @@ pub(crate) fn agree(store: &dyn Store, set_clock: &dyn Fn(Timestamp), clear: &dy
                 simulation.world.acquire(&mut simulation.record, &request),
                 simulation.world.release(&mut simulation.record, request.level),
             ] {
-                let (model, server) = results(store, &key, &transition);
+                let (model, server) = results(store, &key, &transition, tickets);
                 prop_assert_eq!(model, server);
             }
         }
         for (index, step) in steps.iter().enumerate() {
             let step = match step {
                 SharedStep::Operation(step) => step,
-                SharedStep::Pause(number, left, instead_of) => {
+                SharedStep::Schedule(_) | SharedStep::ScheduledRun(_) => {
                     set_clock(simulation.world.now);
-                    let pause = pause(*number, *left);
-                    let leases: Vec<_> = simulation.record.holders.iter().map(|hold| hold.lease).collect();
-                    let instead_of = instead_of.filter(|_| !leases.is_empty()).map(|index| *index.get(&leases));
-                    simulation.record.pause(&simulation.world, &pause, instead_of);
-                    store.pause(&key, &pause, instead_of).expect("it answers");
-                    continue;
-                }
-                SharedStep::Resume(number) => {
-                    set_clock(simulation.world.now);
-                    let lease = pause(*number, Duration::ZERO).lease;
-                    let model = simulation.record.unlock(&simulation.world, &[lease], true, &operator());
-                    prop_assert_eq!(model, store.revoke(&key, &[lease], true, &operator()).expect("it answers"));
-                    continue;
-                }
-                SharedStep::Schedule(_) | SharedStep::ScheduledRun(_) | SharedStep::Forget => {
-                    set_clock(simulation.world.now);
-                    execute_for_job(&mut simulation, store, step, index)?;
+                    execute_for_job(&mut simulation, store, step, index, tickets)?;
                     continue;
                 }
                 SharedStep::ClockBack(span) => {
@@ -209,13 +246,13 @@ pub(crate) fn agree(store: &dyn Store, set_clock: &dyn Fn(Timestamp), clear: &dy
             };
             let Some(transition) = simulation.step(step) else { continue };
             set_clock(simulation.world.now);
-            let (model, server) = results(store, &key, &transition);
+            let (model, server) = results(store, &key, &transition, tickets);
             prop_assert_eq!(model, server, "step {}: {:?}", index, step);
             let mut kept = store.inspect(&key).expect("it answers").unwrap_or_else(|| Record::new(key.clone()));
             // This field tells how the store notifies a waiter. The model notifies none.
             kept.queue.iter_mut().for_each(|waiter| waiter.reads_offer = false);
             let expected = simulation.record.clone().seen(&simulation.world);
-            prop_assert_eq!(expected, kept, "after step {}: {:?}", index, step);
+            prop_assert_eq!(tickets.in_record(expected), tickets.in_record(kept), "after step {}: {:?}", index, step);
         }
         Ok(())
     });

@@ -18,6 +18,8 @@ use proptest::test_runner::{Config, TestCaseResult, TestRunner};
 
 use super::differential::{WITHIN, without_doubt};
 use super::id;
+use super::terms::{Terms, terms};
+use super::world::{operator, pause};
 use crate::support::{ask, property};
 
 /// The number of waiters at the start. No store keeps more than 64 in a record.
@@ -41,11 +43,15 @@ pub(crate) enum Clients {
 #[derive(Clone, Debug)]
 enum Step {
     /// A new client requests the key.
-    Arrive,
+    Arrive(Terms),
     /// A waiter repeats its request.
     Repeat(Index),
     /// A waiter gives up.
     Leave(Index),
+    /// A user removes a waiter, which then repeats its request and gives up.
+    Remove(Index),
+    /// A user pauses the key. A client with these terms arrives, and one waiter repeats its request. The pause then ends.
+    Pause(Terms, Index),
     /// The holder releases the key, and the first waiter takes it.
     HandOver,
     /// The same, while that waiter sleeps until the store notifies it.
@@ -56,12 +62,22 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => Just(Step::Arrive),
+        8 => Just(Step::Arrive(Terms::default())),
         4 => any::<Index>().prop_map(Step::Repeat),
         3 => any::<Index>().prop_map(Step::Leave),
         6 => Just(Step::HandOver),
         1 => Just(Step::Wake),
         1 => Just(Step::Miss),
+    ]
+}
+
+fn step_with_terms() -> impl Strategy<Value = Step> {
+    let terms = || terms().prop_map(|terms| Terms { sequence: terms.sequence.map(|number| number % 4), ..terms });
+    prop_oneof![
+        16 => step(),
+        5 => terms().prop_map(Step::Arrive),
+        1 => any::<Index>().prop_map(Step::Remove),
+        1 => (terms(), any::<Index>()).prop_map(|(terms, index)| Step::Pause(terms, index)),
     ]
 }
 
@@ -86,7 +102,9 @@ impl<B: RecordBackend> Comparison<'_, B> {
         self.now = self.now.after(Duration::from_micros(10));
         let queue: Vec<LevelId> = self.model.queue.iter().map(|waiter| waiter.lease).collect();
         match (step, &queue[..]) {
-            (Step::Arrive, _) => self.arrive()?,
+            (Step::Arrive(terms), _) => self.arrive(terms)?,
+            (Step::Remove(index), [_, ..]) => self.remove(*index.get(&queue))?,
+            (Step::Pause(terms, index), [_, ..]) => self.pause(terms, *index.get(&queue))?,
             (Step::Repeat(index), [_, ..]) => self.acquire(*index.get(&queue))?,
             (Step::Leave(index), [_, ..]) => self.release(*index.get(&queue))?,
             (Step::Wake, [first, ..]) if self.clients == Clients::Separate => self.wake(*first)?,
@@ -113,8 +131,11 @@ impl<B: RecordBackend> Comparison<'_, B> {
         Arc::clone(store)
     }
 
-    fn arrive(&mut self) -> TestCaseResult {
+    fn arrive(&mut self, terms: &Terms) -> TestCaseResult {
         self.arrivals += 1;
+        // The numbers rise with time, so that not all builds are superseded.
+        let terms =
+            Terms { sequence: terms.sequence.map(|number| number + self.arrivals as u64 / 16), ..terms.clone() };
         let level = id(self.arrivals);
         // One slot excludes all others, too, but the stores notify such a waiter in another way.
         let mode =
@@ -122,7 +143,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
         let request = AcquireRequest {
             mode,
             patience: WaitMode::SignOfLife(WAITER_TTL),
-            info: OwnerInfo { note: Some(format!("\"{}\" é", self.arrivals)), ..OwnerInfo::default() },
+            info: terms.add_to(OwnerInfo { note: Some(format!("\"{}\" é", self.arrivals)), ..OwnerInfo::default() }),
             ..ask::ask(level, Duration::from_secs(60))
         };
         let store = match self.clients {
@@ -137,8 +158,11 @@ impl<B: RecordBackend> Comparison<'_, B> {
         let request = &self.present[&level].0;
         let answer = self.store_of(level).acquire(&self.model.key, request, WITHIN).expect("it answers");
         match (self.model.acquire(&self.now, request), answer) {
-            // A waiter in the overflow queue only learns how many are in the record.
-            (AcquireResult::Queued(place), AcquireResult::Queued(told)) => prop_assert!(told <= place),
+            // A waiter in the overflow queue only learns how many are in the record. Later ones with terms are there, too.
+            (AcquireResult::Queued(place), AcquireResult::Queued(told)) => {
+                let later = self.model.queue[place + 1..].iter().filter(|it| Terms::of(&it.info) != Terms::default());
+                prop_assert!(told <= place + later.count());
+            }
             (expected, answer) => prop_assert_eq!(without_doubt(expected), without_doubt(answer), "{:?}", level),
         }
         Ok(())
@@ -152,6 +176,29 @@ impl<B: RecordBackend> Comparison<'_, B> {
             prop_assert_eq!(expected, answer, "{:?}", level);
         }
         self.present.remove(&level);
+        Ok(())
+    }
+
+    fn remove(&mut self, waiter: LevelId) -> TestCaseResult {
+        (self.set_clock)(self.observer.backend(), Some(self.now));
+        let is_removed = self.observer.remove_waiter(&self.model.key, waiter, &operator()).expect("it answers");
+        prop_assert_eq!(self.model.remove_waiter(&self.now, waiter, &operator()), is_removed);
+        self.compare()?;
+        self.acquire(waiter)?;
+        self.compare()?;
+        self.release(waiter)
+    }
+
+    fn pause(&mut self, terms: &Terms, waiter: LevelId) -> TestCaseResult {
+        let (key, pause) = (self.model.key.clone(), pause(0, Duration::from_secs(60)));
+        (self.set_clock)(self.observer.backend(), Some(self.now));
+        self.observer.pause(&key, &pause, None).expect("it answers");
+        self.model.pause(&self.now, &pause, None);
+        self.arrive(terms)?;
+        self.acquire(waiter)?;
+        self.compare()?;
+        let resumed = self.observer.revoke(&key, &[pause.lease], true, &operator()).expect("it answers");
+        prop_assert_eq!(self.model.unlock(&self.now, &[pause.lease], true, &operator()), resumed);
         Ok(())
     }
 
@@ -202,11 +249,14 @@ fn comparable(mut record: Record) -> impl PartialEq + std::fmt::Debug {
     for waiter in &mut record.queue {
         (waiter.ticket, waiter.until, waiter.reads_offer) = (0, None, false);
     }
-    (record.fence, record.holders, record.queue, record.counters, record.events)
+    let stored = serde_json::json!(record);
+    let of_terms = ["sequence", "removed"].map(|name| stored[name].clone());
+    (of_terms, record.fence, record.holders, record.queue, record.counters, record.events)
 }
 
 /// Runs random sequences that begin with a long queue and end with an empty one, and fails at the first difference.
 ///
+/// Half of the sequences have waiters with terms, which stay in the record.
 /// `clear` deletes all data of the store before each sequence.
 pub(crate) fn agree<B: RecordBackend>(
     connect: &dyn Fn() -> RecordStore<B>,
@@ -216,7 +266,7 @@ pub(crate) fn agree<B: RecordBackend>(
 ) {
     // A sequence takes seconds, so a failed one is not shrunk.
     let config = Config { max_shrink_iters: 0, ..property::config(2) };
-    let outcome = TestRunner::new(config).run(&proptest::collection::vec(step(), 200), |steps| {
+    let run = |steps: Vec<Step>| -> TestCaseResult {
         clear();
         let mut both = Comparison {
             connect,
@@ -230,7 +280,7 @@ pub(crate) fn agree<B: RecordBackend>(
             misses: 0,
         };
         for _ in 0..=WAITERS {
-            both.execute(&Step::Arrive)?;
+            both.execute(&Step::Arrive(Terms::default()))?;
         }
         both.compare()?;
         prop_assert!(both.waiters_in_record() < WAITERS, "the overflow queue is not in use");
@@ -243,8 +293,10 @@ pub(crate) fn agree<B: RecordBackend>(
         }
         both.release_holder()?;
         both.compare()
-    });
-    if let Err(error) = outcome {
-        panic!("{error}");
+    };
+    for step in [step().boxed(), step_with_terms().boxed()] {
+        if let Err(error) = TestRunner::new(config.clone()).run(&proptest::collection::vec(step, 200), run) {
+            panic!("{error}");
+        }
     }
 }

@@ -9,11 +9,12 @@ use dlock::model::{
 
 use super::world::{Operation, Transition};
 
-type Rule = fn(&Transition) -> bool;
+pub(super) type Rule = fn(&Transition) -> bool;
 
 macro_rules! rules {
-    ($($rule:ident),* $(,)?) => { &[$((stringify!($rule), $rule as Rule)),*] };
+    ($($rule:ident),* $(,)?) => { &[$((stringify!($rule), $rule as $crate::lock_rules::rules::Rule)),*] };
 }
+pub(super) use rules;
 
 const RULES: &[(&str, Rule)] = rules![
     the_modes_of_all_holders_are_compatible,
@@ -46,12 +47,28 @@ const RULES: &[(&str, Rule)] = rules![
     reading_twice_gives_the_same_record,
 ];
 
+/// The rules that also hold with terms and pauses.
+pub(super) const FOR_ALL_TERMS: &[(&str, Rule)] = rules![
+    a_lease_occurs_once_as_holder_or_waiter,
+    a_lease_ends_exactly_when_the_record_says,
+    reentry_keeps_fence_mode_and_grant_time,
+    a_waiter_keeps_its_ticket_and_arrival_time,
+    a_dead_waiter_leaves_the_queue,
+    a_waiter_that_ignores_its_offer_leaves_the_queue,
+    a_renewal_never_revives_a_lease,
+    a_renewal_neither_shortens_a_lease_nor_adds_up,
+    a_revoked_lease_is_not_extended,
+    a_second_release_changes_nothing,
+    tickets_rise_and_are_never_reused,
+    reading_twice_gives_the_same_record,
+];
+
 /// Returns the names of the rules that a transition breaks.
 pub(super) fn broken(transition: &Transition) -> Vec<&'static str> {
     RULES.iter().filter(|(_, rule)| !rule(transition)).map(|(name, _)| *name).collect()
 }
 
-fn are_compatible(modes: impl Iterator<Item = Mode>) -> bool {
+pub(super) fn are_compatible(modes: impl Iterator<Item = Mode>) -> bool {
     let modes: Vec<Mode> = modes.collect();
     let sizes = || modes.iter().map(|mode| if let Mode::Slots(size) = mode { size.get() as usize } else { 0 });
     modes.len() <= 1 || modes.iter().all(|mode| *mode == Mode::Shared) || sizes().all(|size| modes.len() <= size)

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Clock, Ending, EventKind, Fence, Holder, LeaseId, LevelId, OFFER, OwnerInfo, Record,
-    Released, Renewed, Role, Ticket, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, Clock, Ending, EventKind, Fence, Forgotten, Holder, LeaseId, LevelId, OFFER,
+    OwnerInfo, Pause, Record, Released, Renewed, Role, Ticket, Timestamp, Unlocked,
 };
+
+use super::terms::Terms;
 
 /// The virtual time, and the tickets whose owners are alive.
 #[derive(Clone, Debug)]
@@ -22,6 +24,10 @@ pub(crate) enum Operation {
     Renew(LevelId, Duration, Renewed),
     Release(LevelId, Released),
     Unlock(Vec<LeaseId>, bool, Unlocked),
+    Remove(LeaseId, bool),
+    Withdraw(LeaseId),
+    Pause(Box<Pause>, Option<LevelId>),
+    Forget(Forgotten, bool),
     Read,
 }
 
@@ -106,6 +112,30 @@ impl World {
         Transition::new(self.clone(), before, Operation::Unlock(leases, force, result), record)
     }
 
+    pub(crate) fn remove_waiter(&self, record: &mut Record, lease: LeaseId) -> Transition {
+        let before = record.clone();
+        let result = record.remove_waiter(self, lease, &operator());
+        Transition::new(self.clone(), before, Operation::Remove(lease, result), record)
+    }
+
+    pub(crate) fn withdraw(&self, record: &mut Record, lease: LeaseId) -> Transition {
+        let before = record.clone();
+        record.withdraw(self, lease);
+        Transition::new(self.clone(), before, Operation::Withdraw(lease), record)
+    }
+
+    pub(crate) fn pause(&self, record: &mut Record, pause: Pause, instead_of: Option<LevelId>) -> Transition {
+        let before = record.clone();
+        record.pause(self, &pause, instead_of);
+        Transition::new(self.clone(), before, Operation::Pause(Box::new(pause), instead_of), record)
+    }
+
+    pub(crate) fn forget(&self, record: &mut Record) -> Transition {
+        let (before, state) = (record.clone(), Forgotten { fence: record.fence, at: self.now });
+        let result = record.forget(self, state);
+        Transition::new(self.clone(), before, Operation::Forget(state, result), record)
+    }
+
     pub(crate) fn read(&self, record: &Record) -> Transition {
         Transition::new(self.clone(), record.clone(), Operation::Read, &record.clone().seen(self))
     }
@@ -129,7 +159,7 @@ impl Transition {
 
     /// Returns the hold that this operation created.
     pub(crate) fn granted(&self) -> Option<&Holder> {
-        self.after.holders.iter().find(|hold| self.current.hold(hold.lease).is_none())
+        self.after.holders.iter().find(|hold| hold.pause.is_none() && self.current.hold(hold.lease).is_none())
     }
 
     /// Returns the holds that exist before and after this operation, as pairs of both states.
@@ -153,6 +183,11 @@ fn without_expired(world: &World, before: &Record, caller: Option<LevelId>) -> (
     for was in &before.holders {
         let mut hold = was.clone();
         hold.levels.retain(|level| is_valid(world, level.until, level.ticket, Role::Holding));
+        // The unlock of an owner's lease only waits for the runs inside.
+        if hold.revoked && Terms::of(&hold.info).is_for_owner && hold.levels.iter().all(|level| level.id == hold.lease)
+        {
+            hold.levels.clear();
+        }
         let is_cooling = !hold.revoked && hold.hold_until.is_some_and(|end| world.now < end);
         let is_over = hold.levels.is_empty() && !is_cooling;
         if hold.levels.is_empty() && !was.levels.is_empty() {
@@ -162,7 +197,7 @@ fn without_expired(world: &World, before: &Record, caller: Option<LevelId>) -> (
             ended.push((EventKind::Cooled, was.clone()));
         }
         if is_over {
-            current.fence = Fence(current.fence.0 + 1);
+            current.fence = Fence(current.fence.0 + u64::from(hold.pause.is_none()));
         } else {
             current.holders.push(hold);
         }
@@ -173,6 +208,14 @@ fn without_expired(world: &World, before: &Record, caller: Option<LevelId>) -> (
         caller == Some(waiter.lease) || (is_alive && !missed_offer)
     });
     (current, ended)
+}
+
+/// Returns one of two pauses.
+pub(crate) fn pause(number: usize, left: Duration) -> Pause {
+    let lease = LeaseId::new(u128::MAX.wrapping_sub(1_000 + number as u128).to_le_bytes());
+    let since = Timestamp::from_micros(1_600_000_000_000_000 + number as u64);
+    let info = OwnerInfo { note: Some(format!("{{}}% \"{number}\" é\r\n")), ..OwnerInfo::default() };
+    Pause { lease, since, pattern: "k*".into(), left, info }
 }
 
 /// Returns the user who unlocks keys in these tests. The host name needs escapes in JSON.

@@ -12,7 +12,9 @@ use dlock::store::{Address, RedisStore, Store, Voter};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::lock_rules::differential::{self, WITHIN, one_of_the_past, without_doubt};
+use crate::lock_rules::differential::{self, Tickets, WITHIN, one_of_the_past};
+use crate::lock_rules::terms::{Terms, terms};
+use crate::lock_rules::world::{operator, pause};
 use crate::support::redis::{REDIS, REDIS_6, REDIS_8, Server, VALKEY};
 use crate::support::{has, property};
 
@@ -34,7 +36,16 @@ enum Poll {
     Withdraw(u8),
     Renew(u8),
     Release(u8),
+    Remove(u8),
+    /// A pause of a second takes the place of this client, if it holds the key.
+    Pause(u8),
     Pass(u32),
+}
+
+/// Generates the terms of the four clients: none at all in half of the sequences. A quorum refuses `--first`.
+fn clients() -> impl Strategy<Value = Vec<Terms>> {
+    let terms = terms().prop_map(|terms| Terms { first: false, ..terms });
+    prop_oneof![Just(vec![Terms::default(); 4]), proptest::collection::vec(terms, 4)]
 }
 
 fn poll() -> impl Strategy<Value = Poll> {
@@ -52,6 +63,7 @@ fn poll() -> impl Strategy<Value = Poll> {
         3 => (0..4u8).prop_map(Poll::Withdraw),
         1 => (0..4u8).prop_map(Poll::Renew),
         2 => (0..4u8).prop_map(Poll::Release),
+        1 => (0..4u8).prop_flat_map(|who| prop_oneof![Just(Poll::Remove(who)), Just(Poll::Pause(who))]),
         2 => prop_oneof![1u32..3_000, 500_000u32..3_000_000].prop_map(Poll::Pass),
     ]
 }
@@ -76,7 +88,9 @@ fn votes_agree(program: &'static str) {
     let store = RedisStore::voter(&address, "", WITHIN);
     let key = Key::parse("k").expect("a letter is a key");
     let ttl = Duration::from_secs(2);
-    let outcome = TestRunner::new(property::config(CASES)).run(&proptest::collection::vec(poll(), 1..200), |polls| {
+    let sequences = (clients(), proptest::collection::vec(poll(), 1..200));
+    let outcome = TestRunner::new(property::config(2 * CASES)).run(&sequences, |(clients, polls)| {
+        let tickets = if clients.iter().any(|terms| terms.ignore_pause) { Tickets::Rotated } else { Tickets::Equal };
         server.ask(&["FLUSHALL"]);
         let mut record = Record::new(key.clone());
         let mut now = Timestamp::from_micros(1_700_000_000_000_000);
@@ -98,11 +112,12 @@ fn votes_agree(program: &'static str) {
                         }),
                         min_hold: if *min_hold { ttl * 2 } else { Duration::ZERO },
                         if_fence: if_fence.map(|off| Fence(record.fence.0.saturating_add_signed(off))),
+                        info: clients[usize::from(*who)].add_to(one_of_the_past((*who).into()).info),
                         ..one_of_the_past((*who).into())
                     };
                     let vote = store.vote(&key, &ask, WITHIN).expect("the server answers").expect("there is one list");
                     prop_assert!(vote.tenure.longest >= ttl, "{:?}", vote.tenure);
-                    (text(&without_doubt(record.acquire(&now, &ask))), text(&without_doubt(vote.answer)))
+                    (text(&tickets.in_result(record.acquire(&now, &ask))), text(&tickets.in_result(vote.answer)))
                 }
                 Poll::Withdraw(who) => {
                     let answer = store.withdraw(&key, lease(*who), WITHIN).expect("the server answers");
@@ -117,6 +132,16 @@ fn votes_agree(program: &'static str) {
                     let answer = store.release(&key, lease(*who), ending.clone(), WITHIN).expect("the server answers");
                     (text(&record.release(&now, lease(*who), ending)), text(&answer))
                 }
+                Poll::Remove(who) => {
+                    let answer = store.remove_waiter(&key, lease(*who), &operator()).expect("the server answers");
+                    (text(&record.remove_waiter(&now, lease(*who), &operator())), text(&answer))
+                }
+                Poll::Pause(who) => {
+                    let (pause, instead_of) = (pause(0, ttl / 2), Some(lease(*who)));
+                    record.pause(&now, &pause, instead_of);
+                    store.pause(&key, &pause, instead_of).expect("the server answers");
+                    Default::default()
+                }
                 Poll::Pass(micros) => {
                     now = now.after(Duration::from_micros((*micros).into()));
                     continue;
@@ -124,7 +149,8 @@ fn votes_agree(program: &'static str) {
             };
             prop_assert_eq!(model, server, "step {}: {:?}", step, poll);
             let kept = store.inspect(&key).expect("the server answers").unwrap_or_else(|| Record::new(key.clone()));
-            prop_assert_eq!(record.clone().seen(&now), kept, "after step {}: {:?}", step, poll);
+            let expected = tickets.in_record(record.clone().seen(&now));
+            prop_assert_eq!(expected, tickets.in_record(kept), "after step {}: {:?}", step, poll);
         }
         Ok(())
     });

@@ -1,0 +1,340 @@
+//! The rules for build numbers, owners, slots, urgent requests and removed waiters, checked on the model.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dlock::model::{
+    AcquireRequest, AcquireResult, Fence, Holder, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal, Waiter,
+};
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use serde_json::{Value, json};
+
+use super::world::{Operation, Transition};
+use super::{PROCESSES, RequestParams, Simulation, Step, params, pause_step, rules, target};
+
+/// Build numbers that differ in length, and two that are equal as floating-point numbers.
+const NUMBERS: [u64; 7] = [0, 2, 9, 9, 10, u64::MAX - 1, u64::MAX];
+
+/// The names of the owners. One needs escapes in JSON, and looks like the field that it is in.
+const OWNERS: [&str; 2] = ["pr-1", "\"terms\":{é/"];
+
+/// The terms of a request. The model keeps its own type private, so this one reads and writes the stored format.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Terms {
+    pub(crate) sequence: Option<u64>,
+    pub(crate) owner: Option<String>,
+    /// Whether the lease belongs to its owner, as after `dlock acquire --owner`.
+    pub(crate) is_for_owner: bool,
+    pub(crate) first: bool,
+    pub(crate) ignore_pause: bool,
+}
+
+impl Terms {
+    pub(crate) fn of(info: &OwnerInfo) -> Self {
+        let terms = info.unknown.get("terms").unwrap_or(&Value::Null);
+        Self {
+            sequence: terms["sequence"].as_str().map(|digits| digits.parse().expect("a number")),
+            owner: terms["owner"].as_str().map(String::from),
+            is_for_owner: terms["ttl_ms"].is_u64(),
+            first: terms["first"] == true,
+            ignore_pause: terms["ignore_pause"] == true,
+        }
+    }
+
+    /// Returns `info` with these terms.
+    pub(crate) fn add_to(&self, mut info: OwnerInfo) -> OwnerInfo {
+        let fields = [
+            ("sequence", self.sequence.map(|number| json!(number.to_string()))),
+            ("owner", self.owner.as_ref().map(|owner| json!(owner))),
+            ("ttl_ms", self.is_for_owner.then(|| json!(2_000))),
+            ("first", self.first.then(|| json!(true))),
+            ("ignore_pause", self.ignore_pause.then(|| json!(true))),
+        ];
+        if *self != Self::default() {
+            info.unknown
+                .insert("terms".into(), fields.into_iter().filter_map(|(name, it)| Some((name, it?))).collect());
+        }
+        info
+    }
+}
+
+pub(crate) fn terms() -> impl Strategy<Value = Terms> {
+    use proptest::{bool::weighted as chance, option::weighted as maybe};
+    let owner = maybe(0.4, select(&OWNERS[..]).prop_map(String::from));
+    (maybe(0.3, select(&NUMBERS[..])), owner, any::<bool>(), chance(0.3), chance(0.3)).prop_map(
+        |(sequence, owner, acquires, first, ignore_pause)| {
+            let is_for_owner = acquires && owner.is_some();
+            Terms { sequence, owner, is_for_owner, first, ignore_pause }
+        },
+    )
+}
+
+/// Generates the steps of [`super::step`] with terms, and the steps that only matter with terms.
+///
+/// The strategies are boxed, since their values would not fit on the stack of a test.
+pub(crate) fn step() -> BoxedStrategy<Step> {
+    let with = |params: RequestParams, terms: Terms| RequestParams {
+        attended: params.attended && !terms.is_for_owner,
+        terms,
+        ..params
+    };
+    let params = move || (params(), terms()).prop_map(move |(params, terms)| with(params, terms));
+    let usual = (super::step(), terms()).prop_map(move |(step, terms)| match step {
+        Step::Acquire(process, params) => Step::Acquire(process, with(params, terms)),
+        Step::Reenter(index, params) => Step::Reenter(index, with(params, terms)),
+        step => step,
+    });
+    prop_oneof![
+        28 => usual.boxed(),
+        12 => (0..PROCESSES, params()).prop_map(|(process, params)| Step::Acquire(process, params)).boxed(),
+        5 => (any::<Index>(), params()).prop_map(|(index, params)| Step::Enter(index, params)).boxed(),
+        2 => target().prop_map(Step::Remove),
+        3 => pause_step(Duration::from_millis(1)),
+        1 => Just(Step::Forget),
+    ]
+    .boxed()
+}
+
+const RULES: &[(&str, rules::Rule)] = rules::rules![
+    the_modes_of_all_leases_are_compatible,
+    no_two_holders_have_the_same_owner,
+    each_holder_of_a_slot_has_a_number_of_its_own,
+    only_a_request_that_ignores_pauses_is_granted_during_one,
+    only_an_urgent_request_passes_a_waiter,
+    no_ordinary_waiter_is_ahead_of_an_urgent_one,
+    a_pause_does_not_delay_a_request_that_ignores_it,
+    no_superseded_build_waits,
+    only_a_grant_raises_the_build_number,
+    a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned,
+    a_waiter_only_leaves_for_a_reason,
+    a_removed_waiter_stays_out_until_it_releases,
+    a_run_only_enters_a_lease_that_belongs_to_its_owner,
+    only_force_ends_a_lease_with_a_run_inside,
+];
+
+/// Returns a field that the model keeps private.
+fn stored(value: &impl serde::Serialize, name: &str) -> Value {
+    json!(value)[name].take()
+}
+
+fn sequence(record: &Record) -> Option<u64> {
+    stored(record, "sequence").as_u64()
+}
+
+fn leases(record: &Record) -> impl Iterator<Item = &Holder> {
+    record.holders.iter().filter(|holder| holder.pause.is_none())
+}
+
+fn is_paused(record: &Record) -> bool {
+    record.pauses().next().is_some()
+}
+
+fn belongs_to(holder: &Holder, owner: Option<&String>) -> bool {
+    let terms = Terms::of(&holder.info);
+    let has_first_level = holder.levels.iter().any(|level| level.id == holder.lease);
+    terms.is_for_owner && terms.owner.as_ref() == owner && has_first_level && !holder.revoked
+}
+
+/// Returns the request of a transition, its terms and its result, unless its level had the key before.
+fn request(t: &Transition) -> Option<(&AcquireRequest, Terms, &AcquireResult)> {
+    let Operation::Acquire(request, result) = &t.operation else { return None };
+    let is_known = matches!(t.current.standing(request.level), LevelState::Holding { .. });
+    (!is_known).then(|| (&**request, Terms::of(&request.info), result))
+}
+
+/// Returns the request and its terms if the transition has granted a lease or a further level.
+fn grant(t: &Transition) -> Option<(&AcquireRequest, Terms)> {
+    request(t)
+        .and_then(|(request, terms, result)| matches!(result, AcquireResult::Granted(_)).then_some((request, terms)))
+}
+
+fn the_modes_of_all_leases_are_compatible(t: &Transition) -> bool {
+    rules::are_compatible(leases(&t.after).map(|holder| holder.mode))
+}
+
+fn no_two_holders_have_the_same_owner(t: &Transition) -> bool {
+    let mut owners = BTreeSet::new();
+    leases(&t.after).filter_map(|holder| Terms::of(&holder.info).owner).all(|owner| owners.insert(owner))
+}
+
+fn each_holder_of_a_slot_has_a_number_of_its_own(t: &Transition) -> bool {
+    let mut used = BTreeSet::new();
+    let is_own = leases(&t.after).all(|holder| match (holder.mode, stored(holder, "slot").as_u64()) {
+        (Mode::Slots(size), Some(slot)) => (1..=size.get().into()).contains(&slot) && used.insert(slot),
+        (mode, slot) => slot.is_none() && !matches!(mode, Mode::Slots(_)),
+    });
+    is_own && t.kept().all(|(was, is)| stored(was, "slot") == stored(is, "slot"))
+}
+
+fn only_a_request_that_ignores_pauses_is_granted_during_one(t: &Transition) -> bool {
+    grant(t).is_none_or(|(request, terms)| request.level != request.lease || terms.ignore_pause || !is_paused(&t.after))
+}
+
+/// Waiters with the same rights keep their order, and so do all that ignore pauses and all that are urgent.
+fn only_an_urgent_request_passes_a_waiter(t: &Transition) -> bool {
+    let was_at = |lease| t.current.queue.iter().position(|waiter| waiter.lease == lease).unwrap_or(usize::MAX);
+    let may_pass = |lease, own: &Terms, other: &Waiter| {
+        let others = Terms::of(&other.info);
+        was_at(lease) < was_at(other.lease)
+            || own.first && !others.first
+            || is_paused(&t.after) && own.ignore_pause && !others.ignore_pause
+    };
+    let queue = &t.after.queue;
+    let keeps_order = queue.iter().enumerate().all(|(at, waiter)| {
+        queue[at + 1..].iter().all(|other| may_pass(waiter.lease, &Terms::of(&waiter.info), other))
+    });
+    keeps_order
+        && grant(t).filter(|(request, _)| request.level == request.lease).is_none_or(|(request, terms)| {
+            let ahead = queue.iter().filter(|other| !may_pass(request.lease, &terms, other));
+            rules::are_compatible(ahead.map(|other| other.mode).chain([request.mode]))
+        })
+}
+
+fn no_ordinary_waiter_is_ahead_of_an_urgent_one(t: &Transition) -> bool {
+    let all = t.after.queue.iter().map(|waiter| Terms::of(&waiter.info));
+    all.skip_while(|terms| terms.first || terms.ignore_pause).all(|terms| !terms.first)
+}
+
+fn a_pause_does_not_delay_a_request_that_ignores_it(t: &Transition) -> bool {
+    let Some((_, terms, AcquireResult::Queued(place))) = request(t) else { return true };
+    let ahead = &t.after.queue[..*place];
+    !terms.ignore_pause || !is_paused(&t.after) || ahead.iter().all(|other| Terms::of(&other.info).ignore_pause)
+}
+
+fn no_superseded_build_waits(t: &Transition) -> bool {
+    let waiting = || t.after.queue.iter().filter_map(|waiter| Terms::of(&waiter.info).sequence);
+    waiting().all(|number| Some(number) >= waiting().max().max(sequence(&t.after)))
+}
+
+fn only_a_grant_raises_the_build_number(t: &Transition) -> bool {
+    let (was, is) = (sequence(&t.before), sequence(&t.after));
+    match t.operation {
+        Operation::Forget(_, true) => is.is_none(),
+        Operation::Withdraw(..) | Operation::Pause(_, Some(_)) => is <= was,
+        _ => is == was.max(grant(t).and_then(|(_, terms)| terms.sequence)),
+    }
+}
+
+fn a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned(t: &Transition) -> bool {
+    let Some((request, terms, result)) = request(t) else { return true };
+    if request.level != request.lease || t.current.hold(request.lease).is_some() {
+        return true;
+    }
+    let highest = t.current.queue.iter().map(|waiter| Terms::of(&waiter.info).sequence).max().flatten();
+    let is_superseded = terms.sequence.is_some() && terms.sequence < highest.max(sequence(&t.before));
+    let removed = stored(&t.before, "removed");
+    let is_removed = removed.as_array().into_iter().flatten().any(|removal| removal["lease"] == json!(request.lease));
+    let is_owned = leases(&t.current).any(|holder| belongs_to(holder, terms.owner.as_ref()));
+    (*result == AcquireResult::Refused(Refusal::Lost)) == (is_superseded || is_removed || is_owned)
+}
+
+fn a_waiter_only_leaves_for_a_reason(t: &Transition) -> bool {
+    t.current.queue.iter().filter(|waiter| t.after.standing(waiter.lease) == LevelState::Gone).all(|waiter| {
+        let own = Terms::of(&waiter.info);
+        let is_dismissed = request(t).is_some_and(|(_, terms, result)| {
+            let is_granted = matches!(result, AcquireResult::Granted(_));
+            let is_superseded = own.sequence.is_some() && own.sequence < terms.sequence;
+            is_superseded && (is_granted || matches!(result, AcquireResult::Queued(_)))
+                || is_granted && terms.is_for_owner && terms.owner == own.owner
+        });
+        match t.operation {
+            Operation::Release(level, _) | Operation::Remove(level, _) | Operation::Withdraw(level) => {
+                level == waiter.lease
+            }
+            _ => is_dismissed || t.is_by(waiter.lease),
+        }
+    })
+}
+
+fn a_removed_waiter_stays_out_until_it_releases(t: &Transition) -> bool {
+    let Operation::Remove(lease, is_removed) = t.operation else { return true };
+    if t.current.hold(lease).is_some() {
+        return !is_removed && t.after == t.before.clone().seen(&t.world);
+    }
+    let request = crate::support::ask::ask(lease, Duration::from_secs(1));
+    let is_refused = |record: &mut Record| record.acquire(&t.world, &request) == AcquireResult::Refused(Refusal::Lost);
+    let mut record = t.after.clone();
+    let stays_out = record.standing(lease) == LevelState::Gone && is_refused(&mut record) && is_refused(&mut record);
+    record.release(&t.world, lease, None);
+    is_removed && stays_out && !is_refused(&mut record)
+}
+
+fn a_run_only_enters_a_lease_that_belongs_to_its_owner(t: &Transition) -> bool {
+    grant(t).filter(|(request, terms)| request.level != request.lease && terms.owner.is_some()).is_none_or(
+        |(request, terms)| {
+            let has_room = |was: &Holder| was.levels.len() <= request.max_reentry as usize;
+            t.current.hold(request.lease).is_some_and(|was| belongs_to(was, terms.owner.as_ref()) && has_room(was))
+                && t.after.hold(request.lease).is_some_and(|is| is.attended)
+        },
+    )
+}
+
+fn only_force_ends_a_lease_with_a_run_inside(t: &Transition) -> bool {
+    leases(&t.current).filter(|was| was.attended).all(|was| {
+        was.levels.iter().filter(|level| level.id != was.lease).all(|level| match &t.operation {
+            Operation::Unlock(named, true, _) if named.contains(&was.lease) => true,
+            Operation::Release(id, _) | Operation::Withdraw(id) if *id == level.id => true,
+            _ => t.after.standing(level.id) != LevelState::Gone,
+        })
+    })
+}
+
+/// The build numbers that were granted, and were neither forgotten nor taken back.
+#[derive(Default)]
+struct Granted(Vec<(LevelId, u64)>);
+
+impl Granted {
+    /// Notes a transition. Returns `false` if it has granted a lower number than an earlier one, or would allow that.
+    fn never_fall(&mut self, t: &Transition) -> bool {
+        match t.operation {
+            Operation::Forget(_, true) => self.0.clear(),
+            Operation::Withdraw(level) | Operation::Pause(_, Some(level)) => self.0.retain(|(id, _)| *id != level),
+            _ => {}
+        }
+        let highest = self.0.iter().map(|(_, number)| *number).max();
+        let new = grant(t).and_then(|(request, terms)| Some((request.level, terms.sequence?)));
+        self.0.extend(new);
+        sequence(&t.after) >= highest && new.is_none_or(|(_, number)| Some(number) >= highest)
+    }
+}
+
+/// Executes the steps, and fails at the first one that breaks a rule.
+fn check(steps: &[Step]) -> Result<Simulation, TestCaseError> {
+    let (mut simulation, mut granted) = (Simulation::new(0, Fence(0)), Granted::default());
+    for step in steps {
+        let Some(transition) = simulation.step(step) else { continue };
+        let all = rules::FOR_ALL_TERMS.iter().chain(RULES);
+        let mut broken: Vec<_> = all.filter(|(_, rule)| !rule(&transition)).map(|(name, _)| *name).collect();
+        broken.extend((!granted.never_fall(&transition)).then_some("granted_build_numbers_never_fall"));
+        prop_assert!(broken.is_empty(), "{broken:?} broken by {transition:?}");
+    }
+    Ok(simulation)
+}
+
+proptest! {
+    #![proptest_config(crate::support::property::config(400))]
+
+    #[test]
+    fn every_rule_for_terms_holds_after_every_operation_and_no_active_waiter_starves(
+        steps in proptest::collection::vec(prop_oneof![25 => step(), 1 => target().prop_map(Step::Withdraw)], 1..80),
+        frozen in proptest::collection::vec(any::<bool>(), PROCESSES),
+    ) {
+        let simulation = check(&steps)?;
+        let decoded = Record::decode(&simulation.record.key, &simulation.record.encode());
+        prop_assert_eq!(decoded.as_ref(), Ok(&simulation.record));
+        let starved = simulation.drain(&frozen);
+        prop_assert!(starved.is_empty(), "never granted: {starved:?}");
+    }
+}
+
+#[test]
+fn a_build_number_stays_if_one_of_two_grants_is_taken_back() {
+    let terms = Terms { sequence: Some(5), ..Terms::default() };
+    let params = RequestParams { mode: Mode::Shared, terms, ..RequestParams::default() };
+    let mut simulation =
+        check(&[Step::Acquire(0, params.clone()), Step::Acquire(1, params)]).expect("both get the key");
+    let first = simulation.record.holders[0].lease;
+    simulation.record.withdraw(&simulation.world, first);
+    assert_eq!((simulation.record.holders.len(), sequence(&simulation.record)), (1, Some(5)));
+}
