@@ -3,6 +3,7 @@
 //! To add an option, generate it in `steps`, state its rule in `reference`, and pass it to dlock in `driver`.
 
 mod driver;
+mod expected;
 mod reference;
 mod steps;
 
@@ -29,7 +30,19 @@ mod any_sequence_of_subcommands_follows_the_rules {
     super::on_this_store![file redis postgres mysql nats etcd ring quorum: any_sequence_of_subcommands_follows_the_rules];
 }
 
+mod any_sequence_with_options_for_pipelines_follows_the_rules {
+    super::on_this_store![file redis postgres mysql nats etcd ring quorum: any_sequence_with_options_for_pipelines_follows_the_rules];
+}
+
 fn any_sequence_of_subcommands_follows_the_rules(store: &Store) {
+    try_sequences(store, Abilities::of(store));
+}
+
+fn any_sequence_with_options_for_pipelines_follows_the_rules(store: &Store) {
+    try_sequences(store, Abilities::of(store).with_terms());
+}
+
+fn try_sequences(store: &Store, abilities: Abilities) {
     let max_shrink_time = SHRINK_TIME.as_millis().try_into().expect("it is short");
     let mut config = Config { max_shrink_time, max_shrink_iters: 1_000, ..property::config(20) };
     // Most rules are the same code for all stores, so each kind of store tries other sequences.
@@ -44,7 +57,7 @@ fn any_sequence_of_subcommands_follows_the_rules(store: &Store) {
             format!("{}\n{difference}", driver.transcript())
         })
     };
-    let sequence = steps::sequence(Abilities::of(store));
+    let sequence = steps::sequence(abilities);
     match TestRunner::new(config).run(&sequence, |steps| attempt(&steps).map_err(TestCaseError::fail)) {
         Err(TestError::Fail(report, steps)) => {
             panic!("dlock differs from the reference:\n{}", shorten(steps, report.to_string(), attempt));

@@ -13,8 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use super::reference::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Once, Request, Run, SLOTS, Step};
+use super::expected::{Client, Exit, Expected, KeyView, View};
+use super::steps::{Ending, IfFence, KEYS, Mode, Once, Request, Run, SLOTS, Step, Terms};
 use crate::support::{Done, Running, Store, child_of, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
@@ -82,15 +82,25 @@ impl<'a> Driver<'a> {
                 return has_code(&done, done.stderr.contains("has no success").into());
             }
             (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => self.launch(client, run, parent, waits),
-            (&Expected::Acquire { client, code }, Step::Acquire(request)) => {
+            (&Expected::Acquire { client, code, same_as }, Step::Acquire(request)) => {
                 let done = self.call(&format!("acquire -n --ttl 5m {}", self.options(request)));
-                self.scripts.insert(client, [self.name(request.key), done.stdout.trim().into()]);
+                let id = done.stdout.trim();
+                let known = self.scripts.iter().find(|(_, [_, other])| other == id && !id.is_empty());
+                if code == 0 && known.map(|(client, _)| *client) != same_as {
+                    return Err(format!("it should print the id of {same_as:?}, or a new one: {done:?}"));
+                }
+                self.scripts.insert(client, [self.name(request.key), id.into()]);
                 return has_code(&done, code);
             }
             (Expected::Launch { .. } | Expected::Acquire { .. }, _) => panic!("{step:?} does not cause {expected:?}"),
             (Expected::Release { client, code }, _) => {
                 let [key, lease] = &self.scripts[client];
                 return has_code(&self.call(&format!("release {key} {lease}")), *code);
+            }
+            (Expected::Remove(key), _) => {
+                let (key, status) = (self.name(key), self.status(&self.name(key)));
+                let lease = status["keys"][0]["queue"][0]["lease"].as_str().ok_or("status shows no waiter")?;
+                return has_code(&self.call(&format!("unlock {key} --lease {lease} --yes")), 0);
             }
             (&Expected::End(client, ending), _) => self.end(client, ending),
             (Expected::Cancel(client), _) => {
@@ -112,6 +122,8 @@ impl<'a> Driver<'a> {
         let line = match *step {
             Step::Unlock { key, force: true } => format!("unlock {} --yes --force", self.name(key)),
             Step::Unlock { key, force: false } => format!("unlock {} --yes --wait 1m", self.name(key)),
+            Step::ReleaseFor { key, owner } => format!("release {} --owner {owner}", self.name(key)),
+            Step::RenewFor { key, owner } => format!("renew {} --owner {owner}", self.name(key)),
             Step::Pause(name) => format!("pause {} --for {LONG}", self.name(name)),
             Step::ShortPause(name) => format!("pause {} --for 500ms", self.name(name)),
             Step::Resume(name) => format!("resume {}", self.name(name)),
@@ -178,7 +190,14 @@ impl<'a> Driver<'a> {
             IfFence::Wrong => "--if-fence 7777".into(),
         });
         let min_hold = request.min_hold.then(|| format!("--min-hold {LONG}"));
-        [Some(key), mode, if_fence, min_hold].into_iter().flatten().collect::<Vec<_>>().join(" ")
+        let Terms { sequence, owner, first, ignore_pause } = request.terms;
+        let terms = [
+            sequence.map(|number| format!("--sequence {number}")),
+            owner.map(|owner| format!("--owner {owner}")),
+            first.then(|| "--first".into()),
+            ignore_pause.then(|| "--ignore-pause".into()),
+        ];
+        [Some(key), mode, if_fence, min_hold].into_iter().chain(terms).flatten().collect::<Vec<_>>().join(" ")
     }
 
     fn await_start(&mut self, client: Client) -> Result<(), String> {
@@ -261,10 +280,15 @@ impl<'a> Driver<'a> {
             let shown = items(&status["keys"]).find(|shown| shown["key"] == self.name(key)).expect("each key is shown");
             let (pauses, leases): (Vec<_>, Vec<_>) = items(&shown["holders"]).partition(|one| one["pause"].is_string());
             assert_eq!(shown["held"], !leases.is_empty(), "{shown}");
+            let mut free: BTreeSet<u64> = (1..=SLOTS as u64).collect();
+            let mut slots = leases.iter().filter(|lease| lease["mode"] == "slots").map(|lease| lease["slot"].as_u64());
+            assert!(slots.all(|slot| slot.is_some_and(|slot| free.remove(&slot))), "{shown}");
+            let owners = leases.iter().filter_map(|lease| Some(lease["owner"].as_str()?.into())).collect();
             let mut leases: Vec<_> = leases.into_iter().map(mode_and_depth).collect();
             leases.sort_unstable();
             let pauses = pauses.iter().map(|pause| self.pattern(&pause["pause"])).collect();
-            (key, KeyView { leases, pauses, waiters: items(&shown["queue"]).count() })
+            let (waiters, sequence) = (items(&shown["queue"]).count(), shown["sequence"].as_u64());
+            (key, KeyView { leases, pauses, waiters, sequence, owners })
         };
         KEYS.map(of_key).into()
     }

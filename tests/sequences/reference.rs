@@ -1,67 +1,13 @@
-//! The rules for leases, successes and pauses, without stores, processes and time.
+//! The rules for leases, successes, pauses and terms, without stores, processes and time.
 //!
 //! All periods are longer than a sequence, so nothing ends unless a step ends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::expected::{Client, Exit, Expected, KeyView, View};
 use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step};
 
-/// The number of a run, or of a script that has called `dlock acquire`.
-pub(super) type Client = usize;
-
-/// An event that the driver has to cause or to observe.
-#[derive(Debug)]
-pub(super) enum Expected {
-    /// The driver calls the subcommand of the step, which exits with this code.
-    Exit(i32),
-    /// The driver calls `dlock forget` for a free key, which may or may not have a past.
-    Forgets,
-    /// The driver starts the run of the step.
-    Launch { client: Client, parent: Option<Client>, waits: bool },
-    /// The driver calls `dlock acquire`.
-    Acquire { client: Client, code: i32 },
-    /// The driver calls `dlock release`.
-    Release { client: Client, code: i32 },
-    /// The driver ends the command of a run.
-    End(Client, Ending),
-    /// The driver sends SIGTERM to a run that waits.
-    Cancel(Client),
-    /// The command of a run starts.
-    Starts(Client),
-    /// A run exits.
-    Exits(Client, Exit),
-    /// `dlock status` shows this.
-    Shows(View),
-    /// `dlock status` shows this after a while.
-    Reaches(View),
-    /// The list of pauses has these patterns.
-    Lists(BTreeSet<String>),
-    /// The list of pauses has these patterns after a while.
-    ComesToList(BTreeSet<String>),
-}
-
-/// How a run exits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Exit {
-    /// An exit code, or 128 and the number of a signal.
-    Code(i32),
-    /// `--once-per` or `--schedule` has left the command out.
-    LeftOut,
-    /// Any code but 0.
-    Failure,
-}
-
-/// The state of each key.
-pub(super) type View = BTreeMap<Name, KeyView>;
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct KeyView {
-    /// The mode and the depth of each lease, sorted. A lease that only `--min-hold` keeps has the depth 0.
-    pub(super) leases: Vec<(Mode, usize)>,
-    pub(super) pauses: BTreeSet<String>,
-    pub(super) waiters: usize,
-}
-
+const USAGE: i32 = 64;
 const BUSY: i32 = 75;
 const LOST: i32 = 76;
 
@@ -72,6 +18,9 @@ struct Lease {
     outermost: Client,
     levels: Vec<Client>,
     min_hold: bool,
+    owner: Option<Name>,
+    /// Whether `dlock acquire` has begun the lease.
+    is_of_script: bool,
 }
 
 #[derive(Clone)]
@@ -96,6 +45,8 @@ pub(super) struct Reference {
     /// The options for which each key has succeeded.
     succeeded: BTreeSet<(Name, Once)>,
     scheduled: BTreeSet<Name>,
+    /// The highest build number that has got each key.
+    sequences: BTreeMap<Name, u64>,
     expected: Vec<Expected>,
 }
 
@@ -115,6 +66,13 @@ impl Reference {
             }
             Step::Acquire(request) => self.acquire(request),
             Step::Release { lease } => self.release(lease),
+            Step::ReleaseFor { key, owner } => {
+                if let Some(script) = self.find_for(key, owner) {
+                    self.leave(script);
+                }
+            }
+            Step::RenewFor { key, owner } => _ = self.find_for(key, owner),
+            Step::RemoveWaiter => self.remove_waiter(),
             Step::Unlock { key, .. } => self.unlock(key),
             Step::Pause(pattern) => {
                 self.pauses.insert(pattern, KEYS.into_iter().filter(|key| matches(pattern, key)).collect());
@@ -132,6 +90,7 @@ impl Reference {
             Step::Forget(key) => {
                 self.succeeded.retain(|(other, _)| *other != key);
                 self.scheduled.remove(key);
+                self.sequences.remove(key);
                 self.expected.push(Expected::Forgets);
             }
             Step::Wait(key) => {
@@ -161,7 +120,7 @@ impl Reference {
         let run = OpenRun { client, options, ancestors, awaits: None };
         let blocked = options.keys().into_iter().find(|key| !self.admits(key, options.request, &run.ancestors));
         if options.once.is_some() && self.enclosing(options.request.key, &run.ancestors).is_some() {
-            self.expected.push(Expected::Exits(client, Exit::Code(64)));
+            self.expected.push(Expected::Exits(client, Exit::Code(USAGE)));
         } else if self.is_done(options) {
             self.expected.push(Expected::Exits(client, Exit::LeftOut));
         } else if blocked.is_none() {
@@ -169,7 +128,7 @@ impl Reference {
             if let Some(ending) = ending {
                 self.end(self.runs.len() - 1, ending);
             }
-        } else if waits {
+        } else if waits && !self.is_refused(options.request) {
             self.runs.push(OpenRun { awaits: Some(options.keys()[0]), ..run });
         } else {
             self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
@@ -214,6 +173,9 @@ impl Reference {
         self.leave(client);
         for key in options.keys() {
             let request = Request { key, min_hold: false, ..options.request };
+            if self.is_refused(request) {
+                return self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
+            }
             if !self.admits(key, request, &[]) {
                 self.runs.insert(index, OpenRun { awaits: Some(key), ..run });
                 // A step that has done nothing cannot have moved the waiter.
@@ -234,12 +196,44 @@ impl Reference {
 
     fn acquire(&mut self, request: Request) {
         let client = self.new_client();
-        let is_granted = self.admits(request.key, request, &[]);
+        let owned = self.owned(request).map(|index| self.leases[index].outermost);
+        let is_granted = if owned.is_some() {
+            // Unlike a run, it does not wait for the run that is inside.
+            self.admits(request.key, request, owned.as_slice())
+        } else {
+            self.admits(request.key, request, &[])
+        };
         if is_granted {
-            self.grant(client, request, &[]);
             self.scripts.push(client);
+            self.grant(client, request, &[]);
         }
-        self.expected.push(Expected::Acquire { client, code: if is_granted { 0 } else { BUSY } });
+        if is_granted && owned.is_some() {
+            self.scripts.pop();
+            self.leave(client);
+        }
+        let (code, same_as) = if is_granted { (0, owned) } else { (BUSY, None) };
+        self.expected.push(Expected::Acquire { client, code, same_as });
+    }
+
+    /// Expects the exit code of a subcommand that names a lease by its owner. Returns the script that has the lease.
+    fn find_for(&mut self, key: Name, owner: Name) -> Option<Client> {
+        let lease = self.on(key).find(|lease| lease.owner == Some(owner) && !lease.levels.is_empty());
+        let (code, script) = match lease {
+            Some(lease) if !lease.is_of_script => (USAGE, None),
+            Some(lease) if lease.levels.contains(&lease.outermost) => (0, Some(lease.outermost)),
+            _ => (LOST, None),
+        };
+        self.expected.push(Expected::Exit(code));
+        script
+    }
+
+    fn remove_waiter(&mut self) {
+        let Some((client, key)) = KEYS.into_iter().find_map(|key| Some((self.queued(key)?.client, key))) else {
+            return;
+        };
+        self.runs.retain(|run| run.client != client);
+        self.leave(client);
+        self.expected.extend([Expected::Remove(key), Expected::Exits(client, Exit::Code(BUSY))]);
     }
 
     fn release(&mut self, back: usize) {
@@ -274,25 +268,82 @@ impl Reference {
         if request.if_fence == Some(IfFence::Wrong) {
             return false;
         }
+        let request = Request { key, ..request };
         if let Some(index) = self.enclosing(key, ancestors) {
-            return [Mode::Exclusive, request.mode].contains(&self.leases[index].mode);
+            return self.may_enter(index, request);
         }
-        let waiters = self.runs.iter().filter(|run| run.awaits == Some(key)).map(|run| run.options.request.mode);
-        let others: Vec<Mode> = self.on(key).map(|lease| lease.mode).chain(waiters).collect();
+        if let Some(index) = self.owned(request) {
+            return self.may_enter(index, request) && self.leases[index].levels.len() == 1;
+        }
+        let (terms, is_paused) = (request.terms, !self.pauses_of(key).is_empty());
+        let is_behind = self.queued(key).map(|run| run.options.request.terms).is_some_and(|waiter| {
+            let is_urgent = terms.first && !waiter.first;
+            if is_paused { waiter.ignore_pause && !is_urgent } else { !is_urgent }
+        });
+        let is_excluded = terms.owner.is_some() && self.on(key).any(|lease| lease.owner == terms.owner);
+        if is_behind || is_excluded || is_paused && !terms.ignore_pause || self.is_refused(request) {
+            return false;
+        }
+        let others: Vec<Mode> = self.on(key).map(|lease| lease.mode).collect();
         let room = match request.mode {
             Mode::Shared if request.if_fence.is_none() => usize::MAX,
             Mode::Slots if request.if_fence.is_none() => SLOTS,
             _ => 1,
         };
-        self.pauses_of(key).is_empty() && others.len() < room && others.iter().all(|mode| *mode == request.mode)
+        others.len() < room && others.iter().all(|mode| *mode == request.mode)
     }
 
-    fn grant(&mut self, client: Client, Request { key, mode, min_hold, .. }: Request, ancestors: &[Client]) {
-        if let Some(index) = self.enclosing(key, ancestors) {
+    /// Returns whether a request may add a level to a lease. Builds that only wait do not supersede it.
+    fn may_enter(&self, index: usize, request: Request) -> bool {
+        [Mode::Exclusive, request.mode].contains(&self.leases[index].mode) && !self.is_superseded(request, None)
+    }
+
+    fn is_superseded(&self, request: Request, waiting: Option<u64>) -> bool {
+        let highest = self.sequences.get(request.key).copied().max(waiting);
+        request.terms.sequence.is_some_and(|own| Some(own) < highest)
+    }
+
+    /// Returns whether a request that is not nested gives up at once, even if it may wait.
+    fn is_refused(&self, request: Request) -> bool {
+        match self.owned(request) {
+            Some(index) if self.leases[index].levels.len() == 1 => !self.may_enter(index, request),
+            Some(_) => self.is_superseded(request, None),
+            None => {
+                self.is_superseded(request, self.queued(request.key).and_then(|run| run.options.request.terms.sequence))
+            }
+        }
+    }
+
+    /// Returns the index of the lease that a script has acquired for the owner of a request, and has not released.
+    fn owned(&self, Request { key, terms, .. }: Request) -> Option<usize> {
+        self.leases.iter().position(|lease| {
+            let is_held = lease.is_of_script && lease.levels.contains(&lease.outermost);
+            is_held && lease.key == key && lease.owner.is_some() && lease.owner == terms.owner
+        })
+    }
+
+    /// Returns the run in the queue of a key. A run that waits to enter the lease of its owner is not in the queue.
+    fn queued(&self, key: Name) -> Option<&OpenRun> {
+        self.runs.iter().find(|run| run.awaits == Some(key) && self.owned(run.options.request).is_none())
+    }
+
+    fn grant(&mut self, client: Client, request: Request, ancestors: &[Client]) {
+        let Request { key, mode, min_hold, terms, .. } = request;
+        self.sequences.extend(terms.sequence.map(|number| (key, number)));
+        if let Some(index) = self.enclosing(key, ancestors).or_else(|| self.owned(request)) {
             self.leases[index].levels.push(client);
             self.leases[index].min_hold |= min_hold;
         } else {
-            self.leases.push(Lease { key, mode, outermost: client, levels: vec![client], min_hold });
+            let (owner, is_of_script) = (terms.owner, self.scripts.contains(&client));
+            self.leases.push(Lease {
+                key,
+                mode,
+                outermost: client,
+                levels: vec![client],
+                min_hold,
+                owner,
+                is_of_script,
+            });
         }
     }
 
@@ -335,8 +386,9 @@ impl Reference {
         let of_key = |key| {
             let mut leases: Vec<_> = self.on(key).map(|lease| (lease.mode, lease.levels.len())).collect();
             leases.sort_unstable();
-            let waiters = self.runs.iter().filter(|run| run.awaits == Some(key)).count();
-            (key, KeyView { leases, pauses: self.pauses_of(key), waiters })
+            let (waiters, sequence) = (self.queued(key).iter().count(), self.sequences.get(key).copied());
+            let owners = self.on(key).filter_map(|lease| Some(lease.owner?.into())).collect();
+            (key, KeyView { leases, pauses: self.pauses_of(key), waiters, sequence, owners })
         };
         KEYS.map(of_key).into()
     }

@@ -17,6 +17,8 @@ pub(super) const KEYS: [Name; 3] = ["x/a", "x/b", "y/a"];
 
 const PATTERNS: [Name; 3] = ["*", "x/*", "*/a"];
 
+const OWNERS: [Name; 2] = ["pr-1", "pr-2"];
+
 /// The value of `--slots`.
 pub(super) const SLOTS: usize = 2;
 
@@ -36,6 +38,18 @@ pub(super) enum Step {
     Release {
         lease: usize,
     },
+    /// Calls `dlock release` with the name of an owner.
+    ReleaseFor {
+        key: Name,
+        owner: Name,
+    },
+    /// Calls `dlock renew` with the name of an owner.
+    RenewFor {
+        key: Name,
+        owner: Name,
+    },
+    /// Calls `dlock unlock` with the id of the run that waits in a queue.
+    RemoveWaiter,
     Unlock {
         key: Name,
         force: bool,
@@ -62,6 +76,16 @@ pub(super) struct Request {
     pub(super) mode: Mode,
     pub(super) min_hold: bool,
     pub(super) if_fence: Option<IfFence>,
+    pub(super) terms: Terms,
+}
+
+/// The options for pipelines.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Terms {
+    pub(super) sequence: Option<u64>,
+    pub(super) owner: Option<Name>,
+    pub(super) first: bool,
+    pub(super) ignore_pause: bool,
 }
 
 /// The options of `dlock run`.
@@ -117,12 +141,20 @@ pub(super) enum Ending {
 #[derive(Clone, Copy)]
 pub(super) struct Abilities {
     shares_keys: bool,
+    keeps_order: bool,
     cleans_up: bool,
+    /// Whether the requests of the sequence have [`Terms`].
+    has_terms: bool,
 }
 
 impl Abilities {
     pub(super) fn of(store: &Store) -> Self {
-        Self { shares_keys: !store.url().starts_with("redis+quorum:"), cleans_up: store.url().starts_with("file:") }
+        let (is_quorum, cleans_up) = (store.url().starts_with("redis+quorum:"), store.url().starts_with("file:"));
+        Self { shares_keys: !is_quorum, keeps_order: !is_quorum, cleans_up, has_terms: false }
+    }
+
+    pub(super) const fn with_terms(self) -> Self {
+        Self { has_terms: true, ..self }
     }
 }
 
@@ -155,13 +187,41 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
         let holder = Run { request: Request { key, ..Request::default() }, ..Run::default() };
         let request = Request { if_fence: None, ..waiter.request };
         let also = Some(if request.key == key { KEYS[0] } else { key });
-        let waiter = Run { request, also, waits: true, inside: None, ..waiter };
+        let waiter = valid(Run { request, also, waits: true, inside: None, ..waiter });
         [Step::Run(holder, None), Step::Run(waiter, None)].into_iter().chain(pause.map(Step::Pause)).collect()
     });
     let resumed = (name(), name()).prop_map(|(paused, resumed)| vec![Step::Pause(paused), Step::Resume(resumed)]);
     let single = step(abilities).prop_map(|step| vec![step]);
-    let group = prop_oneof![32 => single, 6 => nested, 1 => blocked, 3 => resumed];
+    let usual = prop_oneof![32 => single, 6 => nested, 1 => blocked, 3 => resumed];
+    let group =
+        if abilities.has_terms { prop_oneof![3 => usual, 2 => pipeline(abilities)].boxed() } else { usual.boxed() };
     proptest::collection::vec(group, 1..12).prop_map(|groups| groups.concat())
+}
+
+/// Generates the situations in which terms matter.
+fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
+    let on = |key, run: Run| Run { request: Request { key, ..run.request }, also: None, inside: None, ..run };
+    let owned = (request(abilities), owner(), run(abilities), maybe(0.3, ending()), chance(0.3)).prop_map(
+        move |(request, owner, run, ending, is_repeated)| {
+            let named = |request: Request| Request { terms: Terms { owner: Some(owner), ..request.terms }, ..request };
+            let run = valid(on(request.key, Run { request: named(run.request), ..run }));
+            let again = is_repeated.then_some(Step::Acquire(run.request));
+            [Step::Acquire(named(request)), Step::Run(run, ending)].into_iter().chain(again).collect()
+        },
+    );
+    let queued = (key(), chance(0.5), run(abilities), run(abilities), maybe(0.6, ending())).prop_map(
+        move |(key, is_paused, waiter, later, ending)| {
+            let obstacle = if is_paused { Step::Pause(key) } else { Step::Run(on(key, Run::default()), None) };
+            let waiter = valid(Run { waits: true, ..on(key, waiter) });
+            vec![obstacle, Step::Run(waiter, None), Step::Run(on(key, later), ending)]
+        },
+    );
+    let single = prop_oneof![
+        Just(Step::RemoveWaiter),
+        (key(), owner()).prop_map(|(key, owner)| Step::ReleaseFor { key, owner }),
+        (key(), owner()).prop_map(|(key, owner)| Step::RenewFor { key, owner }),
+    ];
+    prop_oneof![2 => owned, 2 => queued, 3 => single.prop_map(|step| vec![step])]
 }
 
 fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
@@ -194,9 +254,14 @@ fn run(abilities: Abilities) -> impl Strategy<Value = Run> {
 /// Removes the options that do not go with the others.
 fn valid(run: Run) -> Run {
     let has_fence = run.request.if_fence.is_some();
+    let also = run.also.filter(|key| *key != run.request.key && !has_fence);
+    // The reference does not know what is left of a run that has got only some of its keys.
+    let terms = run.request.terms;
+    let terms = if also.is_some() { Terms { sequence: None, owner: None, ..terms } } else { terms };
     Run {
-        also: run.also.filter(|key| *key != run.request.key && !has_fence),
-        once: run.once.filter(|_| run.request.mode == Mode::Exclusive),
+        request: Request { terms, ..run.request },
+        also,
+        once: run.once.filter(|_| run.request.mode == Mode::Exclusive && terms.owner.is_none()),
         waits: run.waits && !has_fence && run.inside.is_none(),
         ..run
     }
@@ -205,12 +270,28 @@ fn valid(run: Run) -> Run {
 fn request(abilities: Abilities) -> impl Strategy<Value = Request> {
     let mode = prop_oneof![5 => Just(Mode::Exclusive), 1 => Just(Mode::Shared), 1 => Just(Mode::Slots)];
     let if_fence = maybe(0.1, select(&[IfFence::Current, IfFence::Current, IfFence::Wrong][..]));
-    (key(), mode, chance(0.12), if_fence).prop_map(move |(key, mode, min_hold, if_fence)| Request {
-        key,
-        mode: if abilities.shares_keys { mode } else { Mode::Exclusive },
-        min_hold,
-        if_fence,
+    (key(), mode, chance(0.12), if_fence, terms(abilities)).prop_map(move |(key, mode, min_hold, if_fence, terms)| {
+        Request {
+            key,
+            mode: if abilities.shares_keys { mode } else { Mode::Exclusive },
+            min_hold,
+            if_fence,
+            terms: Terms { first: terms.first && if_fence.is_none(), ..terms },
+        }
     })
+}
+
+fn terms(abilities: Abilities) -> impl Strategy<Value = Terms> {
+    (maybe(0.45, 8..12u64), maybe(0.25, owner()), chance(0.3), chance(0.3)).prop_map(
+        move |(sequence, owner, first, ignore_pause)| {
+            let terms = Terms { sequence, owner, first: first && abilities.keeps_order, ignore_pause };
+            if abilities.has_terms { terms } else { Terms::default() }
+        },
+    )
+}
+
+fn owner() -> impl Strategy<Value = Name> {
+    prop_oneof![3 => Just(OWNERS[0]), 1 => Just(OWNERS[1])]
 }
 
 fn end() -> impl Strategy<Value = Step> {
