@@ -1,11 +1,12 @@
 //! The rules that must hold in every simulation, and what has happened in the present one.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::memory::Stored;
 use crate::clock::BootInstant;
-use crate::model::{LeaseId, Mode, Timestamp};
+use crate::model::{AcquireRequest, Holder, LeaseId, LevelId, Mode, Record, Terms, Timestamp};
 use crate::store::engine::overflow;
 
 /// What has happened in a simulation.
@@ -15,11 +16,45 @@ pub(super) struct Outcome {
     pub(super) violation: Option<String>,
     /// A hash of all writes and their times.
     pub(super) digest: u64,
+    pub(super) counts: Counts,
+    claims: Vec<Claim>,
+    /// The highest build number on which a client has relied.
+    deployed: Option<u64>,
+    /// The waiters whose removal the store has confirmed.
+    removed: Vec<LeaseId>,
+}
+
+/// How often the situations have occurred that the rules are about.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Counts {
     pub(super) grants: u64,
     /// The number of writes after which waiters were in the overflow queue.
     pub(super) overflows: u64,
-    /// The leases on which clients rely, each until its deadline.
-    claims: Vec<(LeaseId, Mode, BootInstant)>,
+    /// The number of runs that have entered the lease of their owner.
+    pub(super) entries: u64,
+    pub(super) removals: u64,
+    pub(super) grants_in_pause: u64,
+}
+
+impl Counts {
+    pub(super) const fn add(&mut self, other: &Self) {
+        self.grants += other.grants;
+        self.overflows += other.overflows;
+        self.entries += other.entries;
+        self.removals += other.removals;
+        self.grants_in_pause += other.grants_in_pause;
+    }
+}
+
+/// A level on which a client relies until its deadline.
+#[derive(Clone, Debug, PartialEq)]
+struct Claim {
+    lease: LeaseId,
+    level: LevelId,
+    mode: Mode,
+    /// The name of the owner, if the client is a run.
+    run_of: Option<String>,
+    deadline: BootInstant,
 }
 
 thread_local! {
@@ -38,70 +73,156 @@ pub(super) fn has_failed() -> bool {
     OUTCOME.with_borrow(|outcome| outcome.violation.is_some())
 }
 
-/// Notes that a client relies on a lease until `deadline`. No incompatible client may do so at the same time.
-pub(super) fn claim(lease: LeaseId, mode: Mode, deadline: BootInstant) {
-    give_up(lease);
-    if !OUTCOME.with_borrow(|outcome| mode.fits(outcome.claims.iter().map(|(_, mode, _)| *mode))) {
+/// Notes that a client relies on a level until `deadline`. No incompatible client may do so at the same time.
+pub(super) fn claim(request: &AcquireRequest, deadline: BootInstant) {
+    let &AcquireRequest { lease, level, mode, attended, .. } = request;
+    let Terms { sequence, owner, .. } = request.info.terms();
+    let run_of = owner.filter(|_| attended);
+    give_up(level);
+    let (others, deployed) = OUTCOME.with_borrow(|outcome| (outcome.claims.clone(), outcome.deployed));
+    let leases: BTreeMap<_, _> = others.iter().filter(|it| it.lease != lease).map(|it| (it.lease, it.mode)).collect();
+    if !mode.fits(leases.into_values()) {
         fail("incompatible holders within their deadlines");
     }
-    OUTCOME.with_borrow_mut(|outcome| outcome.claims.push((lease, mode, deadline)));
+    if run_of.is_some() && others.iter().any(|other| other.run_of == run_of) {
+        fail("two runs of one owner within their deadlines");
+    }
+    // A build that shares the key goes on while a newer one begins.
+    if mode == Mode::Exclusive && sequence.is_some() && sequence < deployed {
+        fail("a build that deploys after a newer one");
+    }
+    OUTCOME.with_borrow_mut(|outcome| {
+        outcome.deployed = deployed.max(sequence);
+        outcome.claims.push(Claim { lease, level, mode, run_of, deadline });
+    });
 }
 
-/// Notes that a client no longer relies on a lease.
-pub(super) fn give_up(lease: LeaseId) {
+/// Notes that a client no longer relies on a level.
+pub(super) fn give_up(level: LevelId) {
+    OUTCOME.with_borrow_mut(|outcome| outcome.claims.retain(|it| it.level != level && !it.deadline.left().is_zero()));
+}
+
+/// Notes that the store has confirmed the removal of a waiter. It must not get the key afterwards.
+pub(super) fn note_removal(waiter: LeaseId) {
     OUTCOME.with_borrow_mut(|outcome| {
-        outcome.claims.retain(|(other, _, deadline)| *other != lease && !deadline.left().is_zero());
+        outcome.removed.push(waiter);
+        outcome.counts.removals += 1;
     });
 }
 
 /// A client in the line for a key.
+#[derive(Debug)]
 struct InLine {
     lease: LeaseId,
     mode: Mode,
+    terms: Terms,
     asked_at: Timestamp,
     until: Option<Timestamp>,
+    is_in_overflow: bool,
+}
+
+fn leases(record: &Record) -> impl Iterator<Item = &Holder> {
+    record.holders.iter().filter(|holder| holder.pause.is_none())
 }
 
 /// Returns the holders of a key, then the waiters of the record, then those of the overflow queue.
 fn line(stored: &Stored) -> Vec<InLine> {
-    let holders = stored.record.holders.iter().map(|it| InLine {
+    let holders = leases(&stored.record).map(|it| InLine {
         lease: it.lease,
         mode: it.mode,
+        terms: it.info.terms(),
         asked_at: it.asked_at,
         until: None,
+        is_in_overflow: false,
     });
+    let in_record = stored.record.queue.iter().map(|waiter| (waiter.clone(), None));
     let entries = stored.entries.iter().filter_map(|(entry, until)| Some((overflow::waiter(entry)?, Some(*until))));
-    let waiters = stored.record.queue.iter().map(|waiter| (waiter.clone(), waiter.until)).chain(entries);
-    holders
-        .chain(waiters.map(|(it, until)| InLine { lease: it.lease, mode: it.mode, asked_at: it.asked_at, until }))
-        .collect()
+    let waiters = in_record.chain(entries).filter(|(it, _)| stored.record.removal(it.lease).is_none());
+    let waiters = waiters.map(|(it, entry_until)| InLine {
+        lease: it.lease,
+        mode: it.mode,
+        terms: it.terms(),
+        asked_at: it.asked_at,
+        until: entry_until.or(it.until),
+        is_in_overflow: entry_until.is_some(),
+    });
+    holders.chain(waiters).collect()
 }
 
 /// Checks a write that the server executes at its time `now`.
 pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
-    let granted = || after.record.holders.iter().filter(|holder| before.record.hold(holder.lease).is_none());
-    if after.record.fence < before.record.fence || granted().any(|holder| holder.fence <= before.record.fence) {
+    let granted: Vec<_> = leases(&after.record).filter(|holder| before.record.hold(holder.lease).is_none()).collect();
+    if after.record.fence < before.record.fence || granted.iter().any(|holder| holder.fence <= before.record.fence) {
         fail("a fence that does not rise");
     }
-    let (old, new) = (line(before), line(after));
+    let (line, is_paused) = (line(after), after.record.pauses().next().is_some());
+    check_order(before, &line, is_paused, now);
+    check_terms(&before.record, &after.record, &granted);
+    if line.iter().any(|it| it.is_in_overflow && it.terms != Terms::default()) {
+        fail("a waiter with terms in the overflow queue");
+    }
+    let is_entered = |it: &&Holder| it.entered && before.record.hold(it.lease).is_some_and(|was| !was.entered);
+    OUTCOME.with_borrow_mut(|outcome| {
+        let mut hasher = DefaultHasher::new();
+        (outcome.digest, BootInstant::now().as_duration(), after.record.fence.0, line.len()).hash(&mut hasher);
+        outcome.digest = hasher.finish();
+        outcome.counts.add(&Counts {
+            grants: granted.len() as u64,
+            overflows: u64::from(!after.entries.is_empty()),
+            entries: leases(&after.record).filter(is_entered).count() as u64,
+            removals: 0,
+            grants_in_pause: if is_paused { granted.len() as u64 } else { 0 },
+        });
+    });
+}
+
+/// Checks that no client has passed a waiter without a right to do so.
+fn check_order(before: &Stored, new: &[InLine], is_paused: bool, now: Timestamp) {
+    let old = line(before);
     let place = |line: &[InLine], lease| line.iter().position(|it| it.lease == lease);
     for (was, waiter) in old.iter().enumerate().filter(|(_, it)| it.until.is_some_and(|until| until > now)) {
-        let Some(ahead) = place(&new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
+        let Some(ahead) = place(new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
         let has_passed = |other: &InLine| {
             let may_share = other.until.is_none() && other.mode.fits([waiter.mode].into_iter());
             // A client that was cut off may get its old place again. If it is far too late for that, it joins the record.
             let is_back = other.asked_at <= waiter.asked_at || overflow::is_overtaken(other.asked_at, &before.record);
-            place(&old, other.lease).is_none_or(|its| its > was) && !is_back && !may_share
+            let has_right = other.terms.first && !waiter.terms.first
+                || other.terms.ignore_pause && !waiter.terms.ignore_pause && (is_paused || waiter.is_in_overflow);
+            // A waiter with terms joins the record at once. It has only passed the overflow queue when it gets the key.
+            let was_behind = if waiter.is_in_overflow && other.terms != Terms::default() {
+                let has_lost_place = before.record.plain_waiters().any(|it| it.asked_at > waiter.asked_at);
+                other.until.is_none() && before.record.hold(other.lease).is_none() && !has_lost_place
+            } else {
+                place(&old, other.lease).is_none_or(|its| its > was)
+            };
+            was_behind && !is_back && !may_share && !has_right
         };
         if new[..ahead].iter().any(has_passed) {
-            fail("a waiter that is passed by a later one");
+            fail(&format!("a waiter that is passed by a later one: {waiter:?} in {old:?}, then {new:?}"));
         }
     }
-    OUTCOME.with_borrow_mut(|outcome| {
-        let mut hasher = DefaultHasher::new();
-        (outcome.digest, BootInstant::now().as_duration(), after.record.fence.0, new.len()).hash(&mut hasher);
-        outcome.digest = hasher.finish();
-        outcome.grants += granted().count() as u64;
-        outcome.overflows += u64::from(!after.entries.is_empty());
-    });
+}
+
+/// Checks the rules for build numbers, owners, slots, pauses and removed waiters.
+fn check_terms(before: &Record, after: &Record, granted: &[&Holder]) {
+    let numbers = granted.iter().filter_map(|holder| holder.info.terms().sequence);
+    let mut numbers = numbers.chain(after.queue.iter().filter_map(|waiter| waiter.terms().sequence));
+    let highest = numbers.clone().max().max(after.sequence);
+    if after.sequence < before.sequence || numbers.any(|number| Some(number) < highest) {
+        fail("a superseded build that waits or gets the key");
+    }
+    let (mut owners, mut slots) = (BTreeSet::new(), BTreeSet::new());
+    if !leases(after).filter_map(|holder| holder.info.terms().owner).all(|owner| owners.insert(owner)) {
+        fail("two holders with one owner");
+    }
+    let mut of_slots = leases(after).filter(|holder| matches!(holder.mode, Mode::Slots(_)));
+    if !of_slots.all(|holder| holder.slot.is_some_and(|slot| slots.insert(slot))) {
+        fail("a holder without a slot of its own");
+    }
+    if after.pauses().next().is_some() && granted.iter().any(|holder| !holder.info.terms().ignore_pause) {
+        fail("a grant during a pause");
+    }
+    if OUTCOME.with_borrow(|outcome| granted.iter().any(|holder| outcome.removed.contains(&holder.lease))) {
+        fail("a removed waiter that gets the key");
+    }
 }

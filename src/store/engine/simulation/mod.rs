@@ -4,11 +4,14 @@
 //! resolution of the server's clock, all delays, and all faults: lost requests, lost replies, writes that arrive after their
 //! client has given up, and processes that freeze or die. [`checks`] has the rules that must hold.
 //!
+//! In a second series the requests have terms, such as build numbers and owners, and an [`operator`] intervenes.
+//!
 //! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation` repeats it exactly.
 
 mod checks;
 mod memory;
 mod network;
+mod operator;
 mod process;
 mod scripted;
 
@@ -16,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::checks::{OUTCOME, Outcome};
+use self::checks::{Counts, OUTCOME, Outcome};
 use self::memory::{MemoryBackend, Tables};
 use self::network::Network;
 use self::process::{Process, TIMEOUT};
@@ -40,6 +43,14 @@ enum Bug {
     NewestEntryComesFirst,
 }
 
+/// What the clients of a simulation do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Workload {
+    Plain,
+    /// Half of the requests have terms, and one client is an operator.
+    Pipelines,
+}
+
 /// Returns a random number below `limit`.
 fn below(limit: u64) -> u64 {
     random() % limit
@@ -55,39 +66,61 @@ fn up_to(span: Duration) -> Duration {
 }
 
 /// Runs one simulation. Returns its number of steps, and what has happened.
-fn simulate(seed: u64, bug: Option<Bug>) -> (u64, Outcome) {
+fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
     let steps = simulated_time::run(seed, || {
         let grain = pick(&[Duration::from_micros(1), Duration::from_millis(1), Duration::from_secs(1)]);
         let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, pick(&[20, 100, 1000])));
-        let start = |_| {
+        let start = |number| {
             let store = RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
-            let process = Process { store, network: Arc::clone(&network), key: Key::parse("k").expect("a key") };
-            move || process.run()
+            let (network, key) = (Arc::clone(&network), Key::parse("k").expect("a key"));
+            move || match (workload, number) {
+                (Workload::Pipelines, 0) => operator::run(&store, &key),
+                _ => Process { store, network, key, workload }.run(),
+            }
         };
-        (0..pick(&[2, 3, 5, 8, 8, 12, 30])).map(start).collect()
+        (0..pick(&[2, 3, 5, 8, 8, 12, 30]) + u32::from(workload == Workload::Pipelines)).map(start).collect()
     });
     (steps, OUTCOME.take())
 }
 
-#[test]
-fn a_million_steps_with_faults_break_no_rule() {
-    let chosen = std::env::var("DLOCK_TEST_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    let (mut steps, mut grants, mut overflows) = (0, 0, 0);
-    for seed in chosen.map_or(0..=u64::MAX, |seed| seed..=seed) {
-        let (more, outcome) = simulate(seed, None);
+/// Runs simulations with a million steps in all, or the one of `DLOCK_TEST_SEED`, or `DLOCK_TEST_CASES` from that seed on.
+///
+/// Returns the sum of their counts, or `None` if a variable has chosen them.
+fn simulate_many(workload: Workload) -> Option<Counts> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let first = number("DLOCK_TEST_SEED");
+    let cases = number("DLOCK_TEST_CASES").or(first.map(|_| 1));
+    let (mut steps, mut counts) = (0, Counts::default());
+    for seed in (0..cases.unwrap_or(u64::MAX)).map(|case| first.unwrap_or(0) + case) {
+        let (more, outcome) = simulate(seed, workload, None);
         assert_eq!(outcome.violation, None, "with DLOCK_TEST_SEED={seed}");
-        (steps, grants, overflows) = (steps + more, grants + outcome.grants, overflows + outcome.overflows);
-        if steps >= 1_000_000 {
-            assert!(grants > 1_000 && overflows > 1_000, "{grants} grants, {overflows} writes with an overflow queue");
-            break;
+        steps += more;
+        counts.add(&outcome.counts);
+        if cases.is_none() && steps >= 1_000_000 {
+            return Some(counts);
         }
     }
+    None
+}
+
+#[test]
+fn a_million_steps_with_faults_break_no_rule() {
+    let Some(counts) = simulate_many(Workload::Plain) else { return };
+    assert!(counts.grants > 1_000 && counts.overflows > 1_000, "{counts:?}");
+}
+
+#[test]
+fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
+    let Some(counts) = simulate_many(Workload::Pipelines) else { return };
+    let Counts { grants, overflows, entries, removals, grants_in_pause } = counts;
+    assert!(grants.min(overflows) > 1_000 && entries.min(removals).min(grants_in_pause) > 10, "{counts:?}");
 }
 
 #[test]
 fn a_seed_repeats_its_run_exactly() {
-    assert_eq!(simulate(7, None), simulate(7, None));
-    assert_ne!(simulate(7, None).1.digest, simulate(8, None).1.digest);
+    assert_eq!(simulate(7, Workload::Pipelines, None), simulate(7, Workload::Pipelines, None));
+    assert_eq!(simulate(7, Workload::Plain, None), simulate(7, Workload::Plain, None));
+    assert_ne!(simulate(7, Workload::Plain, None).1.digest, simulate(8, Workload::Plain, None).1.digest);
 }
 
 #[test]
@@ -98,7 +131,8 @@ fn mistakes_of_a_backend_are_found() {
         (Bug::CoarseClockPassesForExact, "incompatible holders"),
         (Bug::NewestEntryComesFirst, "a waiter that is passed"),
     ] {
-        let is_found = |seed| simulate(seed, Some(bug)).1.violation.is_some_and(|found| found.starts_with(rule));
+        let is_found =
+            |seed| simulate(seed, Workload::Plain, Some(bug)).1.violation.is_some_and(|found| found.starts_with(rule));
         assert!((0..300).any(is_found), "{bug:?}");
     }
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use super::memory::MemoryBackend;
 use super::network::Network;
-use super::{FAULTS_END, LAST_SERVICE, below, checks, pick, up_to};
+use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, up_to};
 use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, OwnerInfo, Released, Renewed, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, OwnerInfo, Released, Renewed, Terms,
+    WAITER_TTL, WaitMode,
 };
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
@@ -19,10 +20,14 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 const TTL: Duration = Duration::from_secs(5);
 
+/// How often a waiter that ignores pauses repeats its request.
+const PAUSE_POLL: Duration = Duration::from_secs(1);
+
 pub(super) struct Process {
     pub(super) store: RecordStore<MemoryBackend>,
     pub(super) network: Arc<Network>,
     pub(super) key: Key,
+    pub(super) workload: Workload,
 }
 
 /// The process has died, or the simulation is over.
@@ -44,7 +49,7 @@ impl Process {
     fn run_once(&self, patience: Option<Duration>) -> Result<(), Ended> {
         let lease = LeaseId::new(u128::from(random()).to_le_bytes());
         let modes = [Mode::Exclusive, Mode::Exclusive, Mode::Shared, Mode::Slots(NonZeroU32::MIN.saturating_add(1))];
-        let request = AcquireRequest {
+        let mut request = AcquireRequest {
             lease,
             level: lease,
             mode: pick(&modes),
@@ -57,13 +62,35 @@ impl Process {
             attended: true,
             info: OwnerInfo::default(),
         };
-        let asked = self.acquire(&request, patience.map(|patience| BootInstant::now().after(patience)))?;
-        let deadline = asked.map(|asked| self.hold(&request, asked)).transpose()?;
-        checks::give_up(lease);
+        if self.workload == Workload::Pipelines && below(2) == 0 {
+            request.info.change_terms(|terms| *terms = random_terms());
+            request.attended = request.info.terms().ttl_ms.is_none();
+        }
+        let until = patience.map(|patience| BootInstant::now().after(patience));
+        self.use_key(&request, until)?;
+        self.entry(&request).map_or(Ok(()), |entry| self.use_key(&entry, until))
+    }
+
+    /// Returns the request with which a run enters the lease of its owner, if there is such a lease.
+    fn entry(&self, request: &AcquireRequest) -> Option<AcquireRequest> {
+        request.info.terms().owner.filter(|_| request.attended)?;
+        let Obstacle::Owned(holder) = self.store.inspect_head(&self.key).ok()??.obstacle(request)? else { return None };
+        let level = LeaseId::new(u128::from(random()).to_le_bytes());
+        let mut entry =
+            AcquireRequest { lease: holder.lease, level, mode: holder.mode, max_reentry: 1, ..request.clone() };
+        entry.info.change_terms(|terms| terms.sequence = None);
+        Some(entry)
+    }
+
+    /// Requests a level, holds it if it is granted, and releases it.
+    fn use_key(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<(), Ended> {
+        let asked = self.acquire(request, until)?;
+        let deadline = asked.map(|asked| self.hold(request, asked)).transpose()?;
+        checks::give_up(request.level);
         let mut is_known = true;
         loop {
             self.live()?;
-            match self.store.release(&self.key, lease, Some(CommandExit::default()), TIMEOUT) {
+            match self.store.release(&self.key, request.level, Some(CommandExit::default()), TIMEOUT) {
                 Ok(Released::NotYours) if is_known && deadline.is_some_and(|deadline| !deadline.left().is_zero()) => {
                     checks::fail("a holder that is told within its deadline that it has lost its lease");
                 }
@@ -84,7 +111,8 @@ impl Process {
                 Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(AcquireResult::Queued(_)) => {
-                    let timeout = until.unwrap_or(LAST_SERVICE).left();
+                    let longest = if request.info.terms().ignore_pause { PAUSE_POLL } else { Duration::MAX };
+                    let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.
                     let _ = self.store.await_change(&self.key, &WaitFor::Turn(request.level), Some(timeout));
                     asked = BootInstant::now();
@@ -102,7 +130,7 @@ impl Process {
             if deadline.left().is_zero() {
                 break;
             }
-            checks::claim(request.lease, request.mode, deadline);
+            checks::claim(request, deadline);
             sleep(up_to(TTL / 4));
             self.live()?;
             let asked = BootInstant::now();
@@ -120,6 +148,18 @@ impl Process {
     /// Lets the process die from time to time. The next run then belongs to another one.
     fn live(&self) -> Result<(), Ended> {
         if is_over() || self.network.fails() { Err(Ended) } else { Ok(()) }
+    }
+}
+
+/// Returns terms whose build numbers rise with time, though not strictly.
+fn random_terms() -> Terms {
+    let owner = pick(&[None, None, Some("a"), Some("a"), Some("b")]).map(String::from);
+    Terms {
+        sequence: (below(2) == 0).then(|| BootInstant::now().as_duration().as_secs() / 4 + below(4)),
+        ttl_ms: (owner.is_some() && below(2) == 0).then_some(TTL.as_secs() * 1_000),
+        owner,
+        first: below(4) == 0,
+        ignore_pause: below(4) == 0,
     }
 }
 

@@ -1,0 +1,39 @@
+//! A simulated user who pauses the key, resumes it and removes waiters while there are faults.
+
+use std::time::Duration;
+
+use super::memory::MemoryBackend;
+use super::{FAULTS_END, below, checks, pick, up_to};
+use crate::clock::{BootInstant, sleep};
+use crate::model::{Key, LeaseId, OwnerInfo, Pause, Timestamp};
+use crate::store::{RecordStore, Store as _, StoreError};
+
+/// Intervenes from time to time until the faults end.
+pub(super) fn run(store: &RecordStore<MemoryBackend>, key: &Key) {
+    while BootInstant::now() < FAULTS_END && !checks::has_failed() {
+        sleep(up_to(Duration::from_secs(8)));
+        // No rule depends on whether a failed intervention has taken effect.
+        let _ = intervene(store, key);
+    }
+}
+
+fn intervene(store: &RecordStore<MemoryBackend>, key: &Key) -> Result<(), StoreError> {
+    let (lease, info) = (LeaseId::new([u8::MAX; 16]), OwnerInfo::default());
+    match below(5) {
+        0 | 1 => {
+            let (since, left) = (Timestamp::from_micros(1), up_to(Duration::from_secs(10)));
+            store.pause(key, &Pause { lease, since, pattern: "*".into(), left, info }, None)
+        }
+        2 => store.revoke(key, &[lease], true, &info).map(drop),
+        _ => {
+            let record = store.inspect(key)?;
+            let waiters: Vec<_> = record.iter().flat_map(|record| &record.queue).map(|waiter| waiter.lease).collect();
+            if let Some(waiter) = (!waiters.is_empty()).then(|| pick(&waiters))
+                && store.remove_waiter(key, waiter, &info)?
+            {
+                checks::note_removal(waiter);
+            }
+            Ok(())
+        }
+    }
+}
