@@ -121,7 +121,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__acquire)
-            opts="-n -w -E -s -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --while --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -160,6 +160,10 @@ _dlock() {
                     return 0
                     ;;
                 --note)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --while)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -179,6 +179,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l while -d 'Renew the lease until the process PID ends, and stop that process if the lease is lost' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

@@ -5,6 +5,7 @@
 extern crate harness;
 
 mod acquire;
+mod acquire_while;
 mod also;
 mod architecture;
 mod background;

@@ -9,6 +9,7 @@ mod launch;
 mod message;
 mod process_tree;
 mod supervise;
+mod watched;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -30,6 +31,7 @@ pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use self::message::{GuardianMessage, Report};
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
+pub(crate) use self::watched::WatchedProcess;
 use crate::clock::{BootInstant, Deadline};
 use crate::event::{ChildEvent, Event, Fault, Status};
 use crate::event_loop::{EventLoop, Woken};

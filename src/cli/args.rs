@@ -220,6 +220,15 @@ pub struct Acquire {
     /// The options of the request for the lock.
     #[command(flatten)]
     pub terms: AcquireArgs,
+    /// Renew the lease until the process PID ends, and stop that process if the lease is lost
+    #[arg(
+        long = "while",
+        value_name = "PID",
+        help_heading = "Lease",
+        allow_negative_numbers = true,
+        value_parser = clap::value_parser!(i32).range(1..)
+    )]
+    pub while_pid: Option<i32>,
     /// Print key, lease, fence and end as JSON
     #[arg(long)]
     pub json: bool,

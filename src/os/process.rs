@@ -14,6 +14,9 @@ use crate::sys;
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
 pub const GUARDIAN_NAME: &std::ffi::CStr = c"lock-guardian";
 
+/// The name of the process that holds the lease of `dlock acquire --while`.
+pub(crate) const KEEPER_NAME: &std::ffi::CStr = c"lock-keeper";
+
 /// The id of a process, when it was started, its pid namespace, and a part of the boot id of its machine.
 ///
 /// Its text has these numbers in this order, separated by dots.
@@ -87,6 +90,11 @@ impl Stat {
             parent: fields.get(1)?.parse().ok()?,
             start: fields.get(19)?.parse().ok()?,
         })
+    }
+
+    /// Returns when the process was started, in clock ticks since boot. Returns `None` for a zombie.
+    pub(crate) fn start_if_alive(&self) -> Option<u64> {
+        (!self.is_dead).then_some(self.start)
     }
 }
 

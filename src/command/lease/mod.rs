@@ -2,8 +2,11 @@
 
 pub(super) mod acquire;
 mod acquire_all;
+pub(super) mod background_process;
 pub(super) mod enclosing_run;
 pub(super) mod job;
+pub(super) mod keeper;
+pub(super) mod release_notice;
 pub(super) mod report;
 pub(super) mod run_command;
 mod schedule;

@@ -1,5 +1,6 @@
 //! Checks the lease that a script passes to `renew`, `release` and `check`.
 
+use super::keeper;
 use crate::config::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
@@ -18,12 +19,14 @@ pub(in crate::command) fn is_script_held(
 ) -> Result<bool, ExitError> {
     let record = crate::command::retry(settings, || store.inspect_head(key))?;
     let Some(hold) = record.as_ref().and_then(|record| record.hold(lease)) else { return Ok(false) };
-    if hold.attended {
+    if hold.attended && !keeper::is_kept(hold) {
         let message =
             format!("lease {} of '{key}' belongs to a 'dlock run', which renews and releases it itself", lease.short());
         return Err(ExitError::usage(message));
     }
-    Ok(!hold.is_cooling())
+    // A keeper releases a revoked lease itself, after it has stopped the script.
+    let is_stopped = hold.revoked && keeper::is_kept(hold);
+    Ok(!hold.is_cooling() && !is_stopped)
 }
 
 /// Reports that the lease does not hold the key any more.

@@ -1,0 +1,129 @@
+//! Watches and stops a process that dlock has not started.
+//!
+//! dlock is not the subreaper of such a process. So it finds a descendant only while the parent of that descendant lives.
+
+use std::time::Duration;
+use std::{fs, thread};
+
+use nix::errno::Errno;
+use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
+use nix::unistd::Pid;
+
+use super::{Policy, process_tree, warn_of_protected};
+use crate::clock::{BootInstant, Deadline};
+use crate::process::{self, KEEPER_NAME, Stat};
+use crate::sys;
+use crate::timer::TICK;
+
+/// How often to look for the end of a process that has survived SIGKILL.
+const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A process. Its start time tells it apart from a later one with the same id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WatchedProcess {
+    pid: Pid,
+    start: u64,
+}
+
+impl WatchedProcess {
+    /// Returns whether `/proc` shows the processes with the ids that this process knows them by.
+    pub(crate) fn is_supported() -> bool {
+        fs::read_link("/proc/self").is_ok_and(|own| own.to_str() == Some(&Pid::this().to_string()))
+    }
+
+    /// Returns the process with this id, or `None` if there is none or only a zombie.
+    pub(crate) fn find(pid: Pid) -> Option<Self> {
+        Some(Self { pid, start: Stat::read(pid.as_raw())?.start_if_alive()? })
+    }
+
+    pub(crate) const fn pid(self) -> Pid {
+        self.pid
+    }
+
+    pub(crate) fn has_ended(self) -> bool {
+        Self::find(self.pid) != Some(self)
+    }
+
+    /// Returns whether this process lacks the permission to signal the watched one.
+    pub(crate) fn is_protected(self) -> bool {
+        sys::kill(self.pid, 0) == Err(Errno::EPERM)
+    }
+
+    /// Returns when the process has to be stopped at the latest, even if no heartbeat has reported a loss.
+    pub(crate) fn stop_time(policy: Policy, deadline: Deadline) -> BootInstant {
+        deadline.moment().before(policy.kill_after.saturating_sub(policy.margin()))
+    }
+
+    /// Stops the process and its descendants, and returns when all of them have ended.
+    ///
+    /// They get SIGTERM at once, and SIGKILL after the time of `policy` or shortly before `deadline`. Calls `announce` after
+    /// the first signal.
+    pub(crate) fn stop(self, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
+        let usual = BootInstant::now().after(policy.kill_after);
+        let kill_at = deadline.map_or(usual, |deadline| deadline.moment().before(policy.margin()).min(usual));
+        let mut tree = Tree(vec![self]);
+        // Find all descendants before signalling any: a process that ends may take the parent of another one with it.
+        tree.update(&[]);
+        tree.update(&[SIGTERM, SIGCONT]);
+        announce();
+        while !tree.0.is_empty() && !kill_at.left().is_zero() {
+            thread::sleep(TICK.min(kill_at.left()));
+            tree.update(&[]);
+        }
+        tree.update(&[SIGKILL]);
+        if let Some(protected) = tree.0.iter().find(|process| process.is_protected()) {
+            warn_of_protected(protected.pid);
+        }
+        let mut pause = TICK;
+        while !tree.0.is_empty() {
+            thread::sleep(pause);
+            pause = SURVIVOR_INTERVAL.min(pause * 2);
+            tree.update(&[SIGKILL]);
+        }
+    }
+
+    /// Returns the children, except for keepers. A keeper releases its lease when its own process has ended.
+    fn children(self) -> impl Iterator<Item = Self> {
+        let is_keeper =
+            |pid: &i32| process::program(*pid).is_some_and(|name| name.as_bytes() == KEEPER_NAME.to_bytes());
+        let children = process_tree::children_of(&self.pid.to_string()).unwrap_or_default();
+        children.into_iter().filter(move |pid| !is_keeper(pid)).map(Pid::from_raw).filter_map(Self::find)
+    }
+}
+
+/// The known processes of a tree. Each comes after its parent.
+struct Tree(Vec<WatchedProcess>);
+
+impl Tree {
+    /// Removes the processes that have ended, adds new children, and sends `signals` to each process.
+    fn update(&mut self, signals: &[Signal]) {
+        let mut index = 0;
+        while let Some(&process) = self.0.get(index) {
+            if process.has_ended() {
+                self.0.remove(index);
+                continue;
+            }
+            let new: Vec<_> = process.children().filter(|child| !self.0.contains(child)).collect();
+            for signal in signals {
+                // Ignore errors. The process has ended, or belongs to another user.
+                let _ = sys::kill(process.pid, *signal as i32);
+            }
+            self.0.extend(new);
+            index += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::unistd::Pid;
+
+    use super::WatchedProcess;
+
+    #[test]
+    fn a_later_process_with_the_same_id_is_another_one() {
+        let own = WatchedProcess::find(Pid::this()).expect("/proc is there");
+        assert!(!own.has_ended());
+        assert!(WatchedProcess { start: own.start - 1, ..own }.has_ended());
+    }
+}
