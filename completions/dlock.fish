@@ -62,6 +62,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after w
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold the lock KEY as well, and start only with all locks; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l or -d 'Take KEY instead if it is free first, and name the lock in DLOCK_KEY; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let runs inside this one enter the same lock up to N levels deep [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-run -d 'Stop the command after DUR, and exit with 124' -r

@@ -127,7 +127,7 @@ impl Scheme {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
 
-    fn is_database(&self) -> bool {
+    pub(crate) fn is_database(&self) -> bool {
         matches!(self.backend, Backend::Postgres | Backend::Mysql)
     }
 }

@@ -44,6 +44,7 @@ mod overhead;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod pasted_urls;
 mod pauses;
+mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod record;

@@ -23,6 +23,14 @@ pub struct Run {
     /// Hold the lock KEY as well, and start only with all locks; can be repeated
     #[arg(long, value_name = "KEY", help_heading = "Lease", conflicts_with = "if_fence")]
     pub also: Vec<OsString>,
+    /// Take KEY instead if it is free first, and name the lock in DLOCK_KEY; can be repeated
+    #[arg(
+        long,
+        value_name = "KEY",
+        help_heading = "Lease",
+        conflicts_with_all = ["also", "if_fence", "schedule", "once_per"]
+    )]
+    pub or: Vec<OsString>,
     /// Let runs inside this one enter the same lock up to N levels deep [default: 16]
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
     pub max_reentry: Option<u32>,

@@ -80,6 +80,7 @@ pub enum LogFormat {
 
 /// The subcommands, which the help calls verbs.
 #[derive(Debug, clap::Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is one value, and its variants are public")]
 pub enum Subcommand {
     /// Run a command while holding a lock
     Run(Run),
@@ -140,8 +141,11 @@ pub enum Parsed {
     Text(String),
 }
 
-/// The names of the arguments that are keys, for all subcommands.
+/// The names of the arguments that are keys, as far as version 0.2.0 has them.
 pub const KEYS: [&str; 3] = ["key", "keys", "also"];
+
+/// The names of the arguments that are keys, for all subcommands.
+pub(crate) const KEY_ARGUMENTS: [&str; 4] = ["key", "keys", "also", "or"];
 
 /// The context of a key in an unfinished command line.
 pub struct KeyPlace {
@@ -161,7 +165,7 @@ pub fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
     let matches = Cli::command().ignore_errors(true).try_get_matches_from(line).ok()?;
     let (verb, matches) = matches.subcommand()?;
     let last = |id| matches.try_get_many::<OsString>(id).ok().flatten().and_then(Iterator::last);
-    let found = KEYS.iter().any(|id| last(id) == Some(&placeholder));
+    let found = KEY_ARGUMENTS.iter().any(|id| last(id) == Some(&placeholder));
     let global = Global::from_arg_matches(matches).ok()?;
     found.then(|| KeyPlace { verb: verb.to_owned(), global })
 }
@@ -384,6 +388,7 @@ mod tests {
         for (line, verb) in [
             ("dlock run -n -w 5 ", "run"),
             ("dlock run k --also ", "run"),
+            ("dlock run k --or ", "run"),
             ("dlock run --also a --also b", "run"),
             ("dlock status a b ", "status"),
             ("dlock renew ", "renew"),

@@ -99,6 +99,15 @@ macro_rules! log_warn {
     };
 }
 
+/// Prints a warning the first time that this call is reached. It is for problems that each new connection has.
+#[cfg(feature = "postgres")]
+macro_rules! log_warn_once {
+    ($code:ident, $($text:tt)+) => {{
+        static WARNED: std::sync::Once = std::sync::Once::new();
+        WARNED.call_once(|| $crate::message_code::log_warn!($code, $($text)+));
+    }};
+}
+
 /// Prints information with a code, if the user asked for it with `-v`.
 macro_rules! log_info {
     ($code:ident, $($text:tt)+) => {
@@ -106,4 +115,6 @@ macro_rules! log_info {
     };
 }
 
+#[cfg(feature = "postgres")]
+pub(crate) use log_warn_once;
 pub(crate) use {log_error, log_info, log_warn};

@@ -19,7 +19,7 @@ use crate::store::{self, Store};
 pub(super) fn guard(guard: cli::Guard, global: &cli::Global) -> Result<ExitStatus, ExitError> {
     let plan = GuardPlan::read(guard, global)?;
     let enclosing = EnclosingLeases::read()?;
-    let mut prepared = PreparedRun::prepare(&plan.run)?;
+    let mut prepared = PreparedRun::prepare(&plan.run, None)?;
     let guards = store::open_guards(&plan.directory)?;
     let store: Arc<dyn Store> = Arc::clone(&guards) as _;
     let key = &plan.run.terms.key;

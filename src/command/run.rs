@@ -2,6 +2,7 @@
 
 use super::lease::acquire;
 use super::lease::job::Job;
+use super::lease::pool::Pool;
 use super::lease::report::{self, RunReport};
 use super::lease::run_command::PreparedRun;
 use crate::child::Environment;
@@ -21,11 +22,13 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
     let settings = Settings::read(global)?;
     let mut job = Job::read(&run, &settings)?;
     let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
+    let pool = Pool::read(&run)?;
+    let has_pool = pool.is_some();
     let mut plan = RunPlan::read(run, &settings)?;
     plan.terms.info.set_scheduled(job.as_ref().is_some_and(Job::is_scheduled));
     report.set_plan(&plan);
     let enclosing = EnclosingLeases::read()?;
-    let mut prepared = PreparedRun::prepare(&plan)?;
+    let mut prepared = PreparedRun::prepare(&plan, pool)?;
     let store = super::open(&settings, OpenMode::Lock)?;
     report.set_store(store.identity());
     let key = &plan.terms.key;
@@ -48,6 +51,10 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         acquire::release_all(leases, &|_| None, done.is_err());
         return Ok(done?.unwrap_or(ExitStatus::OK));
     }
+    if let Some(lease) = leases.iter().next().filter(|_| has_pool) {
+        plan.terms.key = lease.key().clone();
+    }
+    let key = &plan.terms.key;
     let lease = &leases[key];
     let mut env: Environment = vec![
         ("DLOCK_KEY".into(), Some(key.as_str().into())),

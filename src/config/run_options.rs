@@ -48,7 +48,7 @@ pub struct AcquireOptions {
 }
 
 /// The parsed arguments and settings of `dlock run`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RunPlan {
     /// The options of the request for the key.
     pub terms: AcquireOptions,

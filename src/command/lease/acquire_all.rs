@@ -28,7 +28,7 @@ pub(super) struct Acquisition<'a> {
 }
 
 /// The result of an attempt to acquire keys.
-enum Attempt {
+pub(super) enum Attempt {
     /// The leases were granted.
     Granted,
     /// The time is over, and the key of these options is still taken.
@@ -169,7 +169,7 @@ impl Acquisition<'_> {
     }
 
     /// Waits for a key, and adds its lease to `leases`.
-    fn acquire_key(
+    pub(super) fn acquire_key(
         &self,
         key: &Key,
         leases: &mut LeaseSet,

@@ -6,6 +6,8 @@ pub(super) mod background_process;
 pub(super) mod enclosing_run;
 pub(super) mod job;
 pub(super) mod keeper;
+pub(super) mod pool;
+mod pool_watch;
 pub(super) mod release_notice;
 pub(super) mod report;
 pub(super) mod run_command;

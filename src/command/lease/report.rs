@@ -87,6 +87,8 @@ impl Reason {
 /// The data for the report, collected while the run proceeds.
 #[derive(Default)]
 pub(in crate::command) struct RunReport {
+    /// The key that a run with `--or` has acquired.
+    key: Option<Key>,
     info: Option<OwnerInfo>,
     store: Option<String>,
     asked: Option<BootInstant>,
@@ -118,8 +120,10 @@ pub(in crate::command) fn with_report(
     // After a panic, the guardian process returns through this function, too. Only dlock itself writes the report.
     if process::id() == dlock {
         let bug = Err(ExitError::new(Code::Bug, "a bug in dlock"));
+        let key = run.key.take().map_or_else(|| key.to_string_lossy().into_owned(), String::from);
         let mut report = run.into_json(result.as_ref().unwrap_or(&bug));
-        let times = json!({ "key": output::redact(&key.to_string_lossy()), "started": rfc3339(started), "ended": rfc3339(SystemTime::now()) });
+        let times =
+            json!({ "key": output::redact(&key), "started": rfc3339(started), "ended": rfc3339(SystemTime::now()) });
         add(&mut report, &times);
         if let Err(error) = destination.write(&output::escape_json(&format!("{report:#}\n"))) {
             log_error!(ReportNotWritten, "{}", write_error(&error));
@@ -133,6 +137,11 @@ impl RunReport {
     pub(in crate::command) fn set_plan(&mut self, plan: &RunPlan) {
         self.info = Some(plan.terms.info.clone());
         self.also = plan.also.iter().map(|key| FurtherKey { key: key.clone(), lease: None, fence: None }).collect();
+    }
+
+    /// Records the key that the run has acquired, in place of the first one on the command line.
+    pub(super) fn set_key(&mut self, key: &Key) {
+        self.key = Some(key.clone());
     }
 
     /// Records the store and the start of the wait.

@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use super::acquire;
 use super::acquire_all::Acquisition;
 use super::job::Job;
+use super::pool::Pool;
 use super::report::{self, RunReport};
 use crate::child::{Environment, Guardian, Outcome, Policy, StopReason};
 use crate::command::view::messages;
@@ -28,15 +29,17 @@ pub(in crate::command) struct PreparedRun {
     guardian: Guardian,
     signals: PendingSignal,
     events: EventLoop,
+    /// The keys of a run with `--or`.
+    pool: Option<Pool>,
 }
 
 impl PreparedRun {
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
-    pub(in crate::command) fn prepare(plan: &RunPlan) -> Result<Self, ExitError> {
+    pub(in crate::command) fn prepare(plan: &RunPlan, pool: Option<Pool>) -> Result<Self, ExitError> {
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
-        let key = &plan.terms.key;
         let on_dlock_killed = |all_stopped| {
+            let key = pool.as_ref().and_then(Pool::chosen).unwrap_or_else(|| plan.terms.key.clone());
             let end =
                 if all_stopped { "the command and its child processes were stopped" } else { "the command goes on" };
             log_error!(Killed, "'{key}': dlock was killed; {end}");
@@ -48,12 +51,12 @@ impl PreparedRun {
                 sys::end_fork();
             };
             let mut events = EventLoop::new()?;
-            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events })
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, pool: None })
         });
-        prepared.map_err(|error| ExitError::os("cannot start the guardian", &error))
+        Ok(Self { pool, ..prepared.map_err(|error| ExitError::os("cannot start the guardian", &error))? })
     }
 
-    /// Waits for all keys. Returns their leases, or the exit status if they could not be acquired.
+    /// Waits for all keys, or for one of the pool. Returns their leases, or the exit status if they could not be acquired.
     pub(in crate::command) fn acquire(
         &mut self,
         plan: &RunPlan,
@@ -64,7 +67,11 @@ impl PreparedRun {
         report: &mut RunReport,
     ) -> Result<Result<LeaseSet, ExitStatus>, ExitError> {
         acquire::check_mode(&plan.terms, &**store)?;
-        Acquisition { plan, settings, enclosing, store }.acquire_all(job, &mut self.events, report)
+        let acquisition = Acquisition { plan, settings, enclosing, store };
+        match &self.pool {
+            Some(pool) => pool.acquire(&acquisition, &mut self.events, report),
+            None => acquisition.acquire_all(job, &mut self.events, report),
+        }
     }
 
     /// Runs the command with the changes `env` to its environment, then releases the keys.

@@ -20,7 +20,7 @@ use super::hosts::Server;
 use super::security::{Binding, Method, Mode};
 use super::tls::{PROTOCOL, end_point};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::message_code::log_warn_once;
 use crate::secret::Secret;
 use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;
@@ -88,7 +88,7 @@ fn connect(
         match connect_with(server, credentials, backlog, *use_tls, until) {
             // As with libpq, unusable files are no error if TLS is only preferred.
             Err(RequestError::Config(why)) if index == 0 && tls.len() > 1 => {
-                log_warn!(NotEncrypted, "TLS is not used: {why}");
+                log_warn_once!(NotEncrypted, "TLS is not used: {why}");
                 first_error = Some(RequestError::Config(why));
             }
             Err(failure) if failure.is_about_tls() && first_error.is_none() => first_error = Some(failure),

@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 use super::security::{Authorities, Certificates, Mode, Security};
-use crate::message_code::log_warn;
+use crate::message_code::log_warn_once;
 use crate::store::net::pem;
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};
@@ -53,7 +53,7 @@ impl Security {
                 return Err(format!("there is no file '{}' with the authorities to trust; {REMEDY}", file.display()));
             }
             if matches!(self.certificates.authorities, Authorities::File(_)) {
-                log_warn!(
+                log_warn_once!(
                     CertificateNotChecked,
                     "the server's certificate is not checked: there is no '{}'",
                     file.display()
@@ -83,7 +83,7 @@ impl Certificates {
         let mut lists = folder.as_deref().map_or(Ok(Vec::new()), pem::revocations_in)?;
         match file.clone().or_else(usual).map(|file| pem::all(&file, "revocation list")) {
             Some(Ok(read)) => lists.extend(read),
-            Some(Err(why)) => log_warn!(CertificateNotChecked, "revoked certificates are not recognized: {why}"),
+            Some(Err(why)) => log_warn_once!(CertificateNotChecked, "revoked certificates are not recognized: {why}"),
             None => {}
         }
         Ok(lists)
