@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use crate::support::schema::assert_schema;
 use crate::support::{
     DLOCK, Running, Store, await_number, command, finish, on_all_stores, on_file_and_redis, on_stores,
     on_stores_and_quorum, wait_for,
@@ -14,6 +15,7 @@ on_all_stores![
     a_run_holds_all_its_keys_and_names_the_first_one_to_the_command,
     min_hold_keeps_all_keys_taken,
     a_longer_min_hold_of_an_inner_run_counts,
+    status_shows_for_which_key_a_holder_waits,
 ];
 
 on_stores_and_quorum![
@@ -36,6 +38,7 @@ on_file_and_redis![
     a_key_that_is_given_twice_is_taken_once,
     once_per_concerns_the_first_key,
     the_report_lists_the_other_keys,
+    status_watch_shows_when_a_holder_begins_and_ends_to_wait,
 ];
 
 /// The number of rounds of two jobs that compete for the same keys.
@@ -309,4 +312,45 @@ fn a_fence_belongs_to_one_key_and_the_number_of_keys_is_limited() {
     finish(command.args(&many[..31]).args(["--", "echo", "in"])).is(0, "in\n", "");
     let mut command = store.dlock(&["run", "a"]);
     finish(command.args(&many).args(["--", "echo", "in"])).says(64, &["at most 32 keys"]);
+}
+
+fn status_shows_for_which_key_a_holder_waits(store: &Store) {
+    let holder = store.hold("c");
+    let script = "echo ready; cat >/dev/null";
+    let mut run =
+        Running::start(&mut store.dlock(&["run", "c", "--also", "b", "--also", "a", "--", "sh", "-c", script]));
+    store.await_waiting("c", 1);
+    let status = assert_schema("status", &store.run(&["status", "--json"]).stdout);
+    let waits: Vec<_> = (0..3).map(|index| status["keys"][index]["holders"][0]["waiting_for"].as_str()).collect();
+    assert_eq!(waits, [Some("c"), Some("c"), None]);
+    assert_eq!(store.status("a")["holders"][0]["waiting_for"], "c");
+    for (args, rows) in [(&["status"][..], 2), (&["status", "a"], 1), (&["status", "--prefix", "b"], 1)] {
+        let table = store.run(args).stdout;
+        assert_eq!(table.matches("exclusive, waits for c ").count(), rows, "{table}");
+    }
+    holder.finish().is(0, "", "");
+    run.await_line("ready");
+    // Another run that waits for the last key is not mistaken for this one.
+    let _waiter = store.waiting("c", &[], "true");
+    assert_eq!(store.status("a")["holders"][0].get("waiting_for"), None);
+    assert!(!store.run(&["status"]).stdout.contains("waits for"));
+    run.finish().is(0, "", "");
+}
+
+fn status_watch_shows_when_a_holder_begins_and_ends_to_wait(store: &Store) {
+    let holder = store.hold("b");
+    let mut watch = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));
+    let mut await_wait = |wanted: Option<&str>| loop {
+        let status = assert_schema("status", &watch.read_line().expect("a change"));
+        let is_wanted =
+            |key: &serde_json::Value| key["key"] == "a" && key["holders"][0]["waiting_for"].as_str() == wanted;
+        if status["keys"].as_array().is_some_and(|keys| keys.iter().any(is_wanted)) {
+            return;
+        }
+    };
+    let run = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--", "cat"]));
+    await_wait(Some("b"));
+    holder.finish().is(0, "", "");
+    await_wait(None);
+    run.finish().is(0, "", "");
 }

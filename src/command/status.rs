@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::view::follow::{Update, follow};
 use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
 use super::view::key_filter::KeyFilter;
+use super::view::waiting_holders::WaitingHolders;
 use super::view::{job_state, messages};
 use crate::cli;
 use crate::clock::BootInstant;
@@ -22,7 +23,7 @@ use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
 use crate::model::{Holder, Key, OwnerInfo, Record, Timestamp};
-use crate::output::{self, Column, Line, Stream, Table, Terminal, live};
+use crate::output::{self, Column, Line, Stream, Table, Terminal, live, truncate};
 use crate::store::{ErrorKind, OpenMode};
 use crate::sys;
 
@@ -38,6 +39,9 @@ const COLUMNS: [Column; 9] = [
     Column::fixed("LEASE"),
     Column::fixed("FENCE"),
 ];
+
+/// The most columns of a key in the state of a holder.
+const KEY_WIDTH: usize = 30;
 
 /// How often `--watch` redraws the table, because it shows ages.
 const TICK: Duration = Duration::from_secs(1);
@@ -56,14 +60,17 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
     for record in records {
         messages::report_ignored_success(record, store.now());
     }
+    // The wait of a holder is only a detail, so ignore errors.
+    let waiting = WaitingHolders::find(records, |key| store.inspect(key).ok().flatten());
     if status.json {
         let is_key = |record: &&Record| record.key != Key::pauses();
-        let keys: Vec<Value> = records.iter().filter(is_key).map(|record| key_json(record, store.now())).collect();
+        let keys: Vec<Value> =
+            records.iter().filter(is_key).map(|record| state_json(record, &waiting, store.now())).collect();
         super::print(&json_text(store.identity(), &keys, records, true))?;
     } else if records.is_empty() && found.unreadable.is_empty() {
         messages::report_nothing(&format!("no key is held in {}", store.describe()));
     } else if !records.is_empty() {
-        super::print(&text(records, store.now(), Terminal::of(Stream::Stdout)))?;
+        super::print(&text(records, &waiting, store.now(), Terminal::of(Stream::Stdout)))?;
     }
     let held = records.iter().flat_map(|record| &record.holders).any(|hold| hold.pause.is_none());
     // A newer dlock may hold these keys. Other unreadable records may be files of other programs.
@@ -94,6 +101,7 @@ fn watch(filter: KeyFilter, json: bool, settings: &Settings) -> Result<ExitStatu
         identity: super::open(settings, OpenMode::Look)?.identity().to_owned(),
         store_timeout: settings.store_timeout.value,
         records: BTreeMap::new(),
+        waiting: WaitingHolders::default(),
         has_unreadable: false,
         clock: None,
         since: Timestamp::default(),
@@ -139,6 +147,8 @@ struct WatchView {
     identity: String,
     store_timeout: Duration,
     records: BTreeMap<Key, Record>,
+    /// The holders that wait for one of the watched keys.
+    waiting: WaitingHolders,
     has_unreadable: bool,
     clock: Option<(Timestamp, BootInstant)>,
     /// The time of the store at the first update.
@@ -174,7 +184,11 @@ impl WatchView {
         }
         let read = records.into_iter().map(|record| (record.key.clone(), record)).collect();
         let before = std::mem::replace(&mut self.records, read);
-        let differs = |record: &&Record| before.get(&record.key).is_none_or(|before| record.differs_from(before));
+        let waited = std::mem::replace(&mut self.waiting, WaitingHolders::find(self.records.values(), |_| None));
+        let differs = |record: &&Record| {
+            before.get(&record.key).is_none_or(|before| record.differs_from(before))
+                || record.holders.iter().any(|hold| waited.awaited_by(hold) != self.waiting.awaited_by(hold))
+        };
         let changed: Vec<Record> = self.records.values().filter(differs).cloned().collect();
         if changed.is_empty() && !first {
             return Ok(true);
@@ -183,14 +197,14 @@ impl WatchView {
             // The events include holds that began and ended between two updates.
             let to_json = |record: &Record| {
                 let events = record.events_after(before.get(&record.key), self.since).map(event_json);
-                let mut key = key_json(record, clock.0);
+                let mut key = state_json(record, &self.waiting, clock.0);
                 add(&mut key, &json!({ "events": events.collect::<Vec<_>>() }));
                 key
             };
             let keys = changed.iter().filter(|record| record.key != Key::pauses()).map(to_json).collect::<Vec<_>>();
             json_text(&self.identity, &keys, self.records.values(), false)
         } else if Terminal::of(Stream::Stdout).is_none() {
-            format!("{}\n", text(&self.visible_records(), clock.0, None))
+            format!("{}\n", text(&self.visible_records(), &self.waiting, clock.0, None))
         } else {
             return Ok(true);
         };
@@ -211,7 +225,7 @@ impl WatchView {
         let Some(terminal) = Terminal::of(Stream::Stdout) else { return };
         let records = self.visible_records();
         let now = time.after(BootInstant::now().since(read_at));
-        let mut lines = table(&records, now).lines(Some(terminal));
+        let mut lines = table(&records, &self.waiting, now).lines(Some(terminal));
         if let Some(jobs) = job_state::table(&records, now) {
             lines.push(Line::from(""));
             lines.extend(jobs.lines(Some(terminal)));
@@ -227,6 +241,17 @@ impl WatchView {
     }
 }
 
+/// Returns the state of a key as JSON, with the keys that its holders wait for.
+fn state_json(record: &Record, waiting: &WaitingHolders, now: Timestamp) -> Value {
+    let mut object = key_json(record, now);
+    for (index, hold) in record.holders.iter().enumerate() {
+        if let Some(key) = waiting.awaited_by(hold) {
+            object["holders"][index]["waiting_for"] = key.as_str().into();
+        }
+    }
+    object
+}
+
 /// Returns the report on these keys. The pauses are in one of the records.
 fn json_text<'a>(store: &str, keys: &[Value], records: impl IntoIterator<Item = &'a Record>, pretty: bool) -> String {
     let list = records.into_iter().find(|record| record.key == Key::pauses());
@@ -240,12 +265,12 @@ fn json_text<'a>(store: &str, keys: &[Value], records: impl IntoIterator<Item = 
 }
 
 /// Returns the table of the keys, and below it that of their jobs with a schedule.
-fn text(records: &[Record], now: Timestamp, terminal: Option<Terminal>) -> String {
+fn text(records: &[Record], waiting: &WaitingHolders, now: Timestamp, terminal: Option<Terminal>) -> String {
     let jobs = job_state::table(records, now).map(|jobs| format!("\n{}", jobs.render(terminal)));
-    table(records, now).render(terminal) + &jobs.unwrap_or_default()
+    table(records, waiting, now).render(terminal) + &jobs.unwrap_or_default()
 }
 
-fn table(records: &[Record], now: Timestamp) -> Table {
+fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp) -> Table {
     let mut table = Table::new(&COLUMNS);
     let is_paused = |record: &Record| record.holders.iter().any(|hold| hold.pause.is_some());
     for Record { key, holders, queue, fence, .. } in records {
@@ -267,7 +292,9 @@ fn table(records: &[Record], now: Timestamp) -> Table {
                 continue;
             }
             let fence = fence.filter(|_| hold.pause.is_none());
-            table.push(row(key.as_str(), state(hold), Some(Client { age, info: &hold.info }), [left, lease, fence]));
+            let wait = waiting.awaited_by(hold).map(|key| format!(", waits for {}", truncate(key.as_str(), KEY_WIDTH)));
+            let state = state(hold) + &wait.unwrap_or_default();
+            table.push(row(key.as_str(), state, Some(Client { age, info: &hold.info }), [left, lease, fence]));
         }
         for waiter in queue {
             let age = messages::span(now.since(waiter.asked_at));

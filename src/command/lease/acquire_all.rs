@@ -11,6 +11,7 @@ use super::report::{self, Reason, RunReport};
 use super::{acquire, enclosing_run};
 use crate::clock::BootInstant;
 use crate::command::retry;
+use crate::command::view::waiting_holders;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
@@ -183,6 +184,11 @@ impl Acquisition<'_> {
         let mut terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
         if *key != plan.terms.key {
             terms.info.set_scheduled(false);
+        }
+        // A run does not wait for the key of an enclosing run, and is not shown as its holder.
+        let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
+        if let Some(next) = plan.keys().into_iter().find(is_next) {
+            waiting_holders::set_next_key(&mut terms.info, next);
         }
         let request =
             AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };

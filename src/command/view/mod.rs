@@ -6,3 +6,4 @@ pub(super) mod json;
 pub(super) mod key_filter;
 pub(super) mod messages;
 pub(super) mod paused_keys;
+pub(super) mod waiting_holders;
