@@ -61,9 +61,10 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l slots -d 'Let up to 
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number: leave out this request if a higher one waits or has had the lock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold the lock KEY as well, and start only with all locks; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'Build number: give up if a higher one waits or has had the lock' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Use the lease that acquire takes for NAME (or DLOCK_OWNER)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold KEY as well, and start only with all; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l or -d 'Take KEY instead if it is free first; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let runs inside this one enter the same lock up to N levels deep [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-run -d 'Stop the command after DUR, and exit with 124' -r
@@ -183,8 +184,9 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number: leave out this request if a higher one waits or has had the lock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'Build number: give up if a higher one waits or has had the lock' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Use the lease that acquire takes for NAME (or DLOCK_OWNER)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l while -d 'Renew the lease until the process PID ends, and stop that process if the lease is lost' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

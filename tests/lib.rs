@@ -10,6 +10,7 @@
 extern crate harness;
 
 mod acquire;
+mod acquire_while;
 mod also;
 mod architecture;
 mod background;
@@ -49,6 +50,7 @@ mod overhead;
 mod pasted_urls;
 mod pauses;
 mod pipelines;
+mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod record;

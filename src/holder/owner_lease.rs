@@ -1,6 +1,6 @@
-//! Keeps the lease of an owner alive while a run is inside it.
+//! Renews the lease of an owner, which another process has acquired.
 //!
-//! The run has a level of its own, which alone protects its command. This renews the level of the owner for the next step.
+//! A run inside it has a level of its own, which alone protects its command. It renews that of the owner for the next step.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,12 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, REQUEST_TIMEOUT, retry};
+use crate::clock::{BootInstant, Deadline};
+use crate::joint_deadline::LeaseNumber;
 use crate::message_code::{log_info, log_warn};
-use crate::model::Renewed;
+use crate::model::{Grant, Holder, Key, Renewed};
 use crate::signal;
+use crate::store::{Store, StoreError};
 
 /// The renewal of an owner's level. It ends when this is dropped.
 pub(super) struct OwnerRenewal {
@@ -20,6 +23,29 @@ pub(super) struct OwnerRenewal {
 }
 
 impl Lease {
+    /// Renews the lease of an owner by `ttl`, and returns it as one of this process. Returns `None` if it has ended.
+    pub(crate) fn take_over(
+        store: &Arc<dyn Store>,
+        key: &Key,
+        holder: &Holder,
+        ttl: Duration,
+    ) -> Result<Option<Self>, StoreError> {
+        let (id, sent) = (holder.lease, BootInstant::now());
+        let Renewed::Until(_) = store.renew(key, id, ttl, REQUEST_TIMEOUT)? else { return Ok(None) };
+        Ok(Some(Self {
+            store: Arc::clone(store),
+            key: key.clone(),
+            id,
+            level: id,
+            number: LeaseNumber::unique(),
+            ttl,
+            grant: Grant { fence: holder.fence, depth: 1, waited: Duration::ZERO, may_be_paused: true },
+            deadline: Some(Deadline::of_lease(sent, ttl)),
+            is_ending: Arc::default(),
+            owner_renewal: None,
+        }))
+    }
+
     /// Renews the level of the owner by `ttl` from now on, until this level is released.
     pub(crate) fn keep_owner_alive(&mut self, ttl: Duration) -> io::Result<()> {
         let (store, key, id) = (Arc::clone(&self.store), self.key.clone(), self.id);

@@ -117,6 +117,11 @@ impl Holder {
         self.levels.iter().any(|level| level.id == self.lease)
     }
 
+    /// Returns whether the client that has acquired the lease has released it, while runs inside go on.
+    pub(crate) const fn was_released(&self) -> bool {
+        self.ending.is_some()
+    }
+
     /// Removes levels. When the last run leaves the lease of an owner, an unlock that has waited for it takes effect.
     pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) {
         self.levels.retain(stays);

@@ -108,7 +108,7 @@ impl Record {
     /// Returns whether a new holder is compatible with all holders and with the first `ahead` waiters.
     ///
     /// Waiters count like holders, so that later requests do not overtake them and a writer does not starve.
-    pub(super) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
+    pub(crate) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
         let ahead = &self.queue[..ahead];
         let leases = self.holders.iter().filter(|holder| holder.pause.is_none()).map(|holder| holder.mode);
         let is_excluded = |terms: &Terms| self.holders.iter().any(|holder| holder.excludes(terms));

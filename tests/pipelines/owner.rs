@@ -8,7 +8,8 @@ use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
 use crate::support::{
-    DLOCK, Done, Running, Store, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, wait_for,
+    DLOCK, Done, Running, Store, command, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum,
+    wait_for,
 };
 
 on_all_stores![all_steps_of_an_owner_use_one_lease];
@@ -21,6 +22,7 @@ on_stores_and_quorum![
     a_killed_run_leaves_the_lease_to_its_owner,
     waiters_of_an_owner_join_its_lease_when_it_begins,
     acquire_never_joins_the_lease_of_a_run,
+    a_keeper_holds_the_lease_of_an_owner_until_its_process_ends,
 ];
 
 on_stores![shared_runs_of_one_owner_exclude_each_other];
@@ -28,6 +30,7 @@ on_stores![shared_runs_of_one_owner_exclude_each_other];
 on_file_and_redis![
     only_a_lease_with_an_owner_is_renewed_by_its_own_ttl,
     a_run_enters_in_the_mode_of_the_lease,
+    a_run_takes_the_key_of_a_pool_that_its_owner_has,
     the_variable_names_the_owner_also_for_nested_runs,
 ];
 
@@ -154,6 +157,36 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     as_owner(store, "run", &["-n", "--", "true"]).says(75, &["'k' is held by"]);
     as_owner(store, "release", &[]).says(64, &["belongs to a 'dlock run'"]);
     all_succeed([run]);
+}
+
+fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
+    for is_held in [false, true] {
+        let earlier = is_held.then(|| acquire(store, "1h"));
+        let script = r#""$0" acquire k --while $$ && "$0" run k -n -- sh -c 'echo $DLOCK_LEASE' && cat"#;
+        let mut shell = command("sh");
+        shell.args(["-c", script, DLOCK]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr");
+        let mut shell = Running::start(&mut shell);
+        let lease = shell.read_line().expect("acquire prints the id");
+        assert_eq!(shell.read_line().as_ref(), Some(&lease));
+        assert!(earlier.is_none_or(|earlier| earlier.trim() == lease));
+        store.run(&["run", "k", "-n", "--", "true"]).says(75, &["[owner pr]"]);
+        all_succeed([shell]);
+        store.run(&["run", "k", "-w", "1m", "--", "true"]).is(0, "", "");
+    }
+}
+
+fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
+    let take = |options: &[&str]| {
+        store.run(&[&["run", "j", "--or", "k", "-n"], options, &["--", "sh", "-c", "echo $DLOCK_KEY"]].concat())
+    };
+    acquire(store, "1h");
+    take(&["--owner", "pr"]).is(0, "k\n", "");
+    take(&["--owner", "another"]).is(0, "j\n", "");
+    store.run(&["pause", "j", "--for", "1h"]).is(0, "", "");
+    take(&["--ignore-pause"]).is(0, "j\n", "");
+    for option in ["--first", "--sequence=1"] {
+        take(&[option]).says(64, &["cannot be used with"]);
+    }
 }
 
 fn shared_runs_of_one_owner_exclude_each_other(store: &Store) {

@@ -12,6 +12,7 @@ use super::report::{self, Reason, RunReport};
 use super::terms::{Answer, Claim};
 use crate::clock::BootInstant;
 use crate::command::retry;
+use crate::command::view::waiting_holders;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
@@ -29,7 +30,7 @@ pub(super) struct Acquisition<'a> {
 }
 
 /// The result of an attempt to acquire keys.
-enum Attempt {
+pub(super) enum Attempt {
     /// The leases were granted.
     Granted,
     /// The time is over, and the key of these options is still taken.
@@ -174,7 +175,7 @@ impl Acquisition<'_> {
     }
 
     /// Waits for a key, and adds its lease to `leases`.
-    fn acquire_key(
+    pub(super) fn acquire_key(
         &self,
         key: &Key,
         leases: &mut LeaseSet,
@@ -195,13 +196,19 @@ impl Acquisition<'_> {
             // The enclosing run has entered for the owner.
             terms.info.change_terms(|terms| terms.owner = None);
         }
+        // A run does not wait for the key of an enclosing run, and is not shown as its holder.
+        let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
+        if let Some(next) = plan.keys().into_iter().find(is_next) {
+            waiting_holders::set_next_key(&mut terms.info, next);
+        }
         let request =
             AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };
         let request = AcquireRequest { lease: enclosing.unwrap_or(request.lease), ..request };
-        let mut claim = Claim { settings: self.settings, options: &terms, held: leases, events, wait_until };
+        let mut claim =
+            Claim { settings: self.settings, options: &terms, held: leases, events, wait_until, keeps_ttl: true };
         let acquired = match claim.request(request)? {
             Answer::Acquired(acquired) => acquired,
-            Answer::Owned(holder) => Acquired::Busy(vec![*holder], 0),
+            Answer::Renewed(lease) => Acquired::Lease(lease),
             Answer::LeftOut(left_out) => {
                 let (status, message) = left_out.report(&terms, store);
                 report.set_left_out(left_out.reason(), message);

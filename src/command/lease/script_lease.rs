@@ -1,5 +1,6 @@
 //! Finds the lease that a script names for `renew`, `release` and `check`.
 
+use super::keeper;
 use crate::config::{LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
@@ -12,7 +13,7 @@ pub(in crate::command) fn find<'a>(record: &'a Record, name: &LeaseName) -> Opti
         name.id.is_none_or(|id| id == hold.lease) && (name.owner.is_none() || hold.info.terms().owner == name.owner)
     };
     // A run may finish inside a lease that its owner has released.
-    let is_held = |hold: &&Holder| if hold.entered { hold.has_first_level() } else { !hold.is_cooling() };
+    let is_held = |hold: &&Holder| if is_of_run(hold) { !hold.is_cooling() } else { hold.has_first_level() };
     record.holders.iter().filter(is_meant).find(is_held)
 }
 
@@ -27,12 +28,18 @@ pub(in crate::command) fn read(
 ) -> Result<Option<Holder>, ExitError> {
     let record = crate::command::retry(settings, || store.inspect_head(&name.key))?;
     let hold = record.as_ref().and_then(|record| find(record, name));
-    if let Some(hold) = hold.filter(|hold| hold.attended && !hold.entered) {
+    if let Some(hold) = hold.filter(|hold| is_of_run(hold)) {
         let (lease, key) = (hold.lease.short(), &name.key);
         let message = format!("lease {lease} of '{key}' belongs to a 'dlock run', which renews and releases it itself");
         return Err(ExitError::usage(message));
     }
-    Ok(hold.cloned())
+    // A keeper releases a revoked lease itself, after it has stopped the script.
+    Ok(hold.filter(|hold| !(hold.revoked && keeper::is_kept(hold))).cloned())
+}
+
+/// Returns whether a `dlock run` has acquired this lease.
+fn is_of_run(hold: &Holder) -> bool {
+    hold.attended && !hold.entered && !keeper::is_kept(hold)
 }
 
 /// Reports that the lease does not hold the key any more.

@@ -7,15 +7,15 @@ use nix::sys::signal::Signal;
 
 use super::report::Reason;
 use super::{acquire, enclosing_run};
-use crate::clock::{BootInstant, Deadline};
+use crate::clock::BootInstant;
 use crate::command::retry;
 use crate::config::{AcquireOptions, Settings};
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{ExitError, ExitStatus};
-use crate::holder::{self, Acquired, LeaseSet, MAX_BACKOFF, REQUEST_TIMEOUT, Timeouts};
+use crate::holder::{self, Acquired, Lease, LeaseSet, MAX_BACKOFF, REQUEST_TIMEOUT, Timeouts};
 use crate::message_code::{MessageCode, log_info};
-use crate::model::{AcquireRequest, Holder, LeaseId, Obstacle, OwnerInfo, Record, Refusal, Renewed};
+use crate::model::{AcquireRequest, Holder, LeaseId, Obstacle, OwnerInfo, Record, Refusal};
 use crate::stdio::StdioWatch;
 use crate::store::Store;
 use crate::sys;
@@ -32,18 +32,9 @@ const MAX_REPEATS: u32 = 20;
 /// The end of a request.
 pub(in crate::command) enum Answer {
     Acquired(Acquired),
-    /// The owner of a request by `dlock acquire` has this lease already.
-    Owned(Box<Holder>),
+    /// The owner of a request by `dlock acquire` had this lease already.
+    Renewed(Lease),
     LeftOut(LeftOut),
-}
-
-/// The result of [`Claim::take_again`].
-pub(in crate::command) enum Again {
-    Renewed(Deadline),
-    LeftOut(LeftOut),
-    /// The lease has ended meanwhile.
-    Ended,
-    Failed(Acquired),
 }
 
 /// Why a request is left out, whether or not the key is free.
@@ -62,10 +53,13 @@ pub(in crate::command) struct Claim<'a> {
     pub(in crate::command) held: &'a mut LeaseSet,
     pub(in crate::command) events: &'a mut EventLoop,
     pub(in crate::command) wait_until: Option<BootInstant>,
+    /// Whether `dlock acquire` renews a lease that its owner has already by the ttl of that lease.
+    pub(in crate::command) keeps_ttl: bool,
 }
 
 impl Claim<'_> {
-    /// Waits for the key like [`holder::acquire`]. A run enters the lease that its owner has, or gets meanwhile.
+    /// Waits for the key like [`holder::acquire`]. If the owner has a lease, or gets one meanwhile, a run enters it and
+    /// `dlock acquire` renews it.
     pub(in crate::command) fn request(&mut self, mut request: AcquireRequest) -> Result<Answer, ExitError> {
         let is_pause = |holder: &Holder| holder.pause.is_some();
         for repeats in 0..MAX_REPEATS {
@@ -89,9 +83,14 @@ impl Claim<'_> {
                     return Ok(Answer::LeftOut(LeftOut::Removed(Box::new(by))));
                 }
                 Some(Obstacle::Superseded(number)) => return Ok(Answer::LeftOut(superseded(&record, number))),
-                Some(Obstacle::Owned(holder)) if !request.attended => return Ok(Answer::Owned(holder)),
                 Some(Obstacle::Owned(holder)) => {
-                    if let Some(answer) = self.enter(&request, holder.lease, record)? {
+                    let is_run = request.info.terms().ttl_ms.is_none();
+                    let answer = if is_run {
+                        self.enter(&request, holder.lease, record)?
+                    } else {
+                        self.renew(&request, &holder)?
+                    };
+                    if let Some(answer) = answer {
                         return Ok(answer);
                     }
                 }
@@ -146,13 +145,8 @@ impl Claim<'_> {
         }
     }
 
-    /// Renews the lease that the owner of a request has already, if the other terms of the request allow that.
-    pub(in crate::command) fn take_again(
-        &mut self,
-        request: &AcquireRequest,
-        holder: &Holder,
-        ttl: Duration,
-    ) -> Result<Again, ExitError> {
+    /// Renews the lease of the owner, if the other terms of the request allow that. Returns `None` if it has ended.
+    fn renew(&mut self, request: &AcquireRequest, holder: &Holder) -> Result<Option<Answer>, ExitError> {
         let (key, store) = (&self.options.key, Arc::clone(self.held.store()));
         // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
         let entry = AcquireRequest {
@@ -169,16 +163,13 @@ impl Claim<'_> {
             }
             Acquired::Refused(Refusal::Lost) => {
                 let record = self.read()?;
-                let Some(Obstacle::Superseded(number)) = record.obstacle(&entry) else { return Ok(Again::Ended) };
-                return Ok(Again::LeftOut(superseded(&record, number)));
+                let Some(Obstacle::Superseded(number)) = record.obstacle(&entry) else { return Ok(None) };
+                return Ok(Some(Answer::LeftOut(superseded(&record, number))));
             }
-            acquired => return Ok(Again::Failed(acquired)),
+            acquired => return Ok(Some(Answer::Acquired(acquired))),
         }
-        let sent = BootInstant::now();
-        Ok(match retry(self.settings, || store.renew(key, holder.lease, ttl, REQUEST_TIMEOUT))? {
-            Renewed::Until(_) => Again::Renewed(Deadline::of_lease(sent, ttl)),
-            Renewed::Revoked | Renewed::NotYours => Again::Ended,
-        })
+        let ttl = holder.info.terms().ttl().filter(|_| self.keeps_ttl).or(request.ttl).unwrap_or(self.options.ttl);
+        Ok(retry(self.settings, || Lease::take_over(&store, key, holder, ttl))?.map(Answer::Renewed))
     }
 
     /// Sends a request, and waits in the queue for the time that is left.
