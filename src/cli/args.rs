@@ -72,6 +72,7 @@ pub struct Run {
 
 /// The options of a request for a lock.
 #[derive(Debug, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct AcquireArgs {
     /// Do not wait if the lock is held
     #[arg(short, long, help_heading = "Waiting", conflicts_with = "wait")]

@@ -19,7 +19,7 @@ use crate::message_code::{log_info, log_warn};
 use crate::model::{AcquireRequest, AcquireResult, Key, WaitMode};
 use crate::signal;
 use crate::stdio::StdioWatch;
-use crate::store::{ErrorKind, Store, StoreError, WaitFor};
+use crate::store::{ErrorKind, Store, StoreError};
 use crate::sys;
 
 /// The timeout of the first request. dlock does not react to signals while that request is pending.
@@ -278,11 +278,7 @@ fn wait_for_key(
     loop {
         if unreachable_since.is_none() {
             let asleep_since = BootInstant::now();
-            let woken = requester.store.await_change(
-                requester.key,
-                &WaitFor::Turn(requester.request.level),
-                requester.longest_sleep(),
-            );
+            let woken = requester.await_turn();
             // After a long sleep, the time for refusals starts again.
             if BootInstant::now().since(asleep_since) > store_timeout {
                 refused_since = None;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::pauses;
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, AcquireResult, Key, Refusal, Renewed};
-use crate::store::{Store, StoreError};
+use crate::store::{Store, StoreError, WaitFor};
 
 /// The result of a request, and when the request was sent.
 pub(super) type DatedResult = Result<(AcquireResult, BootInstant), StoreError>;
@@ -27,9 +27,10 @@ pub(super) struct Requester<'a> {
 const PAUSE_POLL: Duration = Duration::from_secs(1);
 
 impl Requester<'_> {
-    /// Returns how long the waiter may sleep although the store reports no change.
-    pub(super) fn longest_sleep(&self) -> Option<Duration> {
-        self.request.info.terms().ignore_pause.then_some(PAUSE_POLL)
+    /// Sleeps until it is time to request the key again.
+    pub(super) fn await_turn(&self) -> Result<(), StoreError> {
+        let timeout = self.request.info.terms().ignore_pause.then_some(PAUSE_POLL);
+        self.store.await_change(self.key, &WaitFor::Turn(self.request.level), timeout)
     }
 
     /// Requests the key once.

@@ -48,8 +48,8 @@ impl Terms {
             ("sequence", self.sequence.map(|number| json!(number.to_string()))),
             ("owner", self.owner.as_ref().map(|owner| json!(owner))),
             ("ttl_ms", self.is_for_owner.then(|| json!(2_000))),
-            ("first", self.first.then(|| json!(true))),
-            ("ignore_pause", self.ignore_pause.then(|| json!(true))),
+            ("first", self.first.then_some(json!(true))),
+            ("ignore_pause", self.ignore_pause.then_some(json!(true))),
         ];
         if *self != Self::default() {
             info.unknown

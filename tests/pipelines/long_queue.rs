@@ -18,10 +18,10 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     let holder = store.hold("k");
     let crowd: Vec<Running> = (0..CROWD).map(|_| start(store, &journal, "crowd", &[])).collect();
     store.await_waiting("k", CROWD);
-    let older = join(store, &journal, "1", &["--sequence", "1"]);
+    let superseded = join(store, &journal, "1", &["--sequence", "1"]);
     let [before, removed] = ["before", "removed"].map(|name| join(store, &journal, name, &[]));
     let newer = join(store, &journal, "2", &["--sequence", "2"]);
-    older.finish().says(75, &["superseded by build 2"]);
+    superseded.finish().says(75, &["superseded by build 2"]);
     let after = join(store, &journal, "after", &[]);
     store.run(&["unlock", "k", "--yes", "--lease", &lease_of(store, &removed)]).is(0, "", "");
     removed.finish().says(75, &["removed from the queue"]);

@@ -70,8 +70,8 @@ impl Step {
         fs::create_dir_all(&folder).expect("a folder");
         // A child writes the programs: a file that this process has open for writing could not be executed.
         let install = format!(
-            r#"ln -sf '{DLOCK}' dlock; for job in deploy smoke-test; do
-                printf '#!/bin/sh\necho %s {number}; exec cat\n' $job >$job; chmod +x $job; done"#
+            r"ln -sf '{DLOCK}' dlock; for job in deploy smoke-test; do
+                printf '#!/bin/sh\necho %s {number}; exec cat\n' $job >$job; chmod +x $job; done"
         );
         finish(command("sh").args(["-ec", &install]).current_dir(&folder)).is(0, "", "");
         fs::write(folder.join("step"), format!("{}\n", self.script)).expect("a script");

@@ -139,6 +139,7 @@ pub(super) enum Ending {
 
 /// The steps that only some stores have.
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct Abilities {
     shares_keys: bool,
     keeps_order: bool,
