@@ -190,7 +190,8 @@ fn check_order(before: &Stored, new: &[InLine], is_paused: bool, now: Timestamp)
                 || other.terms.ignore_pause && !waiter.terms.ignore_pause && (is_paused || waiter.is_in_overflow);
             // A waiter with terms joins the record at once. It has only passed the overflow queue when it gets the key.
             let was_behind = if waiter.is_in_overflow && other.terms != Terms::default() {
-                let has_lost_place = before.record.plain_waiters().any(|it| it.asked_at > waiter.asked_at);
+                let is_later = |it: &InLine| it.terms == Terms::default() && it.asked_at > waiter.asked_at;
+                let has_lost_place = old[..was].iter().filter(|it| it.until.is_some()).any(is_later);
                 other.until.is_none() && before.record.hold(other.lease).is_none() && !has_lost_place
             } else {
                 place(&old, other.lease).is_none_or(|its| its > was)
