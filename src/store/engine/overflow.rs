@@ -290,7 +290,10 @@ impl OverflowChange {
             }
             state => {
                 if let (LevelState::Waiting(place), Some(came_at)) = (state, came_at) {
-                    after.queue[place].asked_at = came_at;
+                    // It goes ahead of the waiters with terms that came after it.
+                    let waiter = after.queue.remove(place);
+                    after.last_ticket -= 1;
+                    after.append_waiter(Waiter { asked_at: came_at, ..waiter });
                 }
                 self.gone.extend(own);
             }
