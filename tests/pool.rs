@@ -8,17 +8,16 @@ use serde_json::json;
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
 use crate::support::{
-    DLOCK, Running, Store, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, through_a_pooler,
-    wait_for,
+    DLOCK, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, through_a_pooler, wait_for,
 };
 
 on_all_stores![a_run_takes_the_first_free_key_and_no_other];
 
-on_stores![sixty_jobs_share_five_devices_while_one_is_paused];
-
-/// Each of the jobs has connections and threads for several servers, which have to answer in time.
+/// Several of these tests at once leave the servers of a small machine no time for the heartbeats.
 mod on_a_calm_machine {
-    crate::support::on_this_store![cluster ring quorum: sixty_jobs_share_five_devices_while_one_is_paused];
+    crate::support::on_this_store![
+        file redis postgres mysql nats etcd cluster ring quorum: sixty_jobs_share_five_devices_while_one_is_paused
+    ];
 }
 
 on_stores_and_quorum![

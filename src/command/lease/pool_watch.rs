@@ -14,7 +14,7 @@ use crate::command::open_store;
 use crate::config::Settings;
 use crate::event::Event;
 use crate::event_loop::EventSender;
-use crate::holder::{self, MAX_BACKOFF};
+use crate::holder;
 use crate::message_code::log_info;
 use crate::model::{Key, Record};
 use crate::signal;
@@ -157,7 +157,7 @@ impl Reader {
 
     /// Waits until it is time for the next read. The last one `took` this long.
     fn wait(&mut self, has_failed: bool, took: Duration) {
-        let relief = if has_failed { MAX_BACKOFF } else { (took * RELIEF_FACTOR).min(MAX_RELIEF) };
+        let relief = (took * RELIEF_FACTOR).min(MAX_RELIEF);
         if self.is_database {
             self.store.close();
         }
