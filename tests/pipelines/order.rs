@@ -127,8 +127,6 @@ fn each_holder_of_a_slot_has_its_own_number(store: &Store) {
     let [one, two, three] = ["1", "2", "3"].map(take);
     all_succeed([two]);
     let two = take("2");
-    let status = assert_schema("status", &store.run(&["status", "k", "--json"]).stdout);
-    assert_eq!(status["keys"][0]["holders"][2]["slot"], 2);
     all_succeed([one, two, three]);
 }
 

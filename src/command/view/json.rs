@@ -73,9 +73,6 @@ pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     if let Mode::Slots(size) = hold.mode {
         add(&mut object, &json!({ "slots": size }));
     }
-    if let Some(slot) = hold.slot {
-        object["slot"] = slot.into();
-    }
     if let Some(pattern) = &hold.pause {
         add(&mut object, &json!({ "pause": pattern }));
     }
