@@ -13,7 +13,7 @@ use serde_json::json;
 use super::lease::acquire;
 use super::lease::background_process::Forked;
 use super::lease::keeper::Keeper;
-use super::lease::terms::{Answer, Claim};
+use super::lease::terms::{Answer, Claim, Joining};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli;
 use crate::clock::BootInstant;
@@ -39,7 +39,7 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.info.process = None;
     let enclosing = EnclosingLeases::read()?;
-    let mut keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
+    let keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
         Some(Forked::Parent(status)) => return Ok(status),
         Some(Forked::Child(keeper)) => Some(keeper),
         None => None,
@@ -57,9 +57,9 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         keeper.prepare(&mut request, &mut events);
     }
     let wait_until = options.limits.wait.map(|wait| BootInstant::now().after(wait));
-    let keeps_ttl = ttl.is_none() && keeper.is_none();
+    let joining = if keeper.is_some() { Joining::Keep } else { Joining::Renew { has_ttl: ttl.is_some() } };
     let mut held = LeaseSet::new(Arc::clone(&store));
-    let mut claim = Claim { settings, options: &options, held: &mut held, events: &mut events, wait_until, keeps_ttl };
+    let mut claim = Claim { settings, options: &options, held: &mut held, events: &mut events, wait_until, joining };
     let (lease, is_new) = match claim.request(request)? {
         Answer::Acquired(Acquired::Lease(lease)) => (lease, true),
         Answer::Renewed(lease) => (lease, false),
@@ -73,6 +73,8 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
             return Ok(early_end.unwrap_or(ExitStatus::Signal(signal as i32)));
         }
     };
+    // An earlier keeper goes on to hold the lease that it has.
+    let mut keeper = keeper.filter(|_| is_new);
     if let Some(keeper) = &mut keeper {
         keeper.listen(&lease);
     }

@@ -11,7 +11,8 @@ use crate::store::OpenMode;
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
 pub(super) fn release(release: &cli::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(release)?;
-    let notice = name.id.map(|id| release_notice::send(&name.key, id));
+    // With an owner, only the store can tell whether the lease is meant.
+    let notice = name.id.filter(|_| name.owner.is_none()).map(|id| release_notice::send(&name.key, id));
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let _notice = notice.unwrap_or_else(|| release_notice::send(&name.key, hold.lease));

@@ -47,12 +47,6 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         Ok(leases) => leases,
         Err(status) => return Ok(status),
     };
-    if job.is_some() && !leases[key].is_new() {
-        acquire::release_all(leases, &|_| None, true);
-        let message =
-            format!("'{option}' has no effect inside the lease of the owner of '{key}'; leave out one of them");
-        return Err(ExitError::usage(message));
-    }
     // Another run may have succeeded while this one waited, and a later scheduled time may have come.
     let done = job.as_mut().map_or(Ok(None), |job| job.check(&plan.terms, &*store, report));
     if !matches!(done, Ok(None)) {

@@ -26,8 +26,8 @@ impl LeaseName {
         let named_key = env::var_os("DLOCK_KEY");
         // An enclosing run sets both variables, for its own key.
         let is_other_key = args.key.is_some() && named_key.is_some() && args.key != named_key;
-        let has_id =
-            args.lease.is_some() || args.owner.is_none() && env::var_os("DLOCK_LEASE").is_some() && !is_other_key;
+        let has_id = args.lease.is_some()
+            || args.owner.is_none() && env::var_os("DLOCK_LEASE").is_some_and(|id| !id.is_empty()) && !is_other_key;
         let owner = if has_id { args.owner.clone().map(parse_flag).transpose()? } else { owner(args.owner.clone())? };
         if has_id || owner.is_none() {
             let (key, id) = script_lease(args)?;

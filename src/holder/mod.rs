@@ -175,7 +175,7 @@ impl Lease {
     }
 
     /// Returns whether this process has begun the lease, and not entered that of an enclosing run.
-    pub(crate) fn is_new(&self) -> bool {
+    fn is_new(&self) -> bool {
         self.level == self.id
     }
 

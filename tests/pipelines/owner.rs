@@ -155,24 +155,30 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     let run = store.holding("k", &["--owner", "pr"], STAY);
     as_owner(store, "acquire", &["-n"]).says(75, &["'k' is held by"]);
     as_owner(store, "run", &["-n", "--", "true"]).says(75, &["'k' is held by"]);
-    as_owner(store, "release", &[]).says(64, &["belongs to a 'dlock run'"]);
+    for verb in ["check", "renew", "release"] {
+        as_owner(store, verb, &[]).says(76, &["not held by the owner 'pr'"]);
+    }
     all_succeed([run]);
 }
 
 fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
-    for is_held in [false, true] {
-        let earlier = is_held.then(|| acquire(store, "1h"));
-        let script = r#""$0" acquire k --while $$ && "$0" run k -n -- sh -c 'echo $DLOCK_LEASE' && cat"#;
+    let start = |script: &str| {
         let mut shell = command("sh");
-        shell.args(["-c", script, DLOCK]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr");
-        let mut shell = Running::start(&mut shell);
-        let lease = shell.read_line().expect("acquire prints the id");
-        assert_eq!(shell.read_line().as_ref(), Some(&lease));
-        assert!(earlier.is_none_or(|earlier| earlier.trim() == lease));
-        store.run(&["run", "k", "-n", "--", "true"]).says(75, &["[owner pr]"]);
-        all_succeed([shell]);
-        store.run(&["run", "k", "-w", "1m", "--", "true"]).is(0, "", "");
-    }
+        Running::start(shell.args(["-c", script, DLOCK]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr"))
+    };
+    let keep = r#""$0" acquire k --while $$"#;
+    let mut first = start(&format!(r#"{keep} && {keep} && "$0" run k -n -- sh -c 'echo $DLOCK_LEASE' && cat"#));
+    let lease = first.read_line().expect("acquire prints the id");
+    assert_eq!([first.read_line(), first.read_line()], [Some(lease.clone()), Some(lease.clone())]);
+    store.run(&["release", "k", &lease, "--owner", "another"]).says(76, &["not held by the owner 'another'"]);
+    start(&format!("{keep} -w 0.3; exit $?")).finish().says(75, &["[owner pr]"]);
+    let mut second = start(&format!("{keep} && cat"));
+    all_succeed([first]);
+    assert_ne!(second.read_line().expect("acquire prints the id"), lease);
+    all_succeed([second]);
+    wait_for("the end of the lease", || store.status("k")["held"] == false);
+    acquire(store, "1h");
+    start(&format!("{keep}; exit $?")).finish().says(64, &["has a lease without '--while' already"]);
 }
 
 fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
@@ -184,6 +190,8 @@ fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
     take(&["--owner", "another"]).is(0, "j\n", "");
     store.run(&["pause", "j", "--for", "1h"]).is(0, "", "");
     take(&["--ignore-pause"]).is(0, "j\n", "");
+    store.run(&["pause", "-q", "k", "--for", "1h"]).is(0, "", "");
+    take(&["--owner", "pr"]).says(75, &["'k' is paused"]);
     for option in ["--first", "--sequence=1"] {
         take(&[option]).says(64, &["cannot be used with"]);
     }
@@ -222,7 +230,8 @@ fn the_variable_names_the_owner_also_for_nested_runs(store: &Store) {
     let lease = run(&["acquire", "k"]).stdout;
     run(&["run", "k", "--", DLOCK, "run", "k", "-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
     run(&["run", "k", "--also", "z", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
-    run(&["run", "k", "--once-per", "1h", "--", "true"]).says(64, &["'--once-per' has no effect inside the lease"]);
+    run(&["run", "k", "--once-per", "1h", "--min-hold", "1h", "--", "true"]).says(64, &["'--once-per' has no effect"]);
+    assert!(finish(store.dlock(&["check", "k"]).env("DLOCK_OWNER", "pr").env("DLOCK_LEASE", "")).status.success());
     // The id in the environment is that of the other key.
     run(&["run", "other", "--", DLOCK, "release", "k"]).is(0, "", "");
     wait_for("the end of the lease", || store.status("k")["held"] == false);

@@ -109,7 +109,7 @@ fn cancel(mut step: Running) -> String {
 }
 
 fn each_recipe_deploys_only_the_newest_build(store: &Store) {
-    let Some(recipes) = recipes("--sequence") else { return };
+    let Some(recipes) = recipes("deploy/prod") else { return };
     assert_eq!(recipes.len(), 3);
     for (recipe, first) in recipes.iter().zip([10_u32, 20, 30]) {
         let start = |number: u32| Running::start(&mut recipe[0].shell(store, first + number));
@@ -131,7 +131,7 @@ fn each_recipe_deploys_only_the_newest_build(store: &Store) {
 }
 
 fn a_cancelled_job_does_not_deploy(store: &Store) {
-    let (Some(deployments), Some(tests)) = (recipes("--sequence"), recipes("smoke-test")) else { return };
+    let (Some(deployments), Some(tests)) = (recipes("deploy/prod"), recipes("smoke-test")) else { return };
     for (recipes, key) in [(&deployments, "deploy/prod"), (&tests, "staging")] {
         for recipe in recipes {
             let holder = store.hold(key);

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{Done, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum};
+use crate::support::{Done, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, wait_for};
 
 on_all_stores![of_the_builds_that_wait_only_the_newest_runs, a_number_counts_until_the_key_is_forgotten];
 
@@ -17,7 +17,11 @@ on_stores_and_quorum![
     a_build_inside_its_lease_finishes_although_a_newer_one_waits,
 ];
 
-on_file_and_redis![a_superseded_build_is_in_the_report_and_the_history, a_build_number_concerns_the_first_key];
+on_file_and_redis![
+    a_superseded_build_is_in_the_report_and_the_history,
+    a_build_number_concerns_the_first_key,
+    only_the_newest_build_runs_that_waits_for_a_further_key
+];
 
 mod on_a_calm_machine {
     use super::{on_stores_and_quorum, the_numbers_of_shuffled_builds_never_fall};
@@ -114,6 +118,31 @@ fn a_build_number_concerns_the_first_key(store: &Store) {
     store.run(&["run", "a", "--also", "k", "--sequence", "5", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "--sequence", "1", "--", "true"]).is(0, "", "");
     store.run(&["run", "a", "--sequence", "1", "--", "true"]).says(75, &["superseded by build 5"]);
+}
+
+fn only_the_newest_build_runs_that_waits_for_a_further_key(store: &Store) {
+    let journal = Journal::new(store);
+    let holder = store.hold("a");
+    let builds = [("k", "2"), ("k", "3"), ("other", "9")].map(|(key, number)| {
+        let build = Running::start(&mut store.dlock(&[
+            "run",
+            key,
+            "--also",
+            "a",
+            "--sequence",
+            number,
+            "--",
+            "sh",
+            "-c",
+            &journal.visit(number, ":"),
+        ]));
+        wait_for("the build in the queue", || store.queue("a").contains(&build.pid().as_raw()));
+        build
+    });
+    let [superseded, newest, unrelated] = builds;
+    all_succeed([holder, newest, unrelated]);
+    superseded.finish().says(75, &["'k': build 2 is superseded by build 3"]);
+    assert_eq!(journal.entered(), ["3", "9"]);
 }
 
 #[test]

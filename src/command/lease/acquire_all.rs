@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::acquire;
 use super::job::Job;
 use super::report::{self, Reason, RunReport};
-use super::terms::{Answer, Claim};
+use super::terms::{Answer, Claim, Joining, LeftOut, build_of, set_build_of};
 use crate::clock::BootInstant;
 use crate::command::retry;
 use crate::command::view::waiting_holders;
@@ -174,6 +174,24 @@ impl Acquisition<'_> {
         Ok(Attempt::Granted)
     }
 
+    /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
+    fn check_newer_builds(&self, terms: &AcquireOptions, report: &mut RunReport) -> Result<Attempt, ExitError> {
+        let Some((main, own)) = build_of(&terms.info).filter(|_| terms.key < self.plan.terms.key) else {
+            return Ok(Attempt::Granted);
+        };
+        let queue = retry(self.settings, || self.store.inspect(&terms.key))?.map(|record| record.queue);
+        let builds = queue.iter().flatten().filter_map(|waiter| build_of(&waiter.info));
+        let newest = builds.filter(|(key, number)| *key == main && *number > own).map(|(_, number)| number).max();
+        let Some(number) = newest else { return Ok(Attempt::Granted) };
+        Ok(self.leave_out(&LeftOut::Superseded(number, "waits for it"), &self.plan.terms, report))
+    }
+
+    fn leave_out(&self, left_out: &LeftOut, terms: &AcquireOptions, report: &mut RunReport) -> Attempt {
+        let (status, message) = left_out.report(terms, &**self.store);
+        report.set_left_out(left_out.reason(), message);
+        Attempt::GaveUp(status)
+    }
+
     /// Waits for a key, and adds its lease to `leases`.
     pub(super) fn acquire_key(
         &self,
@@ -189,7 +207,7 @@ impl Acquisition<'_> {
         let mut terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
         if *key != plan.terms.key {
             terms.info.set_scheduled(false);
-            terms.info.change_terms(|terms| terms.sequence = None);
+            set_build_of(&mut terms.info, &plan.terms.key);
         }
         let enclosing = self.enclosing.lease(store.identity(), key);
         if enclosing.is_some() {
@@ -204,22 +222,23 @@ impl Acquisition<'_> {
         let request =
             AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };
         let request = AcquireRequest { lease: enclosing.unwrap_or(request.lease), ..request };
-        let mut claim =
-            Claim { settings: self.settings, options: &terms, held: leases, events, wait_until, keeps_ttl: true };
+        let joining = match plan.once_per {
+            _ if *key != plan.terms.key => Joining::Enter,
+            Some(_) => Joining::Refuse("--once-per"),
+            None if terms.info.is_scheduled() => Joining::Refuse("--schedule"),
+            None => Joining::Enter,
+        };
+        let mut claim = Claim { settings: self.settings, options: &terms, held: leases, events, wait_until, joining };
         let acquired = match claim.request(request)? {
             Answer::Acquired(acquired) => acquired,
             Answer::Renewed(lease) => Acquired::Lease(lease),
-            Answer::LeftOut(left_out) => {
-                let (status, message) = left_out.report(&terms, store);
-                report.set_left_out(left_out.reason(), message);
-                return Ok(Attempt::GaveUp(status));
-            }
+            Answer::LeftOut(left_out) => return Ok(self.leave_out(&left_out, &terms, report)),
         };
         Ok(match (acquired, leases.lost()) {
             (Acquired::Lease(lease), _) => {
                 log_info!(Acquired, "acquired '{key}' with fencing token {}", lease.fence());
                 leases.add(lease);
-                Attempt::Granted
+                self.check_newer_builds(&terms, report)?
             }
             (Acquired::Signal(signal), _) => {
                 report.set_outcome(report::Outcome::Signal, None);

@@ -236,10 +236,11 @@ impl Wait<'_> {
         let is_owned = |index: &usize| {
             let is_open = |holder: &Holder| holder.levels.len() == 1 && holder.mode.contains(mode);
             let mut holders = records[*index].holders.iter();
-            terms
-                .owner
-                .as_deref()
-                .is_some_and(|owner| holders.any(|holder| holder.belongs_to(owner) && is_open(holder)))
+            (terms.ignore_pause || records[*index].pauses().next().is_none())
+                && terms
+                    .owner
+                    .as_deref()
+                    .is_some_and(|owner| holders.any(|holder| holder.belongs_to(owner) && is_open(holder)))
         };
         let is_free = |index: &usize| is_owned(index) || records[*index].admits(mode, &terms, 0);
         others.sort_by_key(|index| (!is_owned(index), self.misses.get(&records[*index].key)));

@@ -10,7 +10,10 @@ use crate::store::Store;
 /// Returns the lease with this name, if it holds the key.
 pub(in crate::command) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holder> {
     let is_meant = |hold: &&Holder| {
-        name.id.is_none_or(|id| id == hold.lease) && (name.owner.is_none() || hold.info.terms().owner == name.owner)
+        let terms = hold.info.terms();
+        // The name of an owner never means the lease of a run.
+        name.id.map_or(terms.ttl_ms.is_some(), |id| id == hold.lease)
+            && (name.owner.is_none() || terms.owner == name.owner)
     };
     // A run may finish inside a lease that its owner has released.
     let is_held = |hold: &&Holder| if is_of_run(hold) { !hold.is_cooling() } else { hold.has_first_level() };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::report::Reason;
-use super::{acquire, enclosing_run};
+use super::{acquire, enclosing_run, keeper};
 use crate::clock::BootInstant;
 use crate::command::retry;
 use crate::config::{AcquireOptions, Settings};
@@ -15,7 +15,7 @@ use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Acquired, Lease, LeaseSet, MAX_BACKOFF, REQUEST_TIMEOUT, Timeouts};
 use crate::message_code::{MessageCode, log_info};
-use crate::model::{AcquireRequest, Holder, LeaseId, Obstacle, OwnerInfo, Record, Refusal};
+use crate::model::{AcquireRequest, Holder, Key, LeaseId, Obstacle, OwnerInfo, Record, Refusal};
 use crate::stdio::StdioWatch;
 use crate::store::Store;
 use crate::sys;
@@ -25,6 +25,9 @@ const ENTRY_POLL: Duration = Duration::from_millis(200);
 
 /// How long the re-entry of `dlock acquire` lasts if its process dies.
 const ENTRY_TTL: Duration = Duration::from_secs(5);
+
+/// The field of [`OwnerInfo`] for [`set_build_of`].
+const BUILD_OF: &str = "build_of";
 
 /// How often in a row a request is repeated whose obstacle was gone when the record was read.
 const MAX_REPEATS: u32 = 20;
@@ -45,6 +48,19 @@ pub(in crate::command) enum LeftOut {
     Removed(Box<OwnerInfo>),
 }
 
+/// What a client does with a lease that its owner has already.
+#[derive(Clone, Copy)]
+pub(in crate::command) enum Joining {
+    /// A run enters it.
+    Enter,
+    /// A run with this option must not enter it.
+    Refuse(&'static str),
+    /// `dlock acquire` renews it, by its own ttl unless the user has given one.
+    Renew { has_ttl: bool },
+    /// A keeper needs a lease of its own.
+    Keep,
+}
+
 /// One client that wants a key.
 pub(in crate::command) struct Claim<'a> {
     pub(in crate::command) settings: &'a Settings,
@@ -53,8 +69,7 @@ pub(in crate::command) struct Claim<'a> {
     pub(in crate::command) held: &'a mut LeaseSet,
     pub(in crate::command) events: &'a mut EventLoop,
     pub(in crate::command) wait_until: Option<BootInstant>,
-    /// Whether `dlock acquire` renews a lease that its owner has already by the ttl of that lease.
-    pub(in crate::command) keeps_ttl: bool,
+    pub(in crate::command) joining: Joining,
 }
 
 impl Claim<'_> {
@@ -62,7 +77,8 @@ impl Claim<'_> {
     /// `dlock acquire` renews it.
     pub(in crate::command) fn request(&mut self, mut request: AcquireRequest) -> Result<Answer, ExitError> {
         let is_pause = |holder: &Holder| holder.pause.is_some();
-        for repeats in 0..MAX_REPEATS {
+        let mut repeats = 0;
+        while repeats < MAX_REPEATS {
             match self.send(&request)? {
                 Acquired::Refused(Refusal::Lost) => {}
                 // A quorum names only the pause, which is not the reason.
@@ -84,24 +100,54 @@ impl Claim<'_> {
                 }
                 Some(Obstacle::Superseded(number)) => return Ok(Answer::LeftOut(superseded(&record, number))),
                 Some(Obstacle::Owned(holder)) => {
-                    let is_run = request.info.terms().ttl_ms.is_none();
-                    let answer = if is_run {
-                        self.enter(&request, holder.lease, record)?
-                    } else {
-                        self.renew(&request, &holder)?
-                    };
-                    if let Some(answer) = answer {
+                    if let Some(answer) = self.join(&request, &holder, record)? {
                         return Ok(answer);
                     }
                 }
                 None if !request.info.has_terms() || request.level != request.lease => break,
                 None if record.unlocked_by(request.lease).is_some() => break,
-                None => holder::backoff(MAX_BACKOFF * repeats.min(1)),
+                None => {
+                    holder::backoff(MAX_BACKOFF * repeats.min(1));
+                    repeats += 1;
+                }
             }
             request.lease = acquire::new_id()?;
             request.level = request.lease;
         }
         Ok(Answer::Acquired(Acquired::Refused(Refusal::Lost)))
+    }
+
+    /// Joins the lease of the owner. Returns `None` if that ends first.
+    fn join(&mut self, request: &AcquireRequest, holder: &Holder, record: Record) -> Result<Option<Answer>, ExitError> {
+        let key = &self.options.key;
+        let is_same_process = (&holder.info.host, holder.info.pid) == (&request.info.host, request.info.pid);
+        match self.joining {
+            Joining::Enter => self.enter(request, holder.lease, record),
+            Joining::Refuse(option) => Err(ExitError::usage(format!(
+                "'{option}' has no effect inside the lease of the owner of '{key}'; leave out one of them"
+            ))),
+            Joining::Renew { has_ttl } => self.renew(request, holder, has_ttl),
+            Joining::Keep if !keeper::is_kept(holder) => Err(ExitError::usage(format!(
+                "the owner of '{key}' has a lease without '--while' already; leave out that option, or release it first"
+            ))),
+            Joining::Keep if is_same_process => self.renew(request, holder, false),
+            // The end of the other process would end the lease for both.
+            Joining::Keep => self.await_end(holder),
+        }
+    }
+
+    /// Waits until a lease has ended. Returns the answer if the wait ends before that.
+    fn await_end(&mut self, holder: &Holder) -> Result<Option<Answer>, ExitError> {
+        let mut stdio = StdioWatch::new();
+        while !self.is_over() {
+            if let Some(signal) = self.sleep(&mut stdio) {
+                return Ok(Some(Answer::Acquired(Acquired::Signal(signal))));
+            }
+            if !self.read()?.hold(holder.lease).is_some_and(Holder::has_first_level) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Answer::Acquired(Acquired::Busy(vec![holder.clone()], 0))))
     }
 
     /// Enters the lease of the owner as soon as no other run is inside. Returns `None` if the owner loses it meanwhile.
@@ -112,7 +158,7 @@ impl Claim<'_> {
         mut record: Record,
     ) -> Result<Option<Answer>, ExitError> {
         let (owner, mut stdio) = (request.info.terms().owner.unwrap_or_default(), StdioWatch::new());
-        let mut has_waited = false;
+        let (mut has_waited, mut has_missed) = (false, false);
         loop {
             let Some(holder) = record.hold(lease).filter(|holder| holder.belongs_to(&owner)) else { return Ok(None) };
             let entry = AcquireRequest { lease, level: acquire::new_id()?, max_reentry: 1, ..request.clone() };
@@ -133,9 +179,13 @@ impl Claim<'_> {
                     Acquired::Refused(Refusal::TooDeep(_) | Refusal::Lost) => self.take_back(entry.level),
                     acquired => return Ok(Some(Answer::Acquired(acquired))),
                 }
-            } else if self.is_over() {
+                has_missed = !has_missed;
+            }
+            // After a refusal, the next read may find a better reason than a busy key.
+            if self.is_over() && !(has_missed && holder.levels.len() == 1) {
                 return Ok(Some(Answer::Acquired(Acquired::Busy(vec![holder.clone()], 0))));
-            } else if !std::mem::replace(&mut has_waited, true) {
+            }
+            if !std::mem::replace(&mut has_waited, true) {
                 log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{}'", self.options.key);
             }
             if let Some(signal) = self.sleep(&mut stdio) {
@@ -146,7 +196,7 @@ impl Claim<'_> {
     }
 
     /// Renews the lease of the owner, if the other terms of the request allow that. Returns `None` if it has ended.
-    fn renew(&mut self, request: &AcquireRequest, holder: &Holder) -> Result<Option<Answer>, ExitError> {
+    fn renew(&mut self, request: &AcquireRequest, holder: &Holder, has_ttl: bool) -> Result<Option<Answer>, ExitError> {
         let (key, store) = (&self.options.key, Arc::clone(self.held.store()));
         // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
         let entry = AcquireRequest {
@@ -168,7 +218,7 @@ impl Claim<'_> {
             }
             acquired => return Ok(Some(Answer::Acquired(acquired))),
         }
-        let ttl = holder.info.terms().ttl().filter(|_| self.keeps_ttl).or(request.ttl).unwrap_or(self.options.ttl);
+        let ttl = holder.info.terms().ttl().filter(|_| !has_ttl).or(request.ttl).unwrap_or(self.options.ttl);
         Ok(retry(self.settings, || Lease::take_over(&store, key, holder, ttl))?.map(Answer::Renewed))
     }
 
@@ -218,6 +268,22 @@ impl Claim<'_> {
             }
         }
     }
+}
+
+/// Marks a request for a further key of `--also` as one of a build that needs the key `main`.
+///
+/// The build number does not count for the further key, which other pipelines may use, too.
+pub(super) fn set_build_of(info: &mut OwnerInfo, main: &Key) {
+    if let Some(number) = info.terms().sequence {
+        info.change_terms(|terms| terms.sequence = None);
+        info.unknown.insert(BUILD_OF.into(), serde_json::json!([main, number]));
+    }
+}
+
+/// Returns the main key and the number of a build, if this is its request for a further key.
+pub(super) fn build_of(info: &OwnerInfo) -> Option<(&str, u64)> {
+    let build = info.unknown.get(BUILD_OF)?;
+    Some((build[0].as_str()?, build[1].as_u64()?))
 }
 
 /// Returns what the build with this number does with the key.

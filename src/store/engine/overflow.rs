@@ -291,9 +291,10 @@ impl OverflowChange {
             state => {
                 if let (LevelState::Waiting(place), Some(came_at)) = (state, came_at) {
                     // It goes ahead of the waiters with terms that came after it.
-                    let waiter = after.queue.remove(place);
+                    let mut waiter = after.queue.remove(place);
+                    waiter.asked_at = came_at;
                     after.last_ticket -= 1;
-                    after.append_waiter(Waiter { asked_at: came_at, ..waiter });
+                    after.append_waiter(waiter);
                 }
                 self.gone.extend(own);
             }
