@@ -218,12 +218,9 @@ impl Reference {
     /// Expects the exit code of a subcommand that names a lease by its owner. Returns the script that has the lease.
     fn find_for(&mut self, key: Name, owner: Name) -> Option<Client> {
         let lease = self.on(key).find(|lease| lease.owner == Some(owner) && !lease.levels.is_empty());
-        let (code, script) = match lease {
-            Some(lease) if !lease.is_of_script => (USAGE, None),
-            Some(lease) if lease.levels.contains(&lease.outermost) => (0, Some(lease.outermost)),
-            _ => (LOST, None),
-        };
-        self.expected.push(Expected::Exit(code));
+        let lease = lease.filter(|lease| lease.is_of_script && lease.levels.contains(&lease.outermost));
+        let script = lease.map(|lease| lease.outermost);
+        self.expected.push(Expected::Exit(if script.is_some() { 0 } else { LOST }));
         script
     }
 
