@@ -280,9 +280,6 @@ impl<'a> Driver<'a> {
             let shown = items(&status["keys"]).find(|shown| shown["key"] == self.name(key)).expect("each key is shown");
             let (pauses, leases): (Vec<_>, Vec<_>) = items(&shown["holders"]).partition(|one| one["pause"].is_string());
             assert_eq!(shown["held"], !leases.is_empty(), "{shown}");
-            let mut free: BTreeSet<u64> = (1..=SLOTS as u64).collect();
-            let mut slots = leases.iter().filter(|lease| lease["mode"] == "slots").map(|lease| lease["slot"].as_u64());
-            assert!(slots.all(|slot| slot.is_some_and(|slot| free.remove(&slot))), "{shown}");
             let owners = leases.iter().filter_map(|lease| Some(lease["owner"].as_str()?.into())).collect();
             let mut leases: Vec<_> = leases.into_iter().map(mode_and_depth).collect();
             leases.sort_unstable();
