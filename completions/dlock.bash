@@ -121,7 +121,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__acquire)
-            opts="-n -w -E -s -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --while --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -168,6 +168,10 @@ _dlock() {
                     return 0
                     ;;
                 --owner)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --while)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -779,7 +783,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__run)
-            opts="-n -w -E -s -k -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --also --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --schedule --once-per --time-zone --done-exit-code --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -k -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --schedule --once-per --time-zone --done-exit-code --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -830,6 +834,10 @@ _dlock() {
                     return 0
                     ;;
                 --also)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --or)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -20,9 +20,17 @@ pub struct Run {
     #[command(flatten)]
     pub terms: AcquireArgs,
 
-    /// Hold the lock KEY as well, and start only with all locks; can be repeated
-    #[arg(long, value_name = "KEY", help_heading = "Lease", conflicts_with = "if_fence")]
+    /// Hold KEY as well, and start only with all; can be repeated
+    #[arg(long, value_name = "KEY", help_heading = "Several locks", conflicts_with = "if_fence")]
     pub also: Vec<OsString>,
+    /// Take KEY instead if it is free first; can be repeated
+    #[arg(
+        long,
+        value_name = "KEY",
+        help_heading = "Several locks",
+        conflicts_with_all = ["also", "if_fence", "schedule", "once_per", "sequence", "first"]
+    )]
+    pub or: Vec<OsString>,
     /// Let runs inside this one enter the same lock up to N levels deep [default: 16]
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
     pub max_reentry: Option<u32>,
@@ -64,6 +72,7 @@ pub struct Run {
 
 /// The options of a request for a lock.
 #[derive(Debug, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct AcquireArgs {
     /// Do not wait if the lock is held
     #[arg(short, long, help_heading = "Waiting", conflicts_with = "wait")]
@@ -94,10 +103,10 @@ pub struct AcquireArgs {
     #[arg(long, value_name = "TEXT", help_heading = "Lease")]
     pub note: Option<String>,
 
-    /// The build number: leave out this request if a higher one waits or has had the lock
+    /// Build number: give up if a higher one waits or has had the lock
     #[arg(long, value_name = "N", help_heading = "Pipelines", allow_hyphen_values = true)]
     pub sequence: Option<String>,
-    /// Let all steps with this NAME use one lease, which acquire begins (or DLOCK_OWNER)
+    /// Use the lease that acquire takes for NAME (or DLOCK_OWNER)
     #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
     pub owner: Option<OsString>,
     /// Queue ahead of all ordinary waiters
@@ -233,6 +242,15 @@ pub struct Acquire {
     /// The options of the request for the lock.
     #[command(flatten)]
     pub terms: AcquireArgs,
+    /// Renew the lease until the process PID ends, and stop that process if the lease is lost
+    #[arg(
+        long = "while",
+        value_name = "PID",
+        help_heading = "Lease",
+        allow_negative_numbers = true,
+        value_parser = clap::value_parser!(i32).range(1..)
+    )]
+    pub while_pid: Option<i32>,
     /// Print key, lease, fence and end as JSON
     #[arg(long)]
     pub json: bool,

@@ -3,6 +3,7 @@
 //! The lease outlives dlock and expires unless it is renewed, on every store. The script renews and releases it by its
 //! id.
 
+use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -10,14 +11,16 @@ use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
 use super::lease::acquire;
-use super::lease::terms::{Again, Answer, Claim};
+use super::lease::background_process::Forked;
+use super::lease::keeper::Keeper;
+use super::lease::terms::{Answer, Claim, Joining};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli;
-use crate::clock::{BootInstant, Deadline};
+use crate::clock::BootInstant;
 use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Acquired, Lease, LeaseSet};
-use crate::model::{Fence, Key, LeaseId, Refusal};
+use crate::model::Refusal;
 use crate::output;
 use crate::store::OpenMode;
 use crate::sys;
@@ -28,7 +31,7 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
     let (caller, program) = caller();
-    let has_ttl = acquire.terms.ttl.is_some();
+    let ttl = acquire.terms.ttl.clone();
     let mut options = AcquireOptions::read(config::key(&acquire.key)?, acquire.terms, program, settings)?;
     if let Some(pid) = caller {
         options.info.pid = pid.as_raw().unsigned_abs();
@@ -36,6 +39,11 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.info.process = None;
     let enclosing = EnclosingLeases::read()?;
+    let keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
+        Some(Forked::Parent(status)) => return Ok(status),
+        Some(Forked::Child(keeper)) => Some(keeper),
+        None => None,
+    };
     let (mut events, signals) = super::listen_to_signals()?;
     let store = super::open(settings, OpenMode::Lock)?;
     acquire::check_mode(&options, &*store)?;
@@ -45,66 +53,58 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     }
     let mut request = acquire::new_request(&options, &*store)?;
     request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().and(request.ttl).map(millis));
+    if let Some(keeper) = &keeper {
+        keeper.prepare(&mut request, &mut events);
+    }
     let wait_until = options.limits.wait.map(|wait| BootInstant::now().after(wait));
-    let held = &mut LeaseSet::new(Arc::clone(&store));
-    let mut claim = Claim { settings, options: &options, held, events: &mut events, wait_until };
-    let acquired = loop {
-        match claim.request(request.clone())? {
-            Answer::Acquired(acquired) => break acquired,
-            Answer::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
-            Answer::Owned(holder) => {
-                let ttl = holder.info.terms().ttl().filter(|_| !has_ttl).or(request.ttl).unwrap_or(options.ttl);
-                match claim.take_again(&request, &holder, ttl)? {
-                    Again::Renewed(deadline) => {
-                        let text = lease_text(&options.key, holder.lease, holder.fence, Some(deadline), acquire.json);
-                        return super::print(&text).map(|()| ExitStatus::OK);
-                    }
-                    Again::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
-                    Again::Failed(acquired) => break acquired,
-                    Again::Ended => {}
-                }
-            }
+    let joining = if keeper.is_some() { Joining::Keep } else { Joining::Renew { has_ttl: ttl.is_some() } };
+    let mut held = LeaseSet::new(Arc::clone(&store));
+    let mut claim = Claim { settings, options: &options, held: &mut held, events: &mut events, wait_until, joining };
+    let (lease, is_new) = match claim.request(request)? {
+        Answer::Acquired(Acquired::Lease(lease)) => (lease, true),
+        Answer::Renewed(lease) => (lease, false),
+        Answer::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
+        Answer::Acquired(Acquired::Busy(holders, waiting)) => {
+            return Ok(acquire::report_busy(&options, settings, &*store, &holders, waiting).0);
         }
-        request.lease = acquire::new_id()?;
-        request.level = request.lease;
+        Answer::Acquired(Acquired::Refused(refusal)) => return Ok(acquire::report_refusal(&options, refusal).0),
+        Answer::Acquired(Acquired::Signal(signal)) => {
+            let early_end = keeper.and_then(|keeper| keeper.report_early_end(&options));
+            return Ok(early_end.unwrap_or(ExitStatus::Signal(signal as i32)));
+        }
     };
-    match acquired {
-        Acquired::Lease(lease) => {
-            // The signal ends the caller, too, so it will not use the id.
-            if let Some(signal) = signals.signal() {
-                acquire::release(lease);
-                return Ok(ExitStatus::Signal(signal as i32));
-            }
-            print_lease(&options.key, lease, acquire.json)
-        }
-        Acquired::Busy(holders, waiting) => Ok(acquire::report_busy(&options, settings, &*store, &holders, waiting).0),
-        Acquired::Refused(refusal) => Ok(acquire::report_refusal(&options, refusal).0),
-        Acquired::Signal(signal) => Ok(ExitStatus::Signal(signal as i32)),
+    // An earlier keeper goes on to hold the lease that it has.
+    let mut keeper = keeper.filter(|_| is_new);
+    if let Some(keeper) = &mut keeper {
+        keeper.listen(&lease);
     }
-}
-
-/// Returns the line that tells the caller its lease.
-fn lease_text(key: &Key, id: LeaseId, fence: Fence, deadline: Option<Deadline>, json: bool) -> String {
-    let id = id.secret();
-    if !json {
-        return format!("{id}\n");
+    // A signal ends the caller, too, so it will not use the id.
+    let failure = match signals.signal() {
+        Some(signal) => Some(Ok(ExitStatus::Signal(signal as i32))),
+        None => print_lease(&lease, acquire.json).err().map(|error| {
+            let end = if is_new { ", so the lease was released" } else { "" };
+            Err(ExitError::os(&format!("cannot print the lease id{end}"), &error))
+        }),
+    };
+    match (&failure, keeper) {
+        (Some(_), _) if is_new => acquire::release(lease),
+        (None, Some(keeper)) => keeper.keep(lease, held, &mut events),
+        _ => {}
     }
-    let until = deadline.map(|deadline| rfc3339(SystemTime::now() + deadline.moment().left()));
-    let object = json!({ "schema": SCHEMA, "key": key.as_str(), "lease": id, "fence": fence, "until": until });
-    format!("{}\n", output::escape_json(&object.to_string()))
+    failure.unwrap_or(Ok(ExitStatus::OK))
 }
 
 /// Prints the lease id. From then on the lease belongs to the caller.
-///
-/// If the id cannot be written, the lease is released.
-fn print_lease(key: &Key, lease: Lease, json: bool) -> Result<ExitStatus, ExitError> {
-    match output::write(&lease_text(key, lease.id(), lease.fence(), lease.deadline(), json)) {
-        Ok(()) => Ok(ExitStatus::OK),
-        Err(error) => {
-            acquire::release(lease);
-            Err(ExitError::os("cannot print the lease id, so the lease was released", &error))
-        }
-    }
+fn print_lease(lease: &Lease, json: bool) -> io::Result<()> {
+    let (key, id, fence) = (lease.key().as_str(), lease.id().secret(), lease.fence());
+    let until = lease.deadline().map(|deadline| rfc3339(SystemTime::now() + deadline.moment().left()));
+    let text = if json {
+        let object = json!({ "schema": SCHEMA, "key": key, "lease": id, "fence": fence, "until": until });
+        output::escape_json(&object.to_string())
+    } else {
+        id
+    };
+    output::write(&format!("{text}\n"))
 }
 
 /// Returns the process that called dlock, which will own the lease, and the name of its program.

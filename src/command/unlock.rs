@@ -114,8 +114,8 @@ fn remove_waiter(
 ) -> Result<ExitStatus, ExitError> {
     let (who, lease) = (waiter.info.with_note(), waiter.lease.short());
     if !unlock.yes {
-        let waited = messages::span(store.now().since(waiter.asked_at));
-        let state = format!("{who} has waited {waited} for '{key}', lease {lease}");
+        let age = messages::span(store.now().since(waiter.asked_at));
+        let state = format!("{who} has waited {age} for '{key}', lease {lease}");
         output::print_message(Level::Info, MessageCode::Holder, &state);
         let confirmed = output::confirm("remove it from the queue?");
         if !confirmed.map_err(|error| ExitError::os("cannot ask for confirmation", &error))? {

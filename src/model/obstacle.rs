@@ -81,9 +81,13 @@ impl Record {
     /// Returns the waiters of `before` that have to learn that they were sent away.
     pub(crate) fn dismissed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = LeaseId> {
         let left = before.queue.iter().filter(|waiter| waiter.has_terms()).map(|waiter| waiter.lease);
-        let removed = self.removed.iter().map(|removal| removal.lease).filter(|lease| before.removal(*lease).is_none());
         let left = left.filter(|lease| self.removal(*lease).is_none());
-        left.filter(|lease| self.standing(*lease) == LevelState::Gone).chain(removed)
+        left.filter(|lease| self.standing(*lease) == LevelState::Gone).chain(self.removed_since(before))
+    }
+
+    /// Returns the waiters that users have removed since the state `before`, also those that are kept elsewhere.
+    pub(crate) fn removed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = LeaseId> {
+        self.removed.iter().map(|removal| removal.lease).filter(|lease| before.removal(*lease).is_none())
     }
 
     /// Sends away the waiters with a lower number than these terms.
@@ -96,6 +100,12 @@ impl Record {
     /// Notes that a request with these terms has got the key, and sends away the waiters to which that is an obstacle.
     pub(super) fn apply_terms(&mut self, terms: &Terms) {
         self.sequence = self.sequence.max(terms.sequence);
+        if terms.sequence.is_some() {
+            // The number has to stay, even if an earlier grant to the same build is taken back.
+            for holder in self.holders.iter_mut().filter(|holder| holder.info.terms().sequence == terms.sequence) {
+                holder.sequence_before = terms.sequence;
+            }
+        }
         self.dismiss_superseded(terms);
         if terms.owner.is_some() && terms.ttl_ms.is_some() {
             self.queue.retain(|waiter| waiter.terms().owner != terms.owner);

@@ -117,6 +117,11 @@ impl Holder {
         self.levels.iter().any(|level| level.id == self.lease)
     }
 
+    /// Returns whether the client that has acquired the lease has released it, while runs inside go on.
+    pub(crate) const fn was_released(&self) -> bool {
+        self.ending.is_some()
+    }
+
     /// Removes levels. When the last run leaves the lease of an owner, an unlock that has waited for it takes effect.
     pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) {
         self.levels.retain(stays);
@@ -133,8 +138,9 @@ impl Holder {
     /// Returns `None` if the store itself sees whether the holder of one of its levels is alive.
     #[must_use]
     pub fn ends_at(&self) -> Option<Timestamp> {
-        let last =
-            self.levels.iter().map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
+        // The level of an owner whose lease is revoked ends with the last run inside.
+        let levels = self.levels.iter().filter(|level| !(self.entered && self.revoked && level.id == self.lease));
+        let last = levels.map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
         // The minimum hold time does not apply to a revoked lease: the next waiter gets the key at once.
         last.map(|last| last.max(self.hold_until.filter(|_| !self.revoked))).unwrap_or_default()
     }

@@ -28,19 +28,28 @@ pub const OFFERS: usize = 16;
 pub const WAITER_TTL: Duration = Duration::from_secs(24);
 
 impl Record {
-    /// Returns the place ahead of other waiters to which these terms entitle a request. `position` is its present one.
-    pub(super) fn place_ahead(&self, terms: &Terms, position: Option<usize>) -> Option<usize> {
-        let is_paused = self.pauses().next().is_some();
+    /// Moves all waiters that ignore pauses to the head of the queue, if these terms ignore a pause that is in force.
+    ///
+    /// They move together, so that their order does not depend on which of them repeats its request first.
+    pub(super) fn pass_pause(&mut self, terms: &Terms) {
+        if terms.ignore_pause && self.pauses().next().is_some() {
+            self.queue.sort_by_cached_key(|waiter| waiter.terms().rank_in_pause());
+        }
+    }
+
+    /// Returns the place in the queue to which these terms entitle a new request, or `None` if it has to go to the end.
+    pub(super) fn place_ahead(&self, terms: &Terms) -> Option<usize> {
         let others = || self.queue.iter().map(Waiter::terms);
-        let place = if is_paused && terms.ignore_pause {
-            others().position(|other| !other.ignore_pause || terms.first && !other.first)?
-        } else if terms.first && position.is_none() {
-            let passing = others().take_while(|other| is_paused && other.ignore_pause).count();
-            others().rposition(|other| other.first).map_or(0, |last| last + 1).max(passing)
-        } else {
-            return None;
-        };
-        (place < position.unwrap_or(self.queue.len())).then_some(place)
+        if terms.ignore_pause && self.pauses().next().is_some() {
+            return Some(others().take_while(|other| other.rank_in_pause() <= terms.rank_in_pause()).count());
+        }
+        terms.first.then(|| others().rposition(|other| other.first).map_or(0, |last| last + 1).max(self.passing()))
+    }
+
+    /// Returns the number of waiters at the head of the queue that pass a pause.
+    fn passing(&self) -> usize {
+        let is_paused = self.pauses().next().is_some();
+        self.queue.iter().take_while(|waiter| is_paused && waiter.terms().ignore_pause).count()
     }
 
     /// Adds a request to the queue, at `place` or at the end. If it is there already, this sets its expiry.
@@ -83,14 +92,11 @@ impl Record {
         if self.removal(waiter.lease).is_some() {
             return;
         }
-        let is_paused = self.pauses().next().is_some();
-        let stays_behind = |other: &&Waiter| {
-            let terms = other.terms();
-            other.has_terms() && other.asked_at > waiter.asked_at && !terms.first && !(is_paused && terms.ignore_pause)
-        };
+        let stays_behind =
+            |other: &&Waiter| other.has_terms() && other.asked_at > waiter.asked_at && !other.terms().first;
         let place = self.queue.len() - self.queue.iter().rev().take_while(stays_behind).count();
         let ticket = self.next_ticket();
-        self.queue.insert(place, Waiter { ticket, ..waiter });
+        self.queue.insert(place.max(self.passing()), Waiter { ticket, ..waiter });
     }
 
     /// Returns the waiters that could as well be kept elsewhere.
@@ -102,7 +108,7 @@ impl Record {
     /// Returns whether a new holder is compatible with all holders and with the first `ahead` waiters.
     ///
     /// Waiters count like holders, so that later requests do not overtake them and a writer does not starve.
-    pub(super) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
+    pub(crate) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
         let ahead = &self.queue[..ahead];
         let leases = self.holders.iter().filter(|holder| holder.pause.is_none()).map(|holder| holder.mode);
         let is_excluded = |terms: &Terms| self.holders.iter().any(|holder| holder.excludes(terms));

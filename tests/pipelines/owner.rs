@@ -8,7 +8,8 @@ use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
 use crate::support::{
-    DLOCK, Done, Running, Store, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, wait_for,
+    DLOCK, Done, Running, Store, command, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum,
+    wait_for,
 };
 
 on_all_stores![all_steps_of_an_owner_use_one_lease];
@@ -21,6 +22,7 @@ on_stores_and_quorum![
     a_killed_run_leaves_the_lease_to_its_owner,
     waiters_of_an_owner_join_its_lease_when_it_begins,
     acquire_never_joins_the_lease_of_a_run,
+    a_keeper_holds_the_lease_of_an_owner_until_its_process_ends,
 ];
 
 on_stores![shared_runs_of_one_owner_exclude_each_other];
@@ -28,6 +30,7 @@ on_stores![shared_runs_of_one_owner_exclude_each_other];
 on_file_and_redis![
     only_a_lease_with_an_owner_is_renewed_by_its_own_ttl,
     a_run_enters_in_the_mode_of_the_lease,
+    a_run_takes_the_key_of_a_pool_that_its_owner_has,
     the_variable_names_the_owner_also_for_nested_runs,
 ];
 
@@ -152,8 +155,46 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     let run = store.holding("k", &["--owner", "pr"], STAY);
     as_owner(store, "acquire", &["-n"]).says(75, &["'k' is held by"]);
     as_owner(store, "run", &["-n", "--", "true"]).says(75, &["'k' is held by"]);
-    as_owner(store, "release", &[]).says(64, &["belongs to a 'dlock run'"]);
+    for verb in ["check", "renew", "release"] {
+        as_owner(store, verb, &[]).says(76, &["not held by the owner 'pr'"]);
+    }
     all_succeed([run]);
+}
+
+fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
+    let start = |script: &str| {
+        let mut shell = command("sh");
+        Running::start(shell.args(["-c", script, DLOCK]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr"))
+    };
+    let keep = r#""$0" acquire k --while $$"#;
+    let mut first = start(&format!(r#"{keep} && {keep} && "$0" run k -n -- sh -c 'echo $DLOCK_LEASE' && cat"#));
+    let lease = first.read_line().expect("acquire prints the id");
+    assert_eq!([first.read_line(), first.read_line()], [Some(lease.clone()), Some(lease.clone())]);
+    store.run(&["release", "k", &lease, "--owner", "another"]).says(76, &["not held by the owner 'another'"]);
+    start(&format!("{keep} -w 0.3; exit $?")).finish().says(75, &["[owner pr]"]);
+    let mut second = start(&format!("{keep} && cat"));
+    all_succeed([first]);
+    assert_ne!(second.read_line().expect("acquire prints the id"), lease);
+    all_succeed([second]);
+    wait_for("the end of the lease", || store.status("k")["held"] == false);
+    acquire(store, "1h");
+    start(&format!("{keep}; exit $?")).finish().says(64, &["has a lease without '--while' already"]);
+}
+
+fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
+    let take = |options: &[&str]| {
+        store.run(&[&["run", "j", "--or", "k", "-n"], options, &["--", "sh", "-c", "echo $DLOCK_KEY"]].concat())
+    };
+    acquire(store, "1h");
+    take(&["--owner", "pr"]).is(0, "k\n", "");
+    take(&["--owner", "another"]).is(0, "j\n", "");
+    store.run(&["pause", "j", "--for", "1h"]).is(0, "", "");
+    take(&["--ignore-pause"]).is(0, "j\n", "");
+    store.run(&["pause", "-q", "k", "--for", "1h"]).is(0, "", "");
+    take(&["--owner", "pr"]).says(75, &["'k' is paused"]);
+    for option in ["--first", "--sequence=1"] {
+        take(&[option]).says(64, &["cannot be used with"]);
+    }
 }
 
 fn shared_runs_of_one_owner_exclude_each_other(store: &Store) {
@@ -189,7 +230,8 @@ fn the_variable_names_the_owner_also_for_nested_runs(store: &Store) {
     let lease = run(&["acquire", "k"]).stdout;
     run(&["run", "k", "--", DLOCK, "run", "k", "-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
     run(&["run", "k", "--also", "z", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
-    run(&["run", "k", "--once-per", "1h", "--", "true"]).says(64, &["'--once-per' has no effect inside the lease"]);
+    run(&["run", "k", "--once-per", "1h", "--min-hold", "1h", "--", "true"]).says(64, &["'--once-per' has no effect"]);
+    assert!(finish(store.dlock(&["check", "k"]).env("DLOCK_OWNER", "pr").env("DLOCK_LEASE", "")).status.success());
     // The id in the environment is that of the other key.
     run(&["run", "other", "--", DLOCK, "release", "k"]).is(0, "", "");
     wait_for("the end of the lease", || store.status("k")["held"] == false);

@@ -219,6 +219,21 @@ pub(super) fn wait<S: Overflow>(
     }
 }
 
+/// Lets a write delete the entries of the waiters that it removes. So they notice that, like a move to the record.
+pub(super) fn drop_removed<S: Overflow>(
+    server: &S,
+    connection: &mut S::Connection,
+    write: &mut Write<'_, S::Version>,
+) -> Result<(), Failure<S>> {
+    let removed: Vec<LevelId> = write.after.removed_since(&write.before.current).collect();
+    if write.after.has_overflow && !removed.is_empty() {
+        let entries = server.read_entries(connection, write.call.key, None, write.call.until)?;
+        let is_removed = |entry: &String| waiter(entry).is_some_and(|waiter| removed.contains(&waiter.lease));
+        write.overflow.gone.extend(entries.into_iter().map(|(entry, _)| entry).filter(is_removed));
+    }
+    Ok(())
+}
+
 /// A record to which waiters have moved, and what that does to the overflow queue.
 pub(in crate::store) struct Refill {
     pub(in crate::store) record: Record,
@@ -275,7 +290,11 @@ impl OverflowChange {
             }
             state => {
                 if let (LevelState::Waiting(place), Some(came_at)) = (state, came_at) {
-                    after.queue[place].asked_at = came_at;
+                    // It goes ahead of the waiters with terms that came after it.
+                    let mut waiter = after.queue.remove(place);
+                    waiter.asked_at = came_at;
+                    after.last_ticket -= 1;
+                    after.append_waiter(waiter);
                 }
                 self.gone.extend(own);
             }
