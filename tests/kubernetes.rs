@@ -1,8 +1,6 @@
 //! Tests that only concern Kubernetes. Tests for all stores are in the files of their topics.
 
 mod access;
-mod cost;
-mod endurance;
 mod leases;
 mod network;
 mod oracle;

@@ -1,7 +1,6 @@
 //! What is special about a store in S3. The tests of all promises run there, too.
 
 mod credentials;
-mod faults;
 mod servers;
 
 use std::sync::{Arc, Mutex};
@@ -35,10 +34,4 @@ impl Fronted {
     fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.requests))
     }
-}
-
-/// Prints a result of a test that runs by name.
-#[expect(clippy::print_stderr, reason = "the user has asked for these numbers")]
-fn note(line: &str) {
-    eprintln!("{line}");
 }

@@ -27,11 +27,16 @@ const SHRINK_TIMEOUT: Duration = Duration::from_secs(8);
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 
 mod any_sequence_of_subcommands_follows_the_rules {
-    super::on_this_store![file redis postgres mysql nats etcd kubernetes s3 ring quorum: any_sequence_of_subcommands_follows_the_rules];
+    super::on_this_store![
+        file redis postgres mysql nats etcd kubernetes s3 ring quorum: any_sequence_of_subcommands_follows_the_rules
+    ];
 }
 
 mod any_sequence_with_options_for_pipelines_follows_the_rules {
-    super::on_this_store![file redis postgres mysql nats etcd ring quorum: any_sequence_with_options_for_pipelines_follows_the_rules];
+    super::on_this_store![
+        file redis postgres mysql nats etcd kubernetes s3 ring quorum:
+        any_sequence_with_options_for_pipelines_follows_the_rules
+    ];
 }
 
 fn any_sequence_of_subcommands_follows_the_rules(store: &Store) {

@@ -110,8 +110,8 @@ impl Record {
     fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Grant {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
-        let fence =
-            request.proposal.map_or_else(|| Fence((self.fence.0 + 1).max(now.micros())), |proposal| proposal.fence);
+        let next = || Fence((self.fence.0 + 1).max(now.micros())).max(self.least_fence);
+        let fence = request.proposal.map_or_else(next, |proposal| proposal.fence);
         self.fence = self.fence.max(fence);
         let terms = request.info.terms();
         let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));

@@ -112,6 +112,9 @@ pub struct Record {
     /// The client that has set such a time may have read the clock too early by this much.
     #[serde(skip)]
     pub(crate) grace: Duration,
+    /// The lowest fence of a grant, if the store's clock is too coarse to set this record apart from a deleted one.
+    #[serde(skip)]
+    pub(crate) least_fence: Fence,
 }
 
 /// Statistics about a key since its record was created.
@@ -173,6 +176,7 @@ impl Record {
             unknown: Unknown::new(),
             unread: 0,
             grace: Duration::ZERO,
+            least_fence: Fence::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! They use `CLOCK_BOOTTIME`, which also runs while the machine sleeps, because leases expire in their store during
 //! that time.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use super::time_source::sleep;
 use super::time_source::{random_byte, since_boot};
@@ -18,6 +18,11 @@ pub struct BootInstant(Duration);
 
 /// The safety margin for clocks that differ in speed: each deadline is earlier by 1/`DRIFT` of the TTL.
 const DRIFT: u32 = 100;
+
+/// Returns the time since the Unix epoch by the wall clock of this host, which may be wrong.
+pub(crate) fn wall_clock() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
 
 /// Returns the least that another clock has measured while this one has measured `span`.
 pub(crate) fn least_elsewhere(span: Duration) -> Duration {

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{await_renewal, hold_at};
-use crate::support::journal::Journal;
 use crate::support::kubernetes::on_a_share;
-use crate::support::{Running, finish, host_name, wait_for};
+use crate::support::{Running, finish, host_name};
 
 #[test]
 fn kubectl_shows_the_holder_and_its_last_renewal() {
@@ -47,27 +46,6 @@ fn the_lease_of_another_program_is_left_alone() {
         let before = place.api.must("POST", &place.path(), &lease);
         store.run(&["run", "k", "--", "true"]).says(78, &["in the Lease 'dlock.k' is not a valid dlock record"]);
         assert_eq!(place.leases()[0]["metadata"], before["metadata"]);
-    });
-}
-
-#[test]
-fn a_deleted_lease_stops_its_holder_before_the_next_one_starts() {
-    on_a_share(|store| {
-        let (place, journal) = (store.kubernetes(), Journal::new(store));
-        let script = journal.visit("first", "trap 'echo stopping' TERM; echo ready; until read -r line; do :; done");
-        let mut holder = store.holding("k", &["--ttl", "10m", "-k", "60"], &script);
-        let waiter = store.waiting("k", &[], &journal.visit("second", ":"));
-        store.await_listening(&holder);
-        store.await_listening(&waiter);
-        place.clear();
-        holder.await_line("stopping");
-        wait_for("the Lease to be back", || store.keeps("k"));
-        store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k'"]);
-        holder.write_line("end");
-        holder.finish().says(76, &["'k'"]);
-        waiter.finish().is(0, "", "");
-        assert_eq!((journal.entered().len(), journal.most_at_once()), (2, 1));
-        assert!(journal.fences().is_sorted_by(|earlier, later| earlier < later));
     });
 }
 

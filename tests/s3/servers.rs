@@ -1,9 +1,9 @@
-//! Which servers dlock accepts, what it stores there, and what that costs.
+//! Which servers dlock accepts, and how it reaches them.
 
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
 use dlock::store::{RecordStore, S3Address, S3Backend};
@@ -15,7 +15,7 @@ use crate::support::journal::Journal;
 use crate::support::s3::front::{Front, Request, error};
 use crate::support::s3::{GARAGE, SEAWEEDFS, SEAWEEDFS_4_09, Server, shared_server};
 use crate::support::wall_clock::WallClock;
-use crate::support::{Running, Store, finish, wait_for};
+use crate::support::{Running, Store, finish};
 
 const RUN: [&str; 5] = ["run", "k", "--", "echo", "ran"];
 
@@ -24,8 +24,7 @@ fn a_bucket_agrees_with_the_model() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let address = S3Address::parse(store.url(), "/".as_ref()).expect("a URL");
     let bucket = RecordStore::new(S3Backend::new(&address, Duration::from_secs(30)));
-    let clear =
-        || ["keys/k.json", "traces/k.json"].iter().for_each(|name| drop(store.s3().ask(&["-X", "DELETE"], name)));
+    let clear = || store.delete_http_record("k");
     agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &clear, 10);
 }
 
@@ -110,48 +109,15 @@ fn seaweedfs_keeps_runs_apart_and_passes_the_race() {
 }
 
 #[test]
-fn an_uncontended_run_takes_four_requests() {
-    let Some(it) = Fronted::new(Request::forward) else { return };
-    let count = |key| {
-        it.store.run(&["run", key, "--", "true"]).is(0, "", "");
-        // A holder looks for an unlock after half a second, which a slow machine may reach. So repeated reads count once.
-        let mut requests = it.take_requests();
-        requests.dedup_by(|a, b| a == b && a.starts_with("GET"));
-        requests
+fn a_server_that_wants_etags_without_quotes_can_be_used() {
+    let strict = |request: &Request, host: &str| match request.header("if-match") {
+        Some(etag) if etag.starts_with('"') => error(412, "PreconditionFailed"),
+        _ => request.forward(host),
     };
-    let counts = ["a", "a", "a", "b"].map(count);
-    assert!(counts[1].len() <= 6 && counts[2].len() == 4 && counts[3].len() <= 9, "{counts:#?}");
-}
-
-#[test]
-fn a_deleted_record_keeps_its_key_taken_until_its_holder_has_stopped() {
-    let Some(store) = shared_server().map(Store::on_s3) else { return };
-    let journal = Journal::new(&store);
-    let mut holder = store.holding("k", &["--ttl", "8s"], &format!("echo ready; {}", journal.stay("first")));
-    journal.await_entry("first");
-    // The holder cannot notice the deletion, so only its deadline stops the command.
-    holder.freeze();
-    let command = crate::support::child_of(crate::support::child_of(holder.pid().as_raw()));
-    store.s3().ask(&["-X", "DELETE"], "keys/k.json");
-    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["deleted record"]);
-    let script = format!("! kill -0 {command} 2>/dev/null && {{ {}; }}", journal.visit("second", ":"));
-    store.run(&["run", "k", "--", "sh", "-c", &script]).is(0, "", "");
-    assert!(journal.fences().is_sorted_by(|earlier, later| earlier < later));
-    holder.signal(nix::sys::signal::Signal::SIGCONT);
-    wait_for("the holder to end", || holder.has_ended());
-    assert_eq!(holder.finish().status.code(), Some(76));
-}
-
-#[test]
-fn a_holder_whose_record_is_deleted_stops_and_an_unlock_frees_the_key() {
-    let Some(store) = shared_server().map(Store::on_s3) else { return };
-    let mut holder = store.holding("k", &["--ttl", "1h"], "echo ready; exec cat");
-    store.s3().ask(&["-X", "DELETE"], "keys/k.json");
-    wait_for("the holder to end", || holder.has_ended());
-    holder.finish().says(76, &["no longer has this lease"]);
-    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["deleted record"]);
-    assert!(store.run(&["unlock", "--yes", "k"]).status.success());
-    store.run(&RUN).is(0, "ran\n", "");
+    let Some(it) = Fronted::new(strict) else { return };
+    for _ in 0..2 {
+        it.store.run(&RUN).is(0, "ran\n", "");
+    }
 }
 
 #[test]
@@ -208,36 +174,4 @@ fn the_variables_name_the_endpoint_the_authority_and_the_proxy() {
     assert_eq!(tunnels.load(Ordering::Relaxed), 0);
     run("ca.pem", "").is(0, "ran\n", "");
     assert!(tunnels.load(Ordering::Relaxed) > 0);
-}
-
-#[test]
-#[ignore = "needs an idle machine"]
-fn the_costs_and_the_time_of_a_hand_over() {
-    let Some(it) = Fronted::new(Request::forward) else { return };
-    for key in ["k", "k", "k", "new"] {
-        it.store.run(&["run", key, "--", "true"]).is(0, "", "");
-        report("a run", &it.take_requests());
-    }
-    let holder = it.store.hold("k");
-    let measure = |name| {
-        it.take_requests();
-        thread::sleep(Duration::from_secs(50));
-        report(name, &it.take_requests());
-    };
-    measure("50 s of holding");
-    let mut waiters = vec![it.store.waiting("k", &[], "date +%s%N")];
-    measure("50 s of holding and waiting");
-    waiters.extend((1..10).map(|_| it.store.waiting("k", &[], "date +%s%N")));
-    let start = Instant::now();
-    holder.finish().is(0, "", "");
-    let times: Vec<u64> = waiters.into_iter().map(|run| run.finish().stdout.trim().parse().expect("a time")).collect();
-    let mut gaps: Vec<Duration> = times.windows(2).map(|pair| Duration::from_nanos(pair[1] - pair[0])).collect();
-    gaps.sort_unstable();
-    super::note(&format!("hand-overs: {gaps:?}, {:?} in all", start.elapsed()));
-    assert!(gaps[gaps.len() / 2] < Duration::from_secs(1));
-}
-
-fn report(name: &str, requests: &[String]) {
-    let writes = requests.iter().filter(|line| line.starts_with("PUT")).count();
-    super::note(&format!("{name}: {} reads, {writes} writes", requests.len() - writes));
 }

@@ -15,6 +15,8 @@ mod database;
 pub(crate) mod etcd;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
 pub(crate) mod fake;
+#[cfg(any(feature = "kubernetes", feature = "s3"))]
+pub(crate) mod http_proxy;
 pub(crate) mod journal;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod kubernetes;

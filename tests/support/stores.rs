@@ -50,23 +50,31 @@ macro_rules! on_this_store {
             $crate::support::etcd::on_a_share(super::$promise);
         }
     };
-    // All its waiters are in one record, so crowds take long.
-    (@kubernetes three_hundred_waiters_get_the_key_at_a_constant_cost_each) => {
-        $crate::support::on_this_store!(@kubernetes three_hundred_waiters_get_the_key_at_a_constant_cost_each #[ignore = "it takes long"]);
+    // S3 refuses the signature of a host whose clock is months wrong.
+    (@s3 a_run_that_waits_is_for_the_time_at_which_it_gets_the_key) => {};
+    (@s3 a_monthly_job_succeeds_once_a_month) => {};
+    (@s3 an_hourly_job_succeeds_in_every_real_hour) => {};
+    (@s3 $promise:ident) => { $crate::support::on_this_store!(@crowds s3 $promise $promise); };
+    (@kubernetes $promise:ident) => { $crate::support::on_this_store!(@crowds kubernetes $promise $promise); };
+    // On these two stores all waiters are in one record, so the cost of a waiter is not constant, and crowds take long.
+    (@crowds $store:ident three_hundred_waiters_get_the_key_at_a_constant_cost_each $promise:ident) => {};
+    (@crowds $store:ident all_options_work_behind_a_hundred_waiters $promise:ident) => {
+        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@kubernetes all_options_work_behind_a_hundred_waiters) => {
-        $crate::support::on_this_store!(@kubernetes all_options_work_behind_a_hundred_waiters #[ignore = "it takes long"]);
+    (@crowds $store:ident the_numbers_of_shuffled_builds_never_fall $promise:ident) => {
+        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@kubernetes two_hundred_processes_that_start_at_once_all_get_the_key) => {
-        $crate::support::on_this_store!(@kubernetes two_hundred_processes_that_start_at_once_all_get_the_key #[ignore = "it takes long"]);
+    (@crowds $store:ident two_hundred_processes_that_start_at_once_all_get_the_key $promise:ident) => {
+        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@kubernetes the_numbers_of_shuffled_builds_never_fall) => {
-        $crate::support::on_this_store!(@kubernetes the_numbers_of_shuffled_builds_never_fall #[ignore = "it takes long"]);
+    (@crowds $store:ident clients_with_and_without_timeouts_leave_no_waiter_behind $promise:ident) => {
+        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@kubernetes concurrent_runs_lose_no_update_and_fences_rise) => {
-        $crate::support::on_this_store!(@kubernetes concurrent_runs_lose_no_update_and_fences_rise #[ignore = "it takes long"]);
+    (@crowds $store:ident concurrent_runs_lose_no_update_and_fences_rise $promise:ident) => {
+        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@kubernetes $promise:ident $(#[$attribute:meta])?) => {
+    (@crowds $store:ident $name:ident $promise:ident) => { $crate::support::on_this_store!(@http $store $promise); };
+    (@http kubernetes $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "kubernetes")]
         #[test]
         $(#[$attribute])?
@@ -74,21 +82,7 @@ macro_rules! on_this_store {
             $crate::support::kubernetes::on_a_share(super::$promise);
         }
     };
-    // S3 refuses the signature of a host whose clock is months wrong.
-    (@s3 a_run_that_waits_is_for_the_time_at_which_it_gets_the_key) => {};
-    (@s3 a_monthly_job_succeeds_once_a_month) => {};
-    (@s3 an_hourly_job_succeeds_in_every_real_hour) => {};
-    // Its waiters poll.
-    (@s3 three_hundred_waiters_get_the_key_at_a_constant_cost_each) => {};
-    // These take a minute or more, and run by name.
-    (@s3 all_options_work_behind_a_hundred_waiters) => { $crate::support::on_this_store!(@s3 slow all_options_work_behind_a_hundred_waiters); };
-    (@s3 the_numbers_of_shuffled_builds_never_fall) => { $crate::support::on_this_store!(@s3 slow the_numbers_of_shuffled_builds_never_fall); };
-    (@s3 two_hundred_processes_that_start_at_once_all_get_the_key) => { $crate::support::on_this_store!(@s3 slow two_hundred_processes_that_start_at_once_all_get_the_key); };
-    (@s3 clients_with_and_without_timeouts_leave_no_waiter_behind) => { $crate::support::on_this_store!(@s3 slow clients_with_and_without_timeouts_leave_no_waiter_behind); };
-    (@s3 concurrent_runs_lose_no_update_and_fences_rise) => { $crate::support::on_this_store!(@s3 slow concurrent_runs_lose_no_update_and_fences_rise); };
-    (@s3 readers_and_writers_never_overlap) => { $crate::support::on_this_store!(@s3 slow readers_and_writers_never_overlap); };
-    (@s3 slow $promise:ident) => { $crate::support::on_this_store!(@s3 $promise #[ignore = "takes long on S3"]); };
-    (@s3 $promise:ident $(#[$attribute:meta])?) => {
+    (@http s3 $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "s3")]
         #[test]
         $(#[$attribute])?

@@ -1,7 +1,7 @@
 //! What a backend provides if the lock rules run in the client.
 
 use std::os::fd::OwnedFd;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::listing::read_each;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
@@ -80,7 +80,7 @@ pub trait RecordBackend: Send + Sync {
 
     /// See [`Store::now`].
     fn now(&self) -> Timestamp {
-        Timestamp::default().after(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+        Timestamp::default().after(crate::clock::wall_clock())
     }
 
     /// Returns for how long after a refused run no further one is noted.

@@ -6,6 +6,7 @@ use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use super::overflow::OwnEntries;
+use super::rationing::Rationing;
 use super::snapshot::Snapshot;
 use crate::clock::{self, BootInstant};
 use crate::model::{Key, LevelId, Timestamp};
@@ -27,6 +28,7 @@ pub(in crate::store) struct Client<C, V> {
     pub(in crate::store) clock: ServerClock,
     pub(in crate::store) entries: OwnEntries,
     pub(in crate::store) watchers: Watchers,
+    pub(super) rationing: Rationing,
     /// The records that holders of this process have written last.
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
     /// Whether the server has taken a change of this process.
@@ -51,6 +53,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             clock: ServerClock::default(),
             entries: OwnEntries::default(),
             watchers: Watchers::default(),
+            rationing: Rationing::default(),
             written: Mutex::default(),
             was_served: AtomicBool::new(false),
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::client::ServerClock;
 use super::snapshot::{Liveness, Snapshot};
-use crate::clock::BootInstant;
-use crate::model::{Key, Record, Timestamp};
+use crate::clock::{BootInstant, wall_clock};
+use crate::model::{Fence, Key, Record, Timestamp};
 
 /// The time in a reply that has just arrived.
 #[derive(Clone, Copy, Debug)]
@@ -24,8 +24,13 @@ pub(in crate::store) struct CoarseTime {
 
 impl CoarseTime {
     /// Returns the grace for a clock with this step. The front ends of a server may differ by a quarter of a step.
-    pub(in crate::store) fn grace(grain: Duration) -> Duration {
+    fn grace(grain: Duration) -> Duration {
         grain + grain / 4
+    }
+
+    /// Returns the time within this step that is nearest to that of this host. No lease depends on it.
+    fn refined(self) -> Timestamp {
+        Timestamp::default().after(wall_clock()).clamp(self.shown, self.shown.after(self.grain))
     }
 }
 
@@ -47,7 +52,12 @@ impl ServerClock {
         let now = self.raise(time, stored.as_ref().map(last_written));
         let mut snapshot = Snapshot::new(key, stored, Liveness::new(), self.for_rules(now), version);
         // A time that a test has set is exact.
-        snapshot.current.grace = if self.is_fixed() { Duration::ZERO } else { CoarseTime::grace(time.grain) };
+        if !self.is_fixed() {
+            snapshot.current.grace = CoarseTime::grace(time.grain);
+            if !snapshot.is_stored {
+                snapshot.current.least_fence = Fence(time.refined().micros());
+            }
+        }
         snapshot
     }
 

@@ -14,10 +14,12 @@
 pub(super) mod backoff;
 mod client;
 mod coarse_clock;
+mod deletion;
 pub(super) mod notify;
 pub(super) mod overflow;
 mod plan;
 pub(super) mod precedence;
+mod rationing;
 mod remote;
 mod server;
 #[cfg(test)]

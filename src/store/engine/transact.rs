@@ -6,11 +6,11 @@ use super::backoff::{Backoff, Pause};
 use super::client::Written;
 use super::overflow::{self, Overflow, Refill};
 use super::plan::{Queueing, Write, plan};
-use super::precedence;
 use super::remote::{Failure, Remote};
 use super::server::{Read, Server, Swapped};
 use super::snapshot::Snapshot;
-use crate::clock::BootInstant;
+use super::{precedence, rationing};
+use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
@@ -92,6 +92,9 @@ pub(in crate::store) trait Transactions: Server {
     /// Whether [`Self::begin`] locks the record until [`Self::commit`]. No client then needs precedence over others.
     const HAS_ROW_LOCKS: bool = false;
 
+    /// Whether each sign of life of a waiter rewrites the record. The waiters of a long queue then give fewer.
+    const HAS_COSTLY_WAITERS: bool = false;
+
     /// The channel of the connection that should make the changes of this process.
     const WRITER: Option<&str> = None;
 
@@ -163,10 +166,17 @@ pub(super) fn change<S: Transactions + Overflow, T>(
 ) -> Result<T, Failure<S>> {
     let mut has_created = false;
     let result = repeat(&mut call, |call| {
+        let started = BootInstant::now();
         let failure = match attempt(server, call, &mut change) {
             Err(failure) => failure,
             attempted => return attempted,
         };
+        if failure.is_throttling() {
+            server.client().rationing.note_throttling();
+            // An attempt that is cut short would hide the cause.
+            let has_time = call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2;
+            return if has_time { Ok(Attempt::Failed(Pause::Exactly(rationing::RETRY))) } else { Err(failure) };
+        }
         if !failure.is_missing_store() || has_created {
             let recovery = server.recover(call, failure, &mut |record, clock| drop(change(record, clock)))?;
             return Ok(Attempt::Failed(recovery));
@@ -239,10 +249,19 @@ fn attempt<S: Transactions + Overflow, T>(
     if let Err(failure) = server.prepare_entry(&mut connection, &mut write) {
         return Err(server.give_up(connection, failure, until));
     }
-    if write.is_empty() {
+    let client = server.client();
+    let pause = client.rationing.pause_in_place_of(&write, started);
+    if write.is_empty() || pause.is_some() {
         // Nothing is written, so the result does not depend on the rollback.
         server.put_back(connection, None, until);
+        if let Some(pause) = pause {
+            clock::sleep(pause.min(until.left()));
+        }
         return Ok(Attempt::Done(result));
+    }
+    // Tests of the lock rules compare the times in the record with those of the model.
+    if S::HAS_COSTLY_WAITERS && !client.clock.is_fixed() {
+        rationing::extend_liveness(&mut write);
     }
     store(server, connection, write, S::commit, started, result)
 }

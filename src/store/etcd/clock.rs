@@ -112,7 +112,7 @@ fn clock_start() -> i64 {
 }
 
 fn own_clock() -> Timestamp {
-    Timestamp::default().after(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    Timestamp::default().after(crate::clock::wall_clock())
 }
 
 /// Returns how far the members are ahead of this host. `ahead` is the value so far, which stays if it can be right.

@@ -6,7 +6,6 @@ use super::error::RequestError;
 use super::lease::Lease;
 use crate::model::{Key, Record};
 use crate::store::engine::Remote as _;
-use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding};
 
 impl KubernetesBackend {
@@ -17,9 +16,7 @@ impl KubernetesBackend {
         diagnosis.know("namespace", &address.namespace);
         self.check_rights(connection)?;
         let Ok(cluster) = &address.cluster else { return Ok(diagnosis) };
-        let is_local = matches!(&cluster.endpoint, Endpoint::Tcp(host, _)
-            if host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()));
-        if !is_local && (cluster.accepts_any_certificate || cluster.server.starts_with("http:")) {
+        if !cluster.endpoint.is_local() && (cluster.accepts_any_certificate || cluster.server.starts_with("http:")) {
             let remedy = "use 'https://' in the kubeconfig, with a 'certificate-authority'";
             let what = "the connection to the server is not encrypted, or its certificate is not checked".into();
             diagnosis.findings.push(Finding { what, ..Finding::not_encrypted(remedy) });

@@ -41,6 +41,10 @@ impl ClassifyError for ServerError {
         !matches!(self, Self::Status { code: 408 | 499.., .. })
     }
 
+    fn is_throttling(&self) -> bool {
+        matches!(self, Self::Status { code: 429, .. })
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let (code, verb, message) = match self {
             Self::Status { code, verb, message } => (code, verb, message),

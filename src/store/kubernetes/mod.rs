@@ -39,7 +39,8 @@ const MIN_LISTED: usize = 8;
 pub struct KubernetesBackend {
     client: Client<Connection, Lease>,
     api: Arc<Api>,
-    pace: Mutex<transact::Pace>,
+    /// How long the last write took.
+    latency: Mutex<Duration>,
 }
 
 impl KubernetesBackend {
@@ -49,12 +50,13 @@ impl KubernetesBackend {
     #[must_use]
     pub fn new(address: &KubernetesAddress, timeout: Duration) -> Self {
         let client = Client::new(address.identity(), address.to_string(), false, timeout);
-        Self { client, api: Arc::new(Api::new(address)), pace: Mutex::default() }
+        Self { client, api: Arc::new(Api::new(address)), latency: Mutex::default() }
     }
 
     /// Sets a fixed time for all later operations, or returns to the server's clock with `None`.
     ///
     /// Only tests of the lock rules need it.
+    #[doc(hidden)]
     pub fn set_clock(&self, now: Option<Timestamp>) {
         self.client.clock.fix(now);
     }
@@ -194,7 +196,7 @@ impl Server for KubernetesBackend {
     }
 
     fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {
-        self.replace(connection, write.before, &mut write.after, write.call.me, write.call.until)
+        self.replace(connection, write)
     }
 }
 

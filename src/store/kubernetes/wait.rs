@@ -8,10 +8,10 @@ use super::error::RequestError;
 use super::lease::{HEAD, Lease, waiter_label};
 use super::watch::{Event, next_event};
 use crate::clock::{self, BootInstant};
-use crate::model::{LevelId, LevelState, Record, Timestamp};
+use crate::model::{LevelState, Record};
 use crate::store::WaitFor;
 use crate::store::engine::{
-    Liveness, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Swapped, Wait, Waits, Woken,
+    Liveness, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Wait, Waits, Woken,
 };
 use crate::store::net::http::Lines;
 
@@ -45,20 +45,6 @@ impl Waits for KubernetesBackend {
         state.is_at_head
     }
 
-    /// Writes the new expiry without leaving the wait, which would cost two reads and a new watch.
-    fn renew_liveness(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot<Lease>,
-        me: LevelId,
-        expiry: Timestamp,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let mut after = snapshot.current.clone();
-        after.queue.iter_mut().filter(|waiter| waiter.lease == me).for_each(|waiter| waiter.until = Some(expiry));
-        Ok(matches!(self.replace(connection, snapshot, &mut after, Some(me), until)?, Swapped::Written(_)))
-    }
-
     fn sleep(
         &self,
         connection: &mut Connection,
@@ -89,7 +75,7 @@ impl Waits for KubernetesBackend {
         };
         match next_event(events, wake)? {
             Event::Changed(lease) => state.announced = Some(announced(lease)?),
-            Event::Deleted(lease) => self.restore(connection, announced(lease)?, deadline(wait)),
+            Event::Deleted(lease) => self.restore(connection, &announced(lease)?, deadline(wait)),
             Event::Silence => return pause(wake.left()),
             Event::End => {
                 (state.events, state.was_ended) = (None, true);
@@ -101,19 +87,12 @@ impl Waits for KubernetesBackend {
 }
 
 impl KubernetesBackend {
-    /// Creates a Lease again that a user has deleted under its holders, and asks them to release the key.
-    ///
-    /// Otherwise the next client would get the key while their commands still run. A second deletion is final.
+    /// Creates a Lease again that a user has deleted under its holders.
     ///
     /// A Lease that loses the label of a waiter looks deleted to that waiter. The server then refuses to create it.
-    fn restore(&self, connection: &mut Connection, deleted: Snapshot<Lease>, until: BootInstant) {
-        let before = deleted.current.seen(&deleted.now);
-        let mut after = before.clone();
-        for holder in after.holders.iter_mut().filter(|holder| holder.pause.is_none() && !holder.is_cooling()) {
-            holder.revoked = true;
-        }
-        if after != before {
-            let body = Lease::default().with_record(&self.api.address, &before, &after, deleted.now).to_string();
+    fn restore(&self, connection: &mut Connection, deleted: &Snapshot<Lease>, until: BootInstant) {
+        if let Some(record) = deleted.replacement() {
+            let body = Lease::default().with_record(&self.api.address, &record, &record, deleted.now).to_string();
             // Another client may have been faster, or the namespace is being deleted. The next read shows what happened.
             let _ = self.api.send(connection, "create", &self.api.leases(""), body.as_bytes(), until);
         }

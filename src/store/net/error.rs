@@ -87,6 +87,11 @@ pub(in crate::store) trait ClassifyError: Sized {
     /// Returns whether the error proves that the server changed nothing.
     fn is_definite(&self) -> bool;
 
+    /// Returns whether the server asks for fewer requests.
+    fn is_throttling(&self) -> bool {
+        false
+    }
+
     /// Returns whether another server may succeed.
     fn may_be_the_server(&self) -> bool {
         false
@@ -121,6 +126,11 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns whether the tables of the store are missing.
     pub(in crate::store) fn is_missing_store(&self) -> bool {
         matches!(self.cause(), Self::Server(reported) if reported.is_missing_store())
+    }
+
+    /// Returns whether the server asks for fewer requests.
+    pub(in crate::store) fn is_throttling(&self) -> bool {
+        matches!(self.cause(), Self::Server(reported) if reported.is_throttling())
     }
 
     /// Returns the result of a read, or `None` if the tables of the store are missing.

@@ -30,6 +30,13 @@ pub(in crate::store) enum Endpoint {
 }
 
 impl Endpoint {
+    /// Returns whether the name shows that the server is on this host.
+    #[cfg(feature = "http")]
+    pub(in crate::store) fn is_local(&self) -> bool {
+        let Self::Tcp(host, _) = self else { return true };
+        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    }
+
     /// Connects to the server.
     pub(in crate::store) fn connect(&self, until: BootInstant) -> io::Result<Socket> {
         match self {

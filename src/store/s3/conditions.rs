@@ -10,6 +10,7 @@ use super::error::RequestError;
 use super::request::{Condition, hash};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::store::lock;
 use crate::store::net::http::Connection;
 
 /// How long a good result counts.
@@ -27,6 +28,14 @@ pub(super) struct Checked {
     /// The URL of the bucket. A copy of the bucket on another server needs a check of its own.
     bucket: String,
     at: Timestamp,
+}
+
+/// The progress of a check. A server that takes one write a second needs longer for it than one request for a key may take.
+#[derive(Default)]
+pub(super) struct Probe {
+    object: Option<String>,
+    /// The number of writes that the server has answered correctly.
+    steps: usize,
 }
 
 impl S3Backend {
@@ -55,14 +64,15 @@ impl S3Backend {
         if let Some(stored) = stored(connection)? {
             return Ok(stored);
         }
-        let probe = getrandom::u32().unwrap_or_default() % PROBES;
-        self.probe(connection, &format!("checks/probe-{probe}.json"), until)?;
+        let mut probe = lock(&self.probe);
+        self.probe(connection, &mut probe, until)?;
         if let Some(stored) = stored(connection)? {
             return Ok(stored);
         }
         let checked = Checked { bucket: self.address.base.clone(), at: now };
-        // If this fails, another client checks again.
-        let _ = self.put(connection, &name, &serde_json::to_vec(&checked).unwrap_or_default(), Condition::None, until);
+        let body = serde_json::to_vec(&checked).map_err(|_| RequestError::Protocol)?;
+        self.put(connection, &name, &body, Condition::None, until)?;
+        *probe = Probe::default();
         Ok(checked)
     }
 
@@ -70,18 +80,23 @@ impl S3Backend {
     pub(super) fn probe(
         &self,
         connection: &mut Connection,
-        name: &str,
+        probe: &mut Probe,
         until: BootInstant,
     ) -> Result<(), RequestError> {
-        let is_new = self.put(connection, name, b"{}", Condition::Missing, until)?;
+        let random = || format!("checks/probe-{}.json", getrandom::u32().unwrap_or_default() % PROBES);
+        let name = probe.object.get_or_insert_with(random);
+        if probe.steps == 0 {
+            probe.steps = if self.put(connection, name, b"{}", Condition::Missing, until)? { 1 } else { 2 };
+        }
         let conditions = [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))];
-        for (header, condition) in conditions.into_iter().skip(usize::from(!is_new)) {
+        for (header, condition) in conditions.into_iter().skip(probe.steps - 1) {
             if self.put(connection, name, b"{}", condition, until)? {
                 return Err(RequestError::Config(format!(
                     "the server ignores conditional writes ({header}), so two clients could hold the same key; use \
                      another server or store"
                 )));
             }
+            probe.steps += 1;
         }
         Ok(())
     }

@@ -1,17 +1,16 @@
 //! Checks a server for `dlock doctor`: its conditions, also in a race, and its encryption.
 
-use std::net::IpAddr;
 use std::time::Duration;
 use std::{io, thread};
 
 use super::S3Backend;
+use super::conditions::Probe;
 use super::error::RequestError;
 use super::request::Condition;
 use crate::clock::{self, BootInstant};
 use crate::signal;
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::http::Connection;
-use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, Finding};
 
 /// The object that the clients of the race write.
@@ -26,6 +25,9 @@ const ROUNDS: (u32, Duration) = (20, Duration::from_secs(15));
 /// The time in which the threads of a round get ready.
 const HEAD_START: Duration = Duration::from_millis(5);
 
+/// The pause after the server has asked for fewer writes.
+const THROTTLED: Duration = Duration::from_secs(1);
+
 /// The size of each write, in bytes. It is that of a record with a history, since servers treat tiny objects differently.
 const BODY: usize = 16 << 10;
 
@@ -36,7 +38,13 @@ impl S3Backend {
         diagnosis.know("region", &address.region);
         diagnosis.know("credentials", self.credentials.get(self.estimate_time(), until)?.source);
         self.list("checks")?;
-        self.with_connection(until, |connection| self.probe(connection, RACE, until))?;
+        let mut probe = Probe::default();
+        while let Err(failure) = self.with_connection(until, |connection| self.probe(connection, &mut probe, until)) {
+            if !failure.is_throttling() || until.left() < THROTTLED * 2 {
+                return Err(failure);
+            }
+            clock::sleep(THROTTLED);
+        }
         if !self.race()? {
             return Err(RequestError::Config(
                 "the server ignores conditional writes that arrive at the same time, so two clients could hold the same \
@@ -44,8 +52,7 @@ impl S3Backend {
             ));
         }
         diagnosis.know("conditions", "obeyed, also in a race");
-        let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        if address.base.starts_with("http:") && !matches!(&address.server, Endpoint::Tcp(host, _) if is_local(host)) {
+        if address.base.starts_with("http:") && !address.server.is_local() {
             diagnosis.findings.push(Finding::not_encrypted("use an endpoint with 'https://'"));
         }
         Ok(diagnosis)

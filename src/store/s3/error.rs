@@ -1,9 +1,10 @@
 //! The errors of an S3 server, and what they mean for dlock.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::request::elements;
 use super::url::Address;
+use crate::clock::wall_clock;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::http::Response;
@@ -26,10 +27,6 @@ pub(in crate::store) enum Reported {
     },
     /// The server refuses the signature, and its clock is this far from that of this host.
     Skew(Duration),
-    /// The server takes no write now.
-    Throttled {
-        is_urgent: bool,
-    },
     NoCredentials {
         why: String,
         may_pass: bool,
@@ -39,8 +36,7 @@ pub(in crate::store) enum Reported {
 impl Reported {
     /// Returns the error in the answer to a request for this `action` of IAM.
     pub(super) fn of(response: &Response, action: &'static str) -> Self {
-        let host_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(host_time));
+        let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(wall_clock()));
         let word = |text: &str| text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect();
         let body = String::from_utf8_lossy(&response.body);
         let code: String = elements(&body, "Code").next().map(word).unwrap_or_default();
@@ -54,11 +50,6 @@ impl Reported {
 
     pub(super) fn has_code(&self, wanted: &str) -> bool {
         matches!(self, Self::Status { code, .. } if code == wanted)
-    }
-
-    /// Returns whether the server asks for fewer requests.
-    pub(super) fn is_throttling(&self) -> bool {
-        matches!(self, Self::Status { status: 429, .. }) || self.has_code("SlowDown")
     }
 
     /// Returns whether newer credentials may help.
@@ -99,6 +90,10 @@ impl ClassifyError for Reported {
         !matches!(self, Self::Status { status: 408 | 500.., .. })
     }
 
+    fn is_throttling(&self) -> bool {
+        matches!(self, Self::Status { status: 429, .. }) || self.has_code("SlowDown")
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let is_about_credentials = self.is_about_credentials();
         let (status, code, action, region) = match self {
@@ -111,7 +106,6 @@ impl ClassifyError for Reported {
                     format!("its clock and that of this host are {minutes} minutes apart, and {why}"),
                 );
             }
-            Self::Throttled { .. } => return (ErrorKind::Unreachable, "it limits the rate of writes".into()),
             Self::NoCredentials { why, may_pass } => {
                 let kind = if may_pass { ErrorKind::Unreachable } else { ErrorKind::Refused };
                 return (kind, format!("found no credentials: {why}"));

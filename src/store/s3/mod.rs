@@ -3,14 +3,12 @@
 //! | object below the path | contents |
 //! |---|---|
 //! | `keys/KEY.json` | the record; see [`transact`] |
-//! | `traces/KEY.json` | the length of the key's longest lease; see [`deletion`] |
 //! | `checks/…` | when the server was last found to obey conditions; see [`conditions`] |
 //!
 //! The time comes from the `Date` of the server's answers. dlock never deletes an object.
 
 mod auth;
 mod conditions;
-mod deletion;
 mod doctor;
 mod error;
 mod request;
@@ -27,10 +25,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use self::auth::Credentials;
+use self::conditions::Probe;
 use self::error::{Reported, RequestError};
 use self::transact::{KEYS, Version};
 pub use self::url::Address as S3Address;
-use self::wait::Throttling;
 use crate::model::{Key, Timestamp};
 use crate::store::engine::{Client, Remote, Server as _};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
@@ -46,7 +44,7 @@ pub struct S3Backend {
     context: reqsign_core::Context,
     /// Whether the server wants `If-Match` without quotes.
     wants_bare_etags: AtomicBool,
-    throttling: Mutex<Option<Throttling>>,
+    probe: Mutex<Probe>,
 }
 
 impl S3Backend {
@@ -63,7 +61,7 @@ impl S3Backend {
             security,
             context,
             wants_bare_etags: AtomicBool::new(false),
-            throttling: Mutex::default(),
+            probe: Mutex::default(),
         }
     }
 
@@ -81,7 +79,7 @@ impl Remote for S3Backend {
     type Connection = Connection;
     type Version = Version;
 
-    /// A renewal takes two requests, and the first grant of a key several more.
+    /// A renewal takes two requests, and the first grant of a day several more.
     const LEAST_TTL: Duration = Duration::from_secs(2);
 
     fn client(&self) -> &Client<Connection, Version> {

@@ -1,5 +1,6 @@
 //! Reads the object of a key, and replaces it on the condition that its `ETag` is unchanged.
 
+use std::io;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,11 +11,10 @@ use super::conditions::Checked;
 use super::error::{Reported, RequestError};
 use super::request::Condition;
 use super::url::object_of;
-use super::wait::turn_after_throttling;
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, LevelState, Record, RecordError, Timestamp};
+use crate::model::{Key, Record, RecordError, Timestamp};
 use crate::store::api::error::no_record;
-use crate::store::engine::{Backoff, Call, Overflow, Pause, Read, Server, Snapshot, Swapped, Transactions, Write};
+use crate::store::engine::{Backoff, Call, Overflow, Read, Server, Snapshot, Swapped, Transactions, Write};
 use crate::store::net::http::Connection;
 use crate::store::net::socket::Endpoint;
 
@@ -38,9 +38,16 @@ pub(in crate::store) struct Version {
     /// The last check of the server's conditions. This copy saves a request.
     #[serde(default)]
     checked: Option<Checked>,
-    /// A length of leases, in seconds, that the trace of the key is known to cover.
-    #[serde(default)]
-    pub(super) traced: u64,
+}
+
+impl Version {
+    /// Adds the id of another write, and returns it.
+    pub(super) fn add_write(&mut self) -> Result<String, RequestError> {
+        let id = getrandom::u64().map_err(|error| RequestError::Io(io::Error::other(error)).unchanged())?;
+        self.writes.insert(0, format!("{id:016x}"));
+        self.writes.truncate(RECENT_WRITES);
+        Ok(self.writes[0].clone())
+    }
 }
 
 /// The contents of an object.
@@ -71,18 +78,32 @@ impl Server for S3Backend {
         connection: &mut Connection,
         write: &mut Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
-        let is_urgent = write.call.me.is_none_or(|me| !matches!(write.after.standing(me), LevelState::Waiting(_)));
-        if !is_urgent {
-            self.pace_waiter(write)?;
+        let (before, Call { key, until, .. }) = (write.before, *write.call);
+        let mut next = Version { written_at: before.now, ..before.version.clone() };
+        if !before.is_stored || write.after.counters.grants != before.current.counters.grants {
+            let checked = self.check_conditions(connection, next.checked, until);
+            next.checked = Some(checked.map_err(RequestError::unchanged)?);
         }
-        let swapped = self.replace(connection, write);
-        match swapped.as_ref().map_err(RequestError::cause) {
-            Err(RequestError::Server(reported)) if reported.is_throttling() => {
-                self.note_throttling();
-                Err(RequestError::Server(Reported::Throttled { is_urgent }))
+        let (id, etag) = (next.add_write()?, next.etag.clone());
+        let written = self.put_record(connection, &write.after, next, until);
+        // Without the version, a release reads first. MinIO would accept it for an object that was deleted.
+        let done = Ok(Swapped::Written(None));
+        // The reply may be lost, or a proxy may have sent the write twice. Only the object tells.
+        let found = match &written {
+            Ok(true) => return done,
+            Ok(false) => self.read(connection, key, until)?,
+            Err(RequestError::Unchanged(_)) => None,
+            Err(_) => self.read(connection, key, until).ok().flatten(),
+        };
+        let found = found.map(|snapshot| snapshot.version).unwrap_or_default();
+        match written {
+            _ if found.writes.contains(&id) => done,
+            Ok(_) => {
+                self.note_refused_etag(etag.as_deref(), found.etag.as_deref());
+                Ok(Swapped::Lost)
             }
             Err(RequestError::Server(Reported::Status { status: 409, .. })) => Ok(Swapped::Lost),
-            _ => swapped,
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -93,15 +114,15 @@ impl S3Backend {
         &self,
         connection: &mut Connection,
         key: &Key,
-        last: Option<Snapshot<Version>>,
+        last: Option<&Snapshot<Version>>,
         until: BootInstant,
     ) -> Read<Self> {
         let (name, clock) = (format!("{KEYS}/{}", object_of(key)), &self.client.clock);
-        let known = last.as_ref().and_then(|last| last.version.etag.as_deref());
+        let known = last.and_then(|last| last.version.etag.as_deref());
         let (object, time) = self.get_changed(connection, &name, known, until)?;
         let Some(object) = object else { return Ok(Some(clock.snapshot(key, None, time, Version::default()))) };
         if let Some(last) = last.filter(|last| last.version.etag.as_ref() == Some(&object.etag)) {
-            return Ok(Some(clock.snapshot(key, Some(last.current), time, last.version)));
+            return Ok(Some(clock.snapshot(key, Some(last.current.clone()), time, last.version.clone())));
         }
         let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in '{}/{name}'", self.address.path), &why));
         let stored: Stored<&RawValue> =
@@ -111,79 +132,22 @@ impl S3Backend {
         Ok(Some(clock.snapshot(key, Some(record), time, Version { etag: Some(object.etag), ..stored.object })))
     }
 
-    /// Writes a record, with the checks and the trace that a new lease needs.
-    fn replace(
+    /// Writes a record on the condition that its object has the `ETag` in `version`. Returns whether it had.
+    pub(super) fn put_record(
         &self,
         connection: &mut Connection,
-        write: &Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        let (before, Call { key, until, .. }) = (write.before, *write.call);
-        let mut next = Version { written_at: before.now, ..before.version.clone() };
-        if !before.is_stored || write.after.counters.grants != before.current.counters.grants {
-            next.checked =
-                Some(self.check_conditions(connection, next.checked, until).map_err(RequestError::unchanged)?);
-        }
-        let untraced = super::deletion::lease_length(write).filter(|length| *length > next.traced);
-        if let Some(length) = untraced.filter(|_| before.is_stored) {
-            next.traced = self.trace(connection, key, length, until).map_err(RequestError::unchanged)?;
-        }
-        let id =
-            getrandom::u64().map_err(|error| RequestError::Io(std::io::Error::other(error.to_string())).unchanged())?;
-        let id = format!("{id:016x}");
-        next.writes.insert(0, id.clone());
-        next.writes.truncate(RECENT_WRITES);
-        let body =
-            serde_json::to_vec(&Stored { record: &write.after, object: next }).map_err(|_| RequestError::Protocol)?;
-        let (name, etag) = (format!("{KEYS}/{}", object_of(key)), before.version.etag.as_deref());
-        let written = self.put(connection, &name, &body, Condition::of(etag), until);
-        if !matches!(written, Ok(true)) {
-            // The reply may be lost, or a proxy may have sent the write twice. Only the object tells.
-            let found = match &written {
-                Err(RequestError::Unchanged(_)) => None,
-                Err(_) => self.read(connection, key, until).ok().flatten(),
-                Ok(_) => self.read(connection, key, until)?,
-            };
-            let found = found.map(|snapshot| snapshot.version).unwrap_or_default();
-            if !found.writes.contains(&id) {
-                written?;
-                self.note_refused_etag(etag, found.etag.as_deref());
-                return Ok(Swapped::Lost);
-            }
-        }
-        // A trace before the first record would look like a deletion. Without one, the next renewal writes it.
-        if let Some(length) = untraced.filter(|_| !before.is_stored) {
-            let _ = self.trace(connection, key, length, until);
-        }
-        // Without the version, a release reads first. MinIO would accept it for an object that was deleted.
-        Ok(Swapped::Written(None))
+        record: &Record,
+        version: Version,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let (name, stored) = (format!("{KEYS}/{}", object_of(&record.key)), Stored { record, object: version });
+        let body = serde_json::to_vec(&stored).map_err(|_| RequestError::Protocol.unchanged())?;
+        self.put(connection, &name, &body, Condition::of(stored.object.etag.as_deref()), until)
     }
 }
 
 impl Transactions for S3Backend {
-    fn read_to_change(&self, connection: &mut Connection, call: &Call<'_>) -> Read<Self> {
-        let mut snapshot: Option<Snapshot<Version>> = self.read(connection, call.key, call.until)?;
-        if let Some(missing) = snapshot.as_mut().filter(|snapshot| !snapshot.is_stored) {
-            self.cover_deleted_leases(connection, missing, call.until)?;
-        }
-        Ok(snapshot)
-    }
-
-    fn recover(
-        &self,
-        call: &mut Call<'_>,
-        failure: RequestError,
-        _: &mut dyn FnMut(&mut Record, &dyn Clock),
-    ) -> Result<Pause, RequestError> {
-        let RequestError::Server(Reported::Throttled { is_urgent }) = *failure.cause() else {
-            return Err(if call.lost_races > 0 { failure.after_lost_writes() } else { failure });
-        };
-        let pause = turn_after_throttling(is_urgent);
-        if is_urgent && call.until.left() < pause * 2 {
-            return Err(failure);
-        }
-        call.lost_races += u32::from(!is_urgent);
-        Ok(Pause::Exactly(pause))
-    }
+    const HAS_COSTLY_WAITERS: bool = true;
 
     /// Returns a longer backoff than usual, because each attempt takes three requests and has a price.
     fn backoff(&self, _: &Version) -> Backoff {

@@ -1,15 +1,15 @@
-//! How often waiters read a record, and how they leave the writes to holders. S3 notifies no client.
+//! How often waiters and holders read a record. S3 notifies no client.
 
 use std::time::Duration;
 
 use super::S3Backend;
-use super::error::{Reported, RequestError};
+use super::error::RequestError;
 use super::transact::Version;
-use crate::clock::{self, BootInstant, jitter};
-use crate::model::{LevelState, WAITER_TTL};
-use crate::store::engine::{POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken, Write};
+use crate::clock::{self, BootInstant};
+use crate::model::LevelState;
+use crate::store::WaitFor;
+use crate::store::engine::{POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken};
 use crate::store::net::http::Connection;
-use crate::store::{WaitFor, lock};
 
 /// The longest time between two reads of a waiter on a slow server.
 const LONGEST_RELIEF: Duration = Duration::from_secs(8);
@@ -20,18 +20,6 @@ const SLOWEST_POLL: Duration = Duration::from_millis(800);
 /// The time between two reads of a holder, which looks for an unlock.
 const HOLDER_POLL: Duration = Duration::from_secs(1);
 
-/// How long a waiter counts as alive, for each waiter of the queue. So the rate of their writes does not rise with their number.
-const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
-
-/// How long a waiter counts as alive on a server that limits writes, and how long it assumes such a limit.
-const THROTTLED_LIFE: Duration = Duration::from_secs(10 * 60);
-
-/// How long a record must be unchanged before a waiter writes it on such a server. The time after the first second is the holder's.
-const QUIET: Duration = Duration::from_millis(1400);
-
-/// A waiter does not write on such a server while a running holder has less than this left of its lease.
-const RESERVE: Duration = Duration::from_secs(10);
-
 /// What a client remembers during one wait.
 #[derive(Default)]
 pub(in crate::store) struct Polling {
@@ -40,57 +28,24 @@ pub(in crate::store) struct Polling {
     took: [Duration; 2],
 }
 
-/// What a process knows since the server has asked it for fewer writes.
-pub(super) struct Throttling {
-    last_at: BootInstant,
-    /// The `ETag` that a waiter has read last, and when it first did so.
-    seen: Option<(Option<String>, BootInstant)>,
-}
-
-/// Returns the pause before a client reads the record again after it was not allowed to write.
-pub(super) fn turn_after_throttling(is_urgent: bool) -> Duration {
-    if is_urgent { Duration::from_millis(50) } else { Duration::from_millis(200) + jitter(Duration::from_millis(400)) }
-}
-
-impl S3Backend {
-    pub(super) fn note_throttling(&self) {
-        *lock(&self.throttling) = Some(Throttling { last_at: BootInstant::now(), seen: None });
-    }
-
-    /// Extends the liveness of the waiter that writes. Fails if it has to leave the next write to a holder.
-    pub(super) fn pace_waiter(&self, write: &mut Write<'_, Version>) -> Result<(), RequestError> {
-        let mut life = WAITER_TTL.max(LIFE_PER_WAITER * u32::try_from(write.after.queue.len()).unwrap_or(u32::MAX));
-        let mut throttling = lock(&self.throttling);
-        if let Some(Throttling { seen, .. }) =
-            throttling.as_mut().filter(|it| !it.last_at.after(THROTTLED_LIFE).left().is_zero())
-        {
-            let etag = &write.before.version.etag;
-            seen.take_if(|(seen, _)| seen != etag);
-            let (_, since) = seen.get_or_insert_with(|| (etag.clone(), BootInstant::now()));
-            let mut ends =
-                write.after.holders.iter().filter(|it| it.attended).flat_map(|it| &it.levels).filter_map(|it| it.until);
-            if !since.after(QUIET).left().is_zero() || ends.any(|end| end.since(write.before.now) < RESERVE) {
-                return Err(RequestError::Server(Reported::Throttled { is_urgent: false }));
-            }
-            life = life.max(THROTTLED_LIFE);
-        }
-        // Tests of the lock rules compare the times in the record with those of the model.
-        if !self.client.clock.is_fixed()
-            && let Some(own) = write.after.queue.iter_mut().find(|waiter| Some(waiter.lease) == write.call.me)
-        {
-            own.until = own.until.max(Some(write.before.now.after(life)));
-        }
-        Ok(())
-    }
-}
-
 impl Waits for S3Backend {
     type Waiting = Polling;
 
     fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Polling) -> Read<Self> {
         let sent = BootInstant::now();
-        state.last = self.read_again(connection, wait.key, state.last.take(), wait.deadline())?;
+        let read = self.read_again(connection, wait.key, state.last.as_ref(), wait.deadline())?;
         state.took = [state.took[1], BootInstant::now().since(sent)];
+        if read.as_ref().is_some_and(|read| !read.is_stored)
+            && let Some(deleted) = &state.last
+            && let Some(record) = deleted.replacement()
+        {
+            let mut version = deleted.version.clone();
+            version.etag = None;
+            version.add_write()?;
+            // Another client may have been faster. The caller's next request shows what happened.
+            self.put_record(connection, &record, version, wait.deadline())?;
+        }
+        state.last = read;
         Ok(state.last.clone())
     }
 

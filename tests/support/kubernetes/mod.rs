@@ -1,7 +1,7 @@
 //! Kubernetes API servers for tests, each with an etcd of its own. They listen on loopback and are killed with their test.
 
 mod place;
-pub(crate) mod proxy;
+mod proxy;
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};

@@ -1,13 +1,16 @@
 //! The namespace of a test, and the Leases in it.
 
+use std::any::Any;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::proxy::Proxy;
 use super::{ADMIN_TOKEN, Api, PORT, Server, TOKEN, leases_of};
 use crate::support::address::new_prefix;
+use crate::support::http_proxy::{HttpPlace, Judge};
 use crate::support::sockets::listens;
 use crate::support::{Running, Store, command};
 
@@ -92,6 +95,24 @@ impl Place {
     /// Returns the name of the store in the output of `dlock status`.
     pub(crate) fn identity(&self) -> String {
         format!("kubernetes://{}?server=https://{}:{PORT}&prefix=dlock", self.namespace, self.api.host)
+    }
+}
+
+impl HttpPlace for Place {
+    fn proxy(&self, _: &Store, judge: Judge) -> (String, Box<dyn Any>) {
+        let proxy = Proxy::start(self.api.clone(), judge);
+        let cluster = json!({ "server": format!("http://{}:{PORT}", proxy.host) });
+        (self.url_with(&proxy.host, &cluster, &json!({})), Box::new(proxy))
+    }
+
+    fn record(&self, key: &str) -> Value {
+        let lease = self.api.must("GET", &format!("{}/dlock.{key}", self.path()), &Value::Null);
+        serde_json::from_str(lease["metadata"]["annotations"]["dlock/record"].as_str().expect("a record"))
+            .expect("JSON")
+    }
+
+    fn delete(&self, key: &str) {
+        self.api.must("DELETE", &format!("{}/dlock.{key}", self.path()), &Value::Null);
     }
 }
 

@@ -1,56 +1,32 @@
-//! A proxy like `kubectl proxy`: it takes requests without TLS and without a login. It counts them, and can disturb them.
+//! A proxy like `kubectl proxy`: it takes requests without TLS and without a login.
 
 use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
 
 use serde_json::json;
 
 use super::{Api, PORT, TOKEN};
-use crate::support::Store;
 use crate::support::address::new_host;
-use crate::support::relay::lock;
-
-/// What becomes of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
-    Forward,
-    Delay(Duration),
-    /// The proxy answers with this status, and the server does not get the request.
-    Refuse(u16),
-    /// The server gets the request, but the proxy answers with this status.
-    Replace(u16),
-    /// The server gets the request, but the proxy closes the connection.
-    LoseReply,
-}
-
-/// A function that gets the method of each request, or `WATCH`.
-type Judge = Box<dyn FnMut(&str) -> Fate + Send>;
+use crate::support::http_proxy::{Fate, Judge, Kind};
 
 /// A running proxy. It stops on drop.
-pub(crate) struct Proxy {
-    host: String,
-    /// The URL of the store through the proxy.
-    pub(crate) url: String,
+pub(super) struct Proxy {
+    pub(super) host: String,
     shared: Arc<Shared>,
 }
 
 struct Shared {
     api: Api,
-    judge: Mutex<Judge>,
-    methods: Mutex<Vec<String>>,
+    judge: Judge,
     has_ended: AtomicBool,
 }
 
 impl Proxy {
-    pub(crate) fn before(store: &Store, judge: impl FnMut(&str) -> Fate + Send + 'static) -> Self {
-        let (host, place) = (new_host(), store.kubernetes());
-        let url = place.url_with(&host, &json!({ "server": format!("http://{host}:{PORT}") }), &json!({}));
-        let (api, judge) = (place.api.clone(), Mutex::new(Box::new(judge) as Judge));
-        let shared = Arc::new(Shared { api, judge, methods: Mutex::default(), has_ended: AtomicBool::new(false) });
+    pub(super) fn start(api: Api, judge: Judge) -> Self {
+        let (host, shared) = (new_host(), Arc::new(Shared { api, judge, has_ended: AtomicBool::new(false) }));
         let (listener, own) = (TcpListener::bind((&*host, PORT)).expect("the address is unused"), Arc::clone(&shared));
         thread::spawn(move || {
             for client in listener.incoming().flatten().take_while(|_| !own.has_ended.load(Ordering::Relaxed)) {
@@ -58,12 +34,7 @@ impl Proxy {
                 thread::spawn(move || own.serve(&client));
             }
         });
-        Self { host, url, shared }
-    }
-
-    /// Returns the methods of the requests since the last call.
-    pub(crate) fn take_methods(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.shared.methods))
+        Self { host, shared }
     }
 }
 
@@ -86,11 +57,12 @@ impl Shared {
             let (method, path) = words.next().zip(words.next()).ok_or(io::ErrorKind::InvalidData)?;
             let mut body = vec![0; header(&head, "content-length").and_then(|text| text.parse().ok()).unwrap_or(0)];
             requests.read_exact(&mut body)?;
-            let kind = if path.contains("watch=") { "WATCH" } else { method };
-            lock(&self.methods).push(kind.to_owned());
-            let fate = lock(&self.judge)(kind);
+            let read = if path.contains("watch=") { Kind::Watch } else { Kind::Read };
+            let kind = if method == "GET" { read } else { Kind::Write };
+            let fate = (self.judge)(kind);
             match fate {
                 Fate::Delay(delay) => thread::sleep(delay),
+                Fate::SendTwice => drop(read_head(&mut BufReader::new(self.api.send(TOKEN, method, path, &body)?))?),
                 Fate::Refuse(status) => {
                     client.write_all(refusal(status).as_bytes())?;
                     continue;
@@ -104,7 +76,7 @@ impl Shared {
             match fate {
                 Fate::LoseReply => return Ok(()),
                 Fate::Replace(status) => client.write_all(refusal(status).as_bytes())?,
-                _ if kind == "WATCH" => {
+                _ if kind == Kind::Watch => {
                     client.write_all(format!("{start}Connection: close\r\n\r\n").as_bytes())?;
                     return io::copy(&mut reply, &mut client).map(drop);
                 }

@@ -74,11 +74,6 @@ impl Request {
         self.head.split(' ').nth(1).unwrap_or_default()
     }
 
-    /// Returns whether this writes the record of a key.
-    pub(crate) fn writes_record(&self) -> bool {
-        self.head.starts_with("PUT") && self.target().contains("/keys/")
-    }
-
     /// Sends the request to a server, and returns its answer.
     pub(crate) fn forward(&self, host: &str) -> Vec<u8> {
         let mut answer = Vec::new();

@@ -1,8 +1,15 @@
 //! The objects that a store keeps in a bucket.
 
+use std::any::Any;
+use std::thread;
+
+use serde_json::Value;
+
+use super::front::{Front, error};
 use super::{Server, curl, elements, signed};
 use crate::support::Store;
 use crate::support::address::new_prefix;
+use crate::support::http_proxy::{Fate, HttpPlace, Judge, Kind};
 
 /// The location of a store in the bucket `locks`.
 pub(crate) struct Place {
@@ -37,6 +44,37 @@ impl Place {
     pub(crate) fn loss(&self, key: &str) -> String {
         let (options, url) = (signed("s3").replace('*', "'*'"), format!("{}/locks/{}", self.endpoint, self.path));
         format!("curl {options} -H x-amz-content-sha256:UNSIGNED-PAYLOAD -X DELETE {url}/keys/{key}.json")
+    }
+}
+
+impl HttpPlace for Place {
+    fn proxy(&self, store: &Store, judge: Judge) -> (String, Box<dyn Any>) {
+        let host = self.endpoint.split(['/', ':']).nth(3).expect("a host").to_owned();
+        let front = Front::start(move |request| {
+            let write = if request.target().contains("/keys/") { Kind::Write } else { Kind::Check };
+            let fate = judge(if request.head.starts_with("PUT") { write } else { Kind::Read });
+            let refusal = |status| error(status, if status == 503 { "SlowDown" } else { "" });
+            match fate {
+                Fate::Delay(delay) => thread::sleep(delay),
+                Fate::SendTwice => drop(request.forward(&host)),
+                Fate::Refuse(status) => return refusal(status),
+                _ => {}
+            }
+            match (request.forward(&host), fate) {
+                (_, Fate::LoseReply) => Vec::new(),
+                (_, Fate::Replace(status)) => refusal(status),
+                (answer, _) => answer,
+            }
+        });
+        (store.url().replace(&self.endpoint, &front.endpoint()), Box::new(front))
+    }
+
+    fn record(&self, key: &str) -> Value {
+        serde_json::from_str::<Value>(&self.ask(&[], &format!("keys/{key}.json"))).expect("JSON")["record"].take()
+    }
+
+    fn delete(&self, key: &str) {
+        self.ask(&["-X", "DELETE"], &format!("keys/{key}.json"));
     }
 }
 

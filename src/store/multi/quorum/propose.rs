@@ -1,7 +1,7 @@
 //! Acquires a lease: proposes fences to the nodes until a majority agrees, or until it is clear who has the key.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::node::{Round, timeout_errors};
 use super::tally::{Tally, VoteDecision};
@@ -280,6 +280,6 @@ impl Quorum {
 ///
 /// It is higher than `seen`, and higher than the proposals of clients that read the clock earlier.
 fn next_fence(seen: Fence) -> Fence {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = crate::clock::wall_clock();
     Fence(u64::try_from(now.as_micros()).unwrap_or_default().max(seen.0 + 1))
 }

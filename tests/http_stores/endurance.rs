@@ -1,6 +1,5 @@
-//! Ten minutes of faults. The test needs `DLOCK_TEST_LIMIT=15m`.
+//! Ten minutes of faults. The tests need `DLOCK_TEST_LIMIT=15m`.
 
-use std::io::Write as _;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -8,21 +7,41 @@ use dlock::clock::jitter;
 use nix::sys::signal::Signal;
 
 use crate::support::journal::Journal;
-use crate::support::kubernetes::{Server, is_installed};
 use crate::support::wall_clock::WallClock;
 use crate::support::{Running, Store};
 
 const LENGTH: Duration = Duration::from_secs(600);
 
-#[test]
-#[ignore = "it takes ten minutes"]
-fn no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks() {
-    if !is_installed() {
-        return;
+mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
+    use crate::support::Store;
+
+    #[cfg(feature = "kubernetes")]
+    #[test]
+    #[ignore = "it takes ten minutes"]
+    fn kubernetes() {
+        use crate::support::kubernetes::{Server, is_installed};
+        let Some(mut server) = is_installed().then(Server::start) else { return };
+        super::endure(&Store::on_kubernetes(&server), || {
+            server.kill();
+            server.start_again();
+        });
     }
-    let mut server = Server::start();
-    let store = Store::on_kubernetes(&server);
-    let (journal, clock, start) = (Journal::new(&store), WallClock::new(&store), Instant::now());
+
+    #[cfg(feature = "s3")]
+    #[test]
+    #[ignore = "it takes ten minutes"]
+    fn s3() {
+        use crate::support::s3::{MINIO, Server};
+        let Some(mut server) = Server::start(MINIO) else { return };
+        super::endure(&Store::on_s3(&server), || {
+            server.kill();
+            server.start_again();
+        });
+    }
+}
+
+fn endure(store: &Store, mut restart_server: impl FnMut()) {
+    let (journal, clock, start) = (Journal::new(store), WallClock::new(store), Instant::now());
     // The kernel frees this lock when the last process of a command has ended.
     let (inside, overlaps) = (store.path("inside"), store.path("overlaps"));
     let guard = format!("exec 9>'{}'; flock -n 9 || echo >>'{}'", inside.display(), overlaps.display());
@@ -52,14 +71,13 @@ fn no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks() {
         let clients = [-600, -600, 0, 0, 600, 600].map(|shift| scope.spawn(move || client(shift)));
         while start.elapsed() + Duration::from_secs(60) < LENGTH {
             thread::sleep(Duration::from_secs(30) + jitter(Duration::from_secs(30)));
-            server.kill();
-            server.start_again();
+            restart_server();
             restarts += 1;
         }
         clients.into_iter().map(|client| client.join().expect("a client")).sum()
     });
     let fences = journal.fences();
-    let _ = writeln!(std::io::stderr(), "{} grants, {faults} kills and freezes, {restarts} restarts", fences.len());
+    super::note(store, &format!("{} grants, {faults} kills and freezes, {restarts} restarts", fences.len()));
     assert!(!overlaps.exists(), "commands have overlapped");
     assert!(fences.len() > 50 && fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
 }

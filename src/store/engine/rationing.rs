@@ -1,0 +1,81 @@
+//! Leaves the writes to holders on a server that limits their rate, for example to one a second for each record.
+//!
+//! A waiter needs no write to be safe. Without one it only has no place in the queue yet, or loses it. So once the server has
+//! throttled a process, its waiters write only at two moments:
+//!
+//! - Right after a change of the record. A server that still limits the rate refuses that write, so it costs the holder nothing.
+//! - After the record has been [`QUIET`]. A holder that wanted to write has done so by then.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use super::plan::Write;
+use crate::clock::{BootInstant, jitter};
+use crate::model::{Key, LevelState, Record};
+use crate::store::lock;
+
+/// How long after a change a server with a limit surely refuses the next write.
+const RECENT: Duration = Duration::from_millis(600);
+
+/// How long a record must be unchanged before a waiter writes it. The time after the first second is the holder's.
+const QUIET: Duration = Duration::from_millis(1400);
+
+/// What must be left of the lease of each running holder then. With less, it cannot miss one second.
+const RESERVE: Duration = Duration::from_secs(5);
+
+/// The pause of a client that holds or gets the key, after the server has throttled its write.
+pub(super) const RETRY: Duration = Duration::from_millis(50);
+
+/// How long a waiter counts as alive, for each waiter of the queue. So the rate of their writes does not rise with their number.
+const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
+
+/// The records that the waiters of a process have read last; `None` if the server has never throttled it.
+#[derive(Default)]
+pub(super) struct Rationing(Mutex<Option<HashMap<Key, Sighting>>>);
+
+struct Sighting {
+    record: Record,
+    /// When the first read of this state had ended.
+    first: BootInstant,
+    /// When the last read of it began.
+    last: BootInstant,
+}
+
+impl Rationing {
+    pub(super) fn note_throttling(&self) {
+        lock(&self.0).get_or_insert_default();
+    }
+
+    /// Returns the pause that takes the place of a write, or `None` if it may be sent. Its record was read at `read_at`.
+    pub(super) fn pause_in_place_of<V>(&self, write: &Write<'_, V>, read_at: BootInstant) -> Option<Duration> {
+        let mut sightings = lock(&self.0);
+        let sightings = sightings.as_mut().filter(|_| is_of_waiter(write))?;
+        let (record, now) = (&write.before.current, BootInstant::now());
+        let earlier = sightings.remove(&record.key);
+        let has_just_changed = earlier.as_ref().is_some_and(|it| it.record != *record && now.since(it.last) < RECENT);
+        let first = earlier.filter(|it| it.record == *record).map_or(now, |it| it.first);
+        sightings.insert(record.key.clone(), Sighting { record: record.clone(), first, last: read_at });
+        let running = write.after.holders.iter().filter(|holder| holder.attended).flat_map(|holder| &holder.levels);
+        let has_reserve = running.filter_map(|level| level.until).all(|end| end.since(write.before.now) >= RESERVE);
+        let may_write = has_just_changed || read_at.since(first) >= QUIET && has_reserve;
+        (!may_write).then(|| RECENT / 3 + jitter(RECENT / 2))
+    }
+}
+
+/// Returns whether the caller joins the queue, stays there, or leaves it without the key.
+fn is_of_waiter<V>(write: &Write<'_, V>) -> bool {
+    let Some(me) = write.call.me else { return false };
+    matches!(
+        (write.filled.standing(me), write.after.standing(me)),
+        (LevelState::Waiting(_), LevelState::Gone) | (_, LevelState::Waiting(_))
+    )
+}
+
+/// Lets a caller that waits count as alive for longer if its queue is long.
+pub(super) fn extend_liveness<V>(write: &mut Write<'_, V>) {
+    let life = LIFE_PER_WAITER.saturating_mul(write.after.queue.len().try_into().unwrap_or(u32::MAX));
+    if let Some(own) = write.after.queue.iter_mut().find(|waiter| Some(waiter.lease) == write.call.me) {
+        own.until = own.until.map(|until| until.max(write.before.now.after(life)));
+    }
+}

@@ -1,0 +1,132 @@
+//! Lost replies, errors, delays and limits between dlock and the server: no lease is lost or doubled.
+
+use std::time::{Duration, Instant};
+
+use super::{assert_turns, note, on_both, start_runs, take_turns};
+use crate::support::http_proxy::{Fate, Kind, Proxy};
+use crate::support::journal::Journal;
+use crate::support::{Running, Store};
+
+on_both![
+    a_failed_write_neither_loses_nor_doubles_a_lease,
+    runs_take_turns_while_every_third_write_fails,
+    runs_take_turns_with_a_delay_of_100_ms,
+    a_server_that_takes_no_write_ends_a_run_in_time,
+    a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
+    waiters_leave_one_write_a_second_to_the_holder_and_time_out,
+    #[ignore = "it takes four minutes"]
+    twenty_waiters_all_run_at_one_write_a_second,
+];
+
+const FAULTS: [Fate; 9] = [
+    Fate::LoseReply,
+    Fate::SendTwice,
+    Fate::Refuse(409),
+    Fate::Refuse(429),
+    Fate::Refuse(500),
+    Fate::Refuse(503),
+    Fate::Replace(500),
+    Fate::Replace(503),
+    Fate::Replace(504),
+];
+
+/// Returns a proxy that lets a `fault` hit the writes of records whose number, from 1, `is_hit`.
+fn faulty(store: &Store, fault: Fate, is_hit: impl Fn(usize) -> bool + Send + 'static) -> Proxy {
+    let mut writes = 0;
+    Proxy::before(store, move |kind| {
+        writes += usize::from(kind == Kind::Write);
+        if kind == Kind::Write && is_hit(writes) { fault } else { Fate::Forward }
+    })
+}
+
+/// Returns a proxy that passes one write a second, whatever it writes.
+fn limited(store: &Store) -> Proxy {
+    let mut last: Option<Instant> = None;
+    Proxy::before(store, move |kind| match kind {
+        Kind::Read | Kind::Watch => Fate::Forward,
+        _ if last.is_some_and(|last| last.elapsed() < Duration::from_secs(1)) => Fate::Refuse(429),
+        _ => {
+            last = Some(Instant::now());
+            Fate::Forward
+        }
+    })
+}
+
+fn a_failed_write_neither_loses_nor_doubles_a_lease(store: &Store) {
+    let journal = Journal::new(store);
+    // The first write of a run acquires the key, and the second one releases it.
+    for (before, (fault, failing)) in FAULTS.into_iter().flat_map(|fault| [(fault, 1), (fault, 2)]).enumerate() {
+        let proxy = faulty(store, fault, move |write| write == failing);
+        let done = start_runs(store, &proxy.url, &journal, 1, &[], ":").remove(0).finish();
+        assert!(done.status.success() && done.stderr.is_empty(), "{fault:?} at write {failing}: {done:#?}");
+        assert_turns(store, &journal, before + 1);
+    }
+}
+
+fn runs_take_turns_while_every_third_write_fails(store: &Store) {
+    let journal = Journal::new(store);
+    for (before, fault) in FAULTS.into_iter().enumerate() {
+        let proxy = faulty(store, fault, |write| write % 3 == 0);
+        for run in start_runs(store, &proxy.url, &journal, 4, &[], ":") {
+            let done = run.finish();
+            assert!(done.status.success() && done.stderr.is_empty(), "{fault:?}: {done:#?}");
+        }
+        assert_turns(store, &journal, (before + 1) * 4);
+    }
+}
+
+fn runs_take_turns_with_a_delay_of_100_ms(store: &Store) {
+    let proxy = Proxy::before(store, |_| Fate::Delay(Duration::from_millis(100)));
+    take_turns(store, &proxy.url, 6, &["--ttl", "5"], "sleep 1.2");
+}
+
+fn a_server_that_takes_no_write_ends_a_run_in_time(store: &Store) {
+    let proxy = faulty(store, Fate::Refuse(429), |_| true);
+    store.run(&["run", "-S", &proxy.url, "--store-timeout", "2s", "k", "--", "true"]).says(69, &[]);
+}
+
+fn a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease(store: &Store) {
+    // Its record is never quiet for long.
+    let holder = store.holding("k", &["--ttl", "5"], "echo ready; cat");
+    let proxy = faulty(store, Fate::Refuse(429), |write| write == 1);
+    let waiter = Running::start(&mut store.dlock(&["run", "-S", &proxy.url, "k", "--", "echo", "in"]));
+    crate::support::wait_for("the waiter to join", || store.queue("k").len() == 1);
+    holder.finish().is(0, "", "");
+    waiter.finish().is(0, "in\n", "");
+}
+
+/// Starts a run through a proxy that holds `k` until its stdin is closed.
+fn hold_through(store: &Store, proxy: &Proxy, journal: &Journal, ttl: &str) -> Running {
+    let args = ["run", "-S", &proxy.url, "--ttl", ttl, "k", "--", "sh", "-c", &journal.stay("holder")];
+    let holder = Running::start(&mut store.dlock(&args));
+    journal.await_entry("holder");
+    holder
+}
+
+fn waiters_leave_one_write_a_second_to_the_holder_and_time_out(store: &Store) {
+    let (proxy, journal) = (limited(store), Journal::new(store));
+    let holder = hold_through(store, &proxy, &journal, "8");
+    for waiter in start_runs(store, &proxy.url, &journal, 20, &["-w", "12"], ":") {
+        waiter.finish().says(75, &["'k'"]);
+    }
+    holder.finish().is(0, "", "");
+    assert_turns(store, &journal, 1);
+}
+
+fn twenty_waiters_all_run_at_one_write_a_second(store: &Store) {
+    let (proxy, journal) = (limited(store), Journal::new(store));
+    for (before, ttl) in ["30", "5"].into_iter().enumerate() {
+        let (begun, holder) = (Instant::now(), hold_through(store, &proxy, &journal, ttl));
+        crate::support::wait_for("the holder", || journal.entered().len() > before * 21);
+        let waiters = start_runs(store, &proxy.url, &journal, 20, &["--ttl", ttl], ":");
+        // The holder has to renew its lease many times.
+        std::thread::sleep(Duration::from_secs(50));
+        let queued = store.queue("k").len();
+        holder.finish().is(0, "", "");
+        for waiter in waiters {
+            waiter.finish().is(0, "", "");
+        }
+        assert_turns(store, &journal, (before + 1) * 21);
+        note(store, &format!("with a ttl of {ttl} s, {queued} had joined the queue; all ran in {:?}", begun.elapsed()));
+    }
+}
