@@ -206,7 +206,9 @@ fn doctor_finds_replicas_that_are_unfit_to_replace_the_master() {
 fn doctor_finds_problems_of_single_cluster_nodes() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA, &PARTIAL_COVERAGE].concat();
-        let mut cluster = Cluster::start(program, &Setup { server: &server, ..Setup::default() });
+        // A failover during a slow start would change the roles of the nodes.
+        let setup = Setup { server: &server, down_after: Duration::from_secs(10), ..Setup::default() };
+        let mut cluster = Cluster::start(program, &setup);
         ask_all(&cluster.nodes, &["CONFIG", "SET", "cluster-node-timeout", SHORT_TIMEOUT]);
         let url = cluster.url();
         let facts = &is_sound(&url)["facts"];
