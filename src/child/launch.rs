@@ -1,10 +1,12 @@
 //! Prepares the command while dlock waits for the key, so that it starts sooner.
 
-use std::ffi::{CStr, CString, NulError};
+use std::env;
+use std::ffi::{CStr, CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::unistd::Pid;
+use nix::unistd::{AccessFlags, Pid, access};
 
 use super::{Environment, Program};
 use crate::sys::{self, SignalState};
@@ -40,6 +42,24 @@ impl Launch {
         }
         env.extend(added.iter().map(CString::as_c_str));
         let words: Vec<&CStr> = self.words.iter().map(CString::as_c_str).collect();
-        inherited.spawn(&words, &env)
+        match inherited.spawn(&words, &env) {
+            // A script without an interpreter line runs in the shell, as POSIX demands. The execvpe(3) of musl does not do that.
+            Err(Errno::ENOEXEC) => {
+                let script = find_program(OsStr::from_bytes(words[0].to_bytes())).ok_or(Errno::ENOEXEC)?;
+                let script = CString::new(script.as_os_str().as_bytes()).map_err(|_| Errno::EINVAL)?;
+                inherited.spawn(&[&[c"/bin/sh", &script], &words[1..]].concat(), &env)
+            }
+            started => started,
+        }
     }
+}
+
+/// Returns the file that execvp(3) takes for a name, or `None` if there is none that this user may execute.
+pub(crate) fn find_program(name: &OsStr) -> Option<PathBuf> {
+    let is_executable = |file: &PathBuf| file.is_file() && access(file, AccessFlags::X_OK).is_ok();
+    if name.as_bytes().contains(&b'/') {
+        return Some(name.into()).filter(is_executable);
+    }
+    let folders = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
+    env::split_paths(&folders).map(|folder| folder.join(name)).find(is_executable)
 }

@@ -118,7 +118,8 @@ impl Guardian {
         on_dlock_killed: &dyn Fn(bool),
     ) -> io::Result<Option<Self>> {
         let previous_children = process_tree::children().map_err(|error| {
-            io::Error::other(format!("/proc does not list the children of a process: {}", sys::words(&error)))
+            let unlisted = || format!("/proc does not list the children of a process: {}", sys::words(&error));
+            io::Error::other(crate::process::missing_proc().map_or_else(unlisted, String::from))
         })?;
         prctl::set_child_subreaper(true)?;
         let flags = SockFlag::SOCK_CLOEXEC;

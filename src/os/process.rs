@@ -38,6 +38,11 @@ pub(crate) fn read_proc(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Returns the message for a system without `/proc`, or `None` if it has one.
+pub(crate) fn missing_proc() -> Option<&'static str> {
+    fs::read_link("/proc/self").is_err().then_some("dlock needs /proc; mount it with 'mount -t proc proc /proc'")
+}
+
 /// Returns the id that the kernel has chosen for this boot.
 ///
 /// Returns `None` if `/proc` hides it, as in a unit of systemd with `ProcSubset=pid`.

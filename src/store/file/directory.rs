@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, Flock, FlockArg, OFlag, open, openat};
 use nix::sys::stat::{Mode, fchmod, fstat, fstatat, futimens};
-use nix::sys::statfs::fstatfs;
+use nix::sys::statfs::{FsType, fstatfs};
 use nix::sys::statvfs::fstatvfs;
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Uid, UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
@@ -20,6 +20,7 @@ use sha2::{Digest, Sha256};
 
 use super::format::{self, Content};
 use crate::model::Key;
+use crate::process::missing_proc;
 use crate::store::{ErrorKind, StoreError};
 use crate::sys;
 
@@ -66,7 +67,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'
 
 /// File systems whose byte locks depend on a server or a daemon, by their numbers in statfs(2). The numbers are from
 /// linux/magic.h, or from the file systems themselves if they are not part of the kernel.
-const REMOTE_FILE_SYSTEMS: [(i64, &str); 13] = [
+const REMOTE_FILE_SYSTEMS: [(i128, &str); 13] = [
     (0x6969, "NFS"),
     (0x517b, "SMB"),
     (0xff53_4d42, "CIFS"),
@@ -141,7 +142,7 @@ impl Directory {
             return Err(untrusted(&path, &reason));
         }
         let system = fstatfs(&fd).map_err(|error| io_error("access", &path, &error.into()))?.filesystem_type();
-        if let Some(name) = remote_name(system.0) {
+        if let Some(name) = remote_name(magic_number(system)) {
             let reason = format!("{name} does not keep locks when a machine or a daemon fails; use a local directory");
             return Err(untrusted(&path, &reason));
         }
@@ -343,9 +344,13 @@ fn create_directory(path: &Path) -> io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-fn remote_name(kind: i64) -> Option<&'static str> {
-    // The number is signed on some architectures.
-    REMOTE_FILE_SYSTEMS.iter().find(|(number, _)| *number == kind & 0xffff_ffff).map(|(_, name)| *name)
+/// Returns the number of a file system as in linux/magic.h. Its type and its sign differ between C libraries and architectures.
+pub(super) fn magic_number(system: FsType) -> i128 {
+    i128::from(system.0) & 0xffff_ffff
+}
+
+fn remote_name(kind: i128) -> Option<&'static str> {
+    REMOTE_FILE_SYSTEMS.iter().find(|(number, _)| *number == kind).map(|(_, name)| *name)
 }
 
 fn untrusted(path: &Path, reason: &str) -> StoreError {
@@ -357,6 +362,9 @@ pub(super) fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreErr
     let machine_errors =
         [Errno::ENOSPC, Errno::EDQUOT, Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::EIO, Errno::EFBIG];
     let code = error.raw_os_error();
+    if let Some(missing) = missing_proc().filter(|_| error.kind() == io::ErrorKind::NotFound) {
+        return StoreError::new(ErrorKind::Os, missing);
+    }
     let kind = if machine_errors.iter().any(|known| Some(*known as i32) == code) {
         ErrorKind::Os
     } else {
@@ -367,7 +375,7 @@ pub(super) fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreErr
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, file_name, remote_name};
+    use super::{FsType, Kind, file_name, magic_number, remote_name};
     use crate::model::Key;
 
     fn name(key: &str) -> String {
@@ -391,9 +399,11 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(target_env = "gnu", expect(clippy::cast_lossless, reason = "the type is unsigned with musl"))]
     fn network_file_systems_are_known_by_their_number() {
         assert_eq!(remote_name(0x6969), Some("NFS"));
-        assert_eq!(remote_name(i64::from(0xff53_4d42_u32.cast_signed())), Some("CIFS"));
+        let signed = FsType(0xff53_4d42_u32.cast_signed() as _);
+        assert_eq!(remote_name(magic_number(signed)), Some("CIFS"));
         assert_eq!(remote_name(0xef53), None, "ext4");
     }
 }

@@ -16,7 +16,7 @@ use crate::store::{Diagnosis, Finding, FindingId, StoreError};
 use crate::sys;
 
 /// Local file systems, by their numbers in statfs(2) (linux/magic.h).
-const LOCAL_FILE_SYSTEMS: [(i64, &str); 11] = [
+const LOCAL_FILE_SYSTEMS: [(i128, &str); 11] = [
     (0xef53, "ext4"),
     (0x5846_5342, "xfs"),
     (0x9123_683e, "btrfs"),
@@ -94,8 +94,7 @@ fn check_missing(path: &Path, diagnosis: &mut Diagnosis) -> Result<(), StoreErro
 }
 
 fn check_file_system(file_system: FsType, diagnosis: &mut Diagnosis) {
-    // The number is signed on some architectures.
-    let number = file_system.0 & 0xffff_ffff;
+    let number = super::directory::magic_number(file_system);
     let name = LOCAL_FILE_SYSTEMS.iter().find(|(known, _)| *known == number).map(|(_, name)| *name);
     diagnosis.know("file_system", name.map_or_else(|| format!("0x{number:x}"), String::from));
     if let Some(name @ (TMPFS | RAMFS)) = name {

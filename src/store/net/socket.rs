@@ -3,8 +3,9 @@
 //! Every step has a timeout, including the lookup of host names.
 
 use std::fmt;
+use std::fs;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
@@ -124,6 +125,11 @@ fn begin(address: SocketAddr) -> io::Result<Socket> {
 fn resolve(host: &str, port: u16, until: BootInstant) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    // An empty container has no such file. The C library would then ask a name server, against RFC 6761.
+    let is_listed = |hosts: Vec<u8>| hosts.split(u8::is_ascii_whitespace).any(|word| word == b"localhost");
+    if host.eq_ignore_ascii_case("localhost") && !fs::read("/etc/hosts").is_ok_and(is_listed) {
+        return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
     }
     let (sender, found) = mpsc::channel();
     let host = host.to_owned();

@@ -61,7 +61,7 @@ impl Trusted {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
         if roots.is_empty() {
-            let remedy = "name a file with '?ca=' or '?sslrootcert='";
+            let remedy = "install the package ca-certificates, or name a file with '?ca=' or '?sslrootcert='";
             return Err(format!("this system has no trusted certificate authorities; {remedy}"));
         }
         let accepts_common_name = !files.is_empty() && !certificates.iter().any(limits_names);
