@@ -29,7 +29,7 @@ fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
     // A holder looks for an unlock after half a second, which a busy machine may reach.
     let of_known_key = ["k"; 5].map(count).into_iter().min();
     let of_new_key = ["a", "b", "c", "d", "e"].map(count).into_iter().min();
-    let expected = if store.url().starts_with("s3") { (4, 5) } else { (3, 4) };
+    let expected = if store.url().starts_with("s3") { (3, 5) } else { (3, 4) };
     assert_eq!(of_known_key.zip(of_new_key), Some(expected));
 }
 

@@ -20,6 +20,7 @@ pub(super) mod overflow;
 mod plan;
 pub(super) mod precedence;
 mod rationing;
+mod recent_writes;
 mod remote;
 mod server;
 #[cfg(test)]
@@ -34,6 +35,7 @@ pub(super) use self::client::Client;
 pub(super) use self::coarse_clock::CoarseTime;
 pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};
 pub(super) use self::plan::Write;
+pub(super) use self::recent_writes::RecentWrites;
 pub(super) use self::remote::{Operations, Remote};
 pub(super) use self::server::{Read, Server, Swapped};
 pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};

@@ -1,17 +1,21 @@
 //! The Lease of a key. An annotation has the record, and the `spec` shows the holders to `kubectl`.
 
+use std::io;
+
 use serde_json::{Value, json};
 
 use super::error::RequestError;
 use super::url::Address;
 use crate::model::{Holder, Key, LevelId, Record, Timestamp};
 use crate::store::api::error::no_record;
+use crate::store::engine::RecentWrites;
 use crate::store::net::into_text;
 
 /// The label whose value is the prefix of the store.
 pub(super) const PREFIX_LABEL: &str = "dlock/prefix";
 const KEY_ANNOTATION: &str = "dlock/key";
 const RECORD_ANNOTATION: &str = "dlock/record";
+const WRITES_ANNOTATION: &str = "dlock/writes";
 
 /// The start of the labels of the waiters that a change may concern. Each waiter watches only Leases with its own label.
 ///
@@ -46,6 +50,19 @@ impl Lease {
         let text = self.0["metadata"]["annotations"][RECORD_ANNOTATION].as_str().unwrap_or_default();
         let invalid = |why| RequestError::Invalid(no_record(key, &format!(" in the Lease '{name}'"), &why));
         Record::decode(key, text.as_bytes()).map(Some).map_err(invalid)
+    }
+
+    pub(super) fn writes(&self) -> RecentWrites {
+        let text = self.0["metadata"]["annotations"][WRITES_ANNOTATION].as_str().unwrap_or_default();
+        serde_json::from_str(text).unwrap_or_default()
+    }
+
+    /// Adds the id of another write, and returns it.
+    pub(super) fn add_write(&mut self) -> io::Result<String> {
+        let mut writes = self.writes();
+        let id = writes.add()?;
+        self.0["metadata"]["annotations"][WRITES_ANNOTATION] = serde_json::to_string(&writes)?.into();
+        Ok(id)
     }
 
     /// Returns the Lease with the record `after` in place of `before`.

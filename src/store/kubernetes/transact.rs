@@ -7,6 +7,7 @@ use super::api::Connection;
 use super::error::{RequestError, ServerError};
 use super::lease::Lease;
 use crate::clock::BootInstant;
+use crate::model::LevelState;
 use crate::store::engine::{Backoff, Swapped, Transactions, Write};
 use crate::store::lock;
 
@@ -23,7 +24,8 @@ impl KubernetesBackend {
         if after.queue.len() > before.current.queue.len() && after.encode().len() > MAX_RECORD {
             return Err(RequestError::Server(ServerError::Full));
         }
-        let body = before.version.with_record(&self.api.address, &before.current, after, before.now).to_string();
+        let mut next = Lease(before.version.with_record(&self.api.address, &before.current, after, before.now));
+        let (id, body) = (next.add_write()?, next.0.to_string());
         let (verb, rest) =
             before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
         let sent = BootInstant::now();
@@ -31,7 +33,11 @@ impl KubernetesBackend {
         *lock(&self.latency) = BootInstant::now().since(sent);
         // The server takes the update of a deleted Lease for a creation, and may refuse that for a missing namespace.
         if answer.code == 409 || answer.code == 404 && verb == "update" {
-            return Ok(Swapped::Lost);
+            // To acquire or to renew twice does no harm, but a second release would not find its lease.
+            let is_repeatable = call.me.is_some_and(|me| after.standing(me) != LevelState::Gone);
+            let name = self.api.address.lease_name(call.key);
+            let is_done = !is_repeatable && self.get(connection, &name, call.until)?.0.writes().contains(&id);
+            return Ok(if is_done { Swapped::Written(None) } else { Swapped::Lost });
         }
         let lease = Lease(answer.of_kind("Lease")?.body);
         Ok(Swapped::Written(lease.version().is_some().then_some(lease)))

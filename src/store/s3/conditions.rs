@@ -86,11 +86,11 @@ impl S3Backend {
         let random = || format!("checks/probe-{}.json", getrandom::u32().unwrap_or_default() % PROBES);
         let name = probe.object.get_or_insert_with(random);
         if probe.steps == 0 {
-            probe.steps = if self.put(connection, name, b"{}", Condition::Missing, until)? { 1 } else { 2 };
+            probe.steps = if self.put(connection, name, b"{}", Condition::Missing, until)?.is_some() { 1 } else { 2 };
         }
         let conditions = [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))];
         for (header, condition) in conditions.into_iter().skip(probe.steps - 1) {
-            if self.put(connection, name, b"{}", condition, until)? {
+            if self.put(connection, name, b"{}", condition, until)?.is_some() {
                 return Err(RequestError::Config(format!(
                     "the server ignores conditional writes ({header}), so two clients could hold the same key; use \
                      another server or store"

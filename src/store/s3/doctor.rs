@@ -96,7 +96,7 @@ impl S3Backend {
         in_parallel(connections, |connection| {
             let body = format!("{:BODY$}", getrandom::u64().unwrap_or_default());
             clock::sleep(start.left());
-            self.put(connection, RACE, body.as_bytes(), condition, self.until())
+            self.put(connection, RACE, body.as_bytes(), condition, self.until()).map(|written| written.is_some())
         })
     }
 }

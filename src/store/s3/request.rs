@@ -24,6 +24,9 @@ pub(super) struct Object {
     pub(super) etag: String,
 }
 
+/// The `ETag` of an object after a write, if the server has named it.
+pub(super) struct Stamp(pub(super) Option<String>);
+
 /// What a write demands of the object.
 #[derive(Clone, Copy)]
 pub(super) enum Condition<'a> {
@@ -74,7 +77,7 @@ impl S3Backend {
         Ok((etag.map(|etag| Object { body: response.body, etag }), time))
     }
 
-    /// Writes an object of the store. Returns `false` if the condition does not hold.
+    /// Writes an object of the store. Returns `None` if the condition does not hold.
     pub(super) fn put(
         &self,
         connection: &mut Connection,
@@ -82,7 +85,7 @@ impl S3Backend {
         body: &[u8],
         condition: Condition<'_>,
         until: BootInstant,
-    ) -> Result<bool, RequestError> {
+    ) -> Result<Option<Stamp>, RequestError> {
         let header = match condition {
             Condition::None => None,
             Condition::Missing => Some(("if-none-match", "*")),
@@ -94,11 +97,11 @@ impl S3Backend {
         let response =
             self.send(connection, &Method::PUT, &format!("{}/{name}", self.address.path), header, body, until)?;
         if response.status == 200 {
-            return Ok(true);
+            return Ok(Some(Stamp(response.header("etag").map(String::from))));
         }
         let reported = Reported::of(&response, "s3:PutObject");
         if response.status == 412 || reported.has_code("NoSuchKey") {
-            Ok(false)
+            Ok(None)
         } else {
             Err(RequestError::Server(reported))
         }

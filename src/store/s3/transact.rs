@@ -1,6 +1,5 @@
 //! Reads the object of a key, and replaces it on the condition that its `ETag` is unchanged.
 
-use std::io;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,20 +8,19 @@ use serde_json::value::RawValue;
 use super::S3Backend;
 use super::conditions::Checked;
 use super::error::{Reported, RequestError};
-use super::request::Condition;
+use super::request::{Condition, Stamp};
 use super::url::object_of;
 use crate::clock::BootInstant;
 use crate::model::{Key, Record, RecordError, Timestamp};
 use crate::store::api::error::no_record;
-use crate::store::engine::{Backoff, Call, Overflow, Read, Server, Snapshot, Swapped, Transactions, Write};
+use crate::store::engine::{
+    Backoff, Call, Overflow, Read, RecentWrites, Server, Snapshot, Swapped, Transactions, Write,
+};
 use crate::store::net::http::Connection;
 use crate::store::net::socket::Endpoint;
 
 /// The folder of the records.
 pub(super) const KEYS: &str = "keys";
-
-/// How many writes an object names. A client finds its own among them, even if others have written since.
-const RECENT_WRITES: usize = 16;
 
 /// What an object has besides the record.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -30,24 +28,14 @@ pub(in crate::store) struct Version {
     /// `None` if there is no object.
     #[serde(skip)]
     pub(super) etag: Option<String>,
-    /// A random id for each of the last writes, the newest first. So no two versions have the same `ETag`.
-    writes: Vec<String>,
+    /// With these, no two versions have the same `ETag`.
+    pub(super) writes: RecentWrites,
     /// The time by which the last write was made. No later reader uses an earlier one.
     #[serde(default)]
     written_at: Timestamp,
     /// The last check of the server's conditions. This copy saves a request.
     #[serde(default)]
     checked: Option<Checked>,
-}
-
-impl Version {
-    /// Adds the id of another write, and returns it.
-    pub(super) fn add_write(&mut self) -> Result<String, RequestError> {
-        let id = getrandom::u64().map_err(|error| RequestError::Io(io::Error::other(error)).unchanged())?;
-        self.writes.insert(0, format!("{id:016x}"));
-        self.writes.truncate(RECENT_WRITES);
-        Ok(self.writes[0].clone())
-    }
 }
 
 /// The contents of an object.
@@ -84,20 +72,21 @@ impl Server for S3Backend {
             let checked = self.check_conditions(connection, next.checked, until);
             next.checked = Some(checked.map_err(RequestError::unchanged)?);
         }
-        let (id, etag) = (next.add_write()?, next.etag.clone());
-        let written = self.put_record(connection, &write.after, next, until);
-        // Without the version, a release reads first. MinIO would accept it for an object that was deleted.
-        let done = Ok(Swapped::Written(None));
+        let (id, etag) = (next.writes.add()?, next.etag.clone());
+        let written = self.put_record(connection, &write.after, &next, until);
         // The reply may be lost, or a proxy may have sent the write twice. Only the object tells.
         let found = match &written {
-            Ok(true) => return done,
-            Ok(false) => self.read(connection, key, until)?,
+            // MinIO accepts `If-Match` for a deleted object. A release may then bring back a free key, which does no harm.
+            Ok(Some(Stamp(etag))) => {
+                return Ok(Swapped::Written(etag.is_some().then(|| Version { etag: etag.clone(), ..next })));
+            }
+            Ok(None) => self.read(connection, key, until)?,
             Err(RequestError::Unchanged(_)) => None,
             Err(_) => self.read(connection, key, until).ok().flatten(),
         };
         let found = found.map(|snapshot| snapshot.version).unwrap_or_default();
         match written {
-            _ if found.writes.contains(&id) => done,
+            _ if found.writes.contains(&id) => Ok(Swapped::Written(None)),
             Ok(_) => {
                 self.note_refused_etag(etag.as_deref(), found.etag.as_deref());
                 Ok(Swapped::Lost)
@@ -132,17 +121,18 @@ impl S3Backend {
         Ok(Some(clock.snapshot(key, Some(record), time, Version { etag: Some(object.etag), ..stored.object })))
     }
 
-    /// Writes a record on the condition that its object has the `ETag` in `version`. Returns whether it had.
+    /// Writes a record on the condition that its object has the `ETag` in `version`. Returns `None` if it has not.
     pub(super) fn put_record(
         &self,
         connection: &mut Connection,
         record: &Record,
-        version: Version,
+        version: &Version,
         until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let (name, stored) = (format!("{KEYS}/{}", object_of(&record.key)), Stored { record, object: version });
-        let body = serde_json::to_vec(&stored).map_err(|_| RequestError::Protocol.unchanged())?;
-        self.put(connection, &name, &body, Condition::of(stored.object.etag.as_deref()), until)
+    ) -> Result<Option<Stamp>, RequestError> {
+        let body = serde_json::to_vec(&Stored { record, object: version.clone() });
+        let body = body.map_err(|_| RequestError::Protocol.unchanged())?;
+        let name = format!("{KEYS}/{}", object_of(&record.key));
+        self.put(connection, &name, &body, Condition::of(version.etag.as_deref()), until)
     }
 }
 

@@ -41,9 +41,9 @@ impl Waits for S3Backend {
         {
             let mut version = deleted.version.clone();
             version.etag = None;
-            version.add_write()?;
+            version.writes.add()?;
             // Another client may have been faster. The caller's next request shows what happened.
-            self.put_record(connection, &record, version, wait.deadline())?;
+            self.put_record(connection, &record, &version, wait.deadline())?;
         }
         state.last = read;
         Ok(state.last.clone())

@@ -40,10 +40,12 @@ impl Place {
         body
     }
 
-    /// Returns a shell command that deletes the record of a key.
+    /// Returns a shell command that empties the record of a key.
     pub(crate) fn loss(&self, key: &str) -> String {
         let (options, url) = (signed("s3").replace('*', "'*'"), format!("{}/locks/{}", self.endpoint, self.path));
-        format!("curl {options} -H x-amz-content-sha256:UNSIGNED-PAYLOAD -X DELETE {url}/keys/{key}.json")
+        let record = dlock::model::Record::new(dlock::model::Key::parse(key).expect("a key"));
+        let body = serde_json::json!({ "record": record, "object": { "writes": [] } });
+        format!("curl {options} -H x-amz-content-sha256:UNSIGNED-PAYLOAD -X PUT -d '{body}' {url}/keys/{key}.json")
     }
 }
 
