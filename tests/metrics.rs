@@ -90,14 +90,17 @@ fn both_prometheus_parsers_read_the_metrics(store: &Store) {
 fn metrics_agree_with_status(store: &Store) {
     let _holders = [(); 2].map(|()| store.holding("k", &["--slots", "2"], "echo ready; cat >/dev/null"));
     let _waiter = store.waiting("k", &[], "true");
-    wait_for("a hold that has lasted for a while", || store.status("k")["holders"][0]["held_ms"].as_u64() > Some(50));
+    let a_while = 50.0 + store.grain().as_secs_f64() * 1000.0;
+    wait_for("a wait that has lasted for a while", || {
+        store.status("k")["queue"][0]["waiting_ms"].as_f64() > Some(a_while)
+    });
     let now = values(&text(store, &[]), "k");
     let counts = ["dlock_held", "dlock_holders", "dlock_waiting", "dlock_grants_total", "dlock_expiries_total"];
     assert_eq!(counts.map(|name| &*now[name]), ["1", "2", "1", "2", "0"]);
     let status = store.status("k");
     let at_most = |name: &str, ms: &Value| {
         let (seconds, most) = (seconds(&now, name), ms.as_f64().expect("milliseconds") / 1000.0);
-        assert!(seconds > 0.0 && seconds <= most + 0.001, "{name} {seconds} {most}");
+        assert!(seconds > 0.0 && seconds <= most + 0.001 + store.grain().as_secs_f64(), "{name} {seconds} {most}");
     };
     at_most("dlock_held_seconds", &status["holders"][0]["held_ms"]);
     at_most("dlock_oldest_wait_seconds", &status["queue"][0]["waiting_ms"]);

@@ -49,7 +49,9 @@ fn any_sequence_with_options_for_pipelines_follows_the_rules(store: &Store) {
 
 fn try_sequences(store: &Store, abilities: Abilities) {
     let max_shrink_time = SHRINK_TIME.as_millis().try_into().expect("it is short");
-    let mut config = Config { max_shrink_time, max_shrink_iters: 1_000, ..property::config(20) };
+    // Each end of a lease or of an offer is late on a store with a clock of whole seconds.
+    let cases = if store.grain() > Duration::from_secs(1) { 8 } else { 20 };
+    let mut config = Config { max_shrink_time, max_shrink_iters: 1_000, ..property::config(cases) };
     // Most rules are the same code for all stores, so each kind of store tries other sequences.
     if let (RngSeed::Fixed(seed), Some((scheme, _))) = (&mut config.rng_seed, store.url().split_once(':')) {
         *seed += u64::from(crc32fast::hash(scheme.as_bytes()));

@@ -30,9 +30,25 @@ pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// How long a waiter counts as alive, for each waiter of the queue. So the rate of their writes does not rise with their number.
 const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
 
-/// The records that the waiters of a process have read last; `None` if the server has never throttled it.
+/// How long a process that has written before takes refusals for the turns of other clients, and not for an outage.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// What a process knows of the limits of a server.
 #[derive(Default)]
-pub(super) struct Rationing(Mutex<Option<HashMap<Key, Sighting>>>);
+pub(super) struct Rationing {
+    /// The records that its waiters have read last; `None` if the server has never throttled it.
+    sightings: Mutex<Option<HashMap<Key, Sighting>>>,
+    last_write: Mutex<LastWrite>,
+}
+
+#[derive(Default)]
+enum LastWrite {
+    #[default]
+    None,
+    Taken,
+    /// All writes since this time were throttled, after one that was taken.
+    Throttled(BootInstant),
+}
 
 struct Sighting {
     record: Record,
@@ -43,13 +59,23 @@ struct Sighting {
 }
 
 impl Rationing {
-    pub(super) fn note_throttling(&self) {
-        lock(&self.0).get_or_insert_default();
+    pub(super) fn note_write(&self) {
+        *lock(&self.last_write) = LastWrite::Taken;
+    }
+
+    /// Notes that the server has throttled a request. Returns whether that is likely to pass.
+    pub(super) fn note_throttling(&self) -> bool {
+        lock(&self.sightings).get_or_insert_default();
+        let mut last = lock(&self.last_write);
+        if matches!(*last, LastWrite::Taken) {
+            *last = LastWrite::Throttled(BootInstant::now());
+        }
+        matches!(*last, LastWrite::Throttled(since) if BootInstant::now().since(since) < PATIENCE)
     }
 
     /// Returns the pause that takes the place of a write, or `None` if it may be sent. Its record was read at `read_at`.
     pub(super) fn pause_in_place_of<V>(&self, write: &Write<'_, V>, read_at: BootInstant) -> Option<Duration> {
-        let mut sightings = lock(&self.0);
+        let mut sightings = lock(&self.sightings);
         let sightings = sightings.as_mut().filter(|_| is_of_waiter(write))?;
         let (record, now) = (&write.before.current, BootInstant::now());
         let earlier = sightings.remove(&record.key);

@@ -172,10 +172,12 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             attempted => return attempted,
         };
         if failure.is_throttling() {
-            server.client().rationing.note_throttling();
+            let is_passing = server.client().rationing.note_throttling();
             // An attempt that is cut short would hide the cause.
-            let has_time = call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2;
-            return if has_time { Ok(Attempt::Failed(Pause::Exactly(rationing::RETRY))) } else { Err(failure) };
+            if call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2 {
+                return Ok(Attempt::Failed(Pause::Exactly(rationing::RETRY)));
+            }
+            return Err(if is_passing { RequestError::Rationed(failure.into()) } else { failure });
         }
         if !failure.is_missing_store() || has_created {
             let recovery = server.recover(call, failure, &mut |record, clock| drop(change(record, clock)))?;
@@ -308,6 +310,7 @@ fn store<S: Transactions, T>(
         Swapped::Again => return Ok(Attempt::Failed(Pause::NONE)),
     };
     client.note_served();
+    client.rationing.note_write();
     client.entries.note(call, &write.overflow);
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {
         lock(&client.written).insert((call.key.clone(), me), Written { snapshot, at: BootInstant::now() });

@@ -35,6 +35,8 @@ pub(in crate::store) enum RequestError<S> {
     Invalid(String),
     /// Other clients changed the data first, again and again.
     Contended,
+    /// The server has refused a write for now, because it has taken others.
+    Rationed(Box<Self>),
     /// The server reported this error.
     Server(S),
 }
@@ -211,6 +213,9 @@ impl<S: ClassifyError> RequestError<S> {
         let definite = matches!(&self, Self::Server(reported) if reported.is_definite());
         let (trouble, message) = match self {
             Self::Unchanged(failure) => return failure.describe(name, address).before_anything(),
+            Self::Rationed(failure) => {
+                return StoreError { trouble: ErrorKind::Contended, ..failure.describe(name, address) };
+            }
             Self::AtServer(server, failure) => return failure.describe(&S::server_name(address, &server), address),
             // Only the server's own texts can repeat a password. In dlock's texts, a short password could match
             // ordinary words.
