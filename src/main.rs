@@ -8,6 +8,11 @@ use std::ffi::{c_char, c_int};
 
 use dlock::exit::ExitStatus;
 
+/// The allocator of musl maps and unmaps memory a hundred times in a short run.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
+
 /// Runs dlock with `count` arguments.
 ///
 /// The C library calls this function in place of the runtime of the standard library. That would first read

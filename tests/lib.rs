@@ -29,6 +29,8 @@ mod generated;
 mod guard;
 mod history;
 mod holder;
+#[cfg(feature = "remote")]
+mod host_names;
 #[cfg(any(feature = "kubernetes", feature = "s3"))]
 mod http_stores;
 mod input;

@@ -307,7 +307,7 @@ fn a_build_needs_the_glibc_that_the_manual_names() {
     if !is_named || !has("objdump") {
         return;
     }
-    let symbols = finish(command("objdump").args(["-T", DLOCK])).stdout;
+    let symbols = finish(command("objdump").args(["-T", crate::support::DYNAMIC_DLOCK])).stdout;
     let versions = symbols.split("GLIBC_2.").skip(1).filter_map(|rest| rest.split(')').next()?.parse::<u32>().ok());
     let newest = versions.max().expect("it is linked with glibc");
     let named = format!("A build on Debian 12 (x86-64) needs glibc 2.{newest}.");

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{DLOCK, Done, Store, command, finish, has, skipped};
+use crate::support::{DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped};
 
 /// A cost, how it is measured, and its present values.
 struct Cost {
@@ -56,7 +56,7 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
         return;
     }
     let empty = &copy(&empty_program(&store.path("linked")), &store.path("empty"));
-    let dlock = &copy(Path::new(DLOCK), &store.path("dlock"));
+    let dlock = &copy(Path::new(DYNAMIC_DLOCK), &store.path("dlock"));
     for _ in 0..HISTORY {
         store.run(&["run", "k", "--", empty]).is(0, "", "");
     }

@@ -152,12 +152,13 @@ impl Tool {
     }
 }
 
-/// The program, copied as `cargo install` does.
+/// The program in `DLOCK_UNDER_TEST`, or else the one that Cargo has built, copied as `cargo install` does.
 ///
 /// The linker leaves a file whose pages lie apart in memory. A program starts a tenth slower from it until the next reboot.
 static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("dlock");
-    fs::copy(env!("CARGO_BIN_EXE_dlock"), &copy).expect("there is room for a copy");
+    let program = std::env::var_os("DLOCK_UNDER_TEST").unwrap_or_else(|| env!("CARGO_BIN_EXE_dlock").into());
+    fs::copy(program, &copy).expect("there is room for a copy");
     copy
 });
 

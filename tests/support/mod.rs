@@ -88,6 +88,12 @@ pub(crate) const DLOCK: &str = match option_env!("DLOCK_UNDER_TEST") {
     None => env!("CARGO_BIN_EXE_dlock"),
 };
 
+/// The same program, linked dynamically: the one in `DLOCK_DYNAMIC` at compile time, if [`DLOCK`] is static.
+pub(crate) const DYNAMIC_DLOCK: &str = match option_env!("DLOCK_DYNAMIC") {
+    Some(path) => path,
+    None => DLOCK,
+};
+
 /// A store that belongs to one test: a lock directory, a server, or a part of a shared server.
 pub(crate) struct Store {
     /// A directory for the test's files. A file store keeps its locks in the subdirectory `locks`.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::SystemTime;
 
-use super::{Store, command, finish};
+use super::{DLOCK, DYNAMIC_DLOCK, Store, command, finish};
 
 /// The compiled `wall_clock.c`.
 pub(crate) struct WallClock(PathBuf);
@@ -25,7 +25,21 @@ impl WallClock {
     }
 
     /// Puts the wall clock of a command and its child processes ahead by this many seconds.
+    ///
+    /// A static binary would ignore the library, so the dynamic one takes its place. Set the standard streams afterwards.
     pub(crate) fn shift<'a>(&self, command: &'a mut Command, seconds: i64) -> &'a mut Command {
+        let mut dynamic = Command::new(command.get_program());
+        dynamic.args(command.get_args().map(|word| word.to_string_lossy().replace(DLOCK, DYNAMIC_DLOCK)));
+        for (name, value) in command.get_envs() {
+            match value {
+                Some(value) => dynamic.env(name, value),
+                None => dynamic.env_remove(name),
+            };
+        }
+        if let Some(folder) = command.get_current_dir() {
+            dynamic.current_dir(folder);
+        }
+        *command = dynamic;
         command.env("LD_PRELOAD", &self.0).env("WALL_CLOCK_SHIFT", seconds.to_string())
     }
 }
