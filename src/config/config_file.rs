@@ -167,8 +167,19 @@ impl File {
     }
 
     /// Returns the folder where relative paths in the file start.
-    pub(super) fn folder(&self) -> &Path {
-        self.path.value.parent().unwrap_or(&self.path.value)
+    pub(super) fn folder(&self) -> PathBuf {
+        pipe::base_folder(&self.path.value)
+    }
+
+    /// Returns whether a store, given by its name or URL, is a directory that the command could not find in its copy of
+    /// this file. The copy does not tell where relative paths start.
+    pub(super) fn is_relative_in_copy(&self, store: &str) -> bool {
+        let url = match self.stores.get(store).map(|line| &line.value) {
+            Some(Address::StoreUrl(url)) => url,
+            _ => store,
+        };
+        pipe::is_own_descriptor(&self.path.value)
+            && url.strip_prefix("file:").is_some_and(|path| !path.starts_with('/'))
     }
 
     /// Returns the path and the line number of a value, for messages.

@@ -3,6 +3,7 @@
 //! The command could not read them again: a pipe is empty after the first reader, and '/dev/stdin' and '/dev/fd/63' are
 //! other files in other processes.
 
+use std::env;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, IntoRawFd};
@@ -28,6 +29,19 @@ pub(super) fn is_null(path: &Path) -> bool {
 /// Returns whether a path means another file in another process.
 pub(super) fn is_process_specific(path: &Path) -> bool {
     PROCESS_SPECIFIC.iter().any(|name| path.starts_with(name))
+}
+
+/// Returns whether a path names a file descriptor of this process.
+pub(super) fn is_own_descriptor(path: &Path) -> bool {
+    ["/dev/stdin", "/dev/fd", "/proc/self/fd"].iter().any(|name| path.starts_with(name))
+}
+
+/// Returns the folder where relative paths in a file start: its own, or the working directory for a file descriptor.
+pub(super) fn base_folder(file: &Path) -> PathBuf {
+    if is_own_descriptor(file) {
+        return env::current_dir().unwrap_or_default();
+    }
+    file.parent().unwrap_or(file).to_owned()
 }
 
 /// Returns a path where the command can read `text`, which was read from `path`.

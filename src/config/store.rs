@@ -64,12 +64,18 @@ pub(super) fn find(
         }
         (Some(Setting { value: StoreName::Text(text), from }), _) => {
             match resolve(&text, &from.to_string(), file, current_dir)? {
-                (url, true) => (url, from, Some(text), None),
-                (url, false) => (url.clone(), from, Some(url.text()), None),
+                (url, true) if !file.is_some_and(|file| file.is_relative_in_copy(&text.to_string_lossy())) => {
+                    (url, from, Some(text), None)
+                }
+                (url, _) => (url.clone(), from, Some(url.text()), None),
             }
         }
         // The command reads the config file itself. The URL may hold a password, so it stays out of the environment.
-        (None, Some(file @ File { store: Some(_), .. })) => (from_config(file)?, file.origin(), None, None),
+        (None, Some(file @ File { store: Some(store), .. })) => {
+            let url = from_config(file)?;
+            let text = file.is_relative_in_copy(&store.value).then(|| url.text());
+            (url, file.origin(), text, None)
+        }
         (None, Some(file)) if file.is_unexpectedly_empty() => {
             let (path, from) = (file.path.value.display(), &file.path.from);
             return Err(config(format!(
@@ -106,7 +112,7 @@ pub(super) fn read_again(for_command: &[Variable]) -> Result<StoreUrl, ExitError
 /// Returns the default store of a config file.
 fn from_config(file: &File) -> Result<StoreUrl, ExitError> {
     let store = file.store.as_ref().ok_or_else(|| config(format!("'{}' names no store", file.path.value.display())))?;
-    Ok(resolve(OsStr::new(&store.value), &file.location(store), Some(file), file.folder())?.0)
+    Ok(resolve(OsStr::new(&store.value), &file.location(store), Some(file), &file.folder())?.0)
 }
 
 /// Checks that `store` is the one that the config file of the machine pins for all users.
@@ -233,14 +239,14 @@ fn by_name(name: &str, source: &str, file: &File) -> Result<StoreUrl, ExitError>
             if !url.contains(':') {
                 return Err(invalid("its 'url' is not a store URL such as 'redis://HOST'".into()));
             }
-            directory::parse(OsStr::new(url), &file.location(line), file.folder()).map_err(invalid)
+            directory::parse(OsStr::new(url), &file.location(line), &file.folder()).map_err(invalid)
         }
     }
 }
 
 /// Reads the URL of a store from a file.
 ///
-/// Relative paths in the URL start at the folder of the file. They mean the same to the command, whatever its working
+/// Relative paths in the URL start at [`pipe::base_folder`]. They mean the same to the command, whatever its working
 /// directory is.
 fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
     let text = secret_file::read(file).map_err(|error| {
@@ -260,7 +266,7 @@ fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
         text.warn_of_readers(file);
     }
     let source = format!("'{}'", file.display());
-    directory::parse(OsStr::new(url), &source, file.parent().unwrap_or(file)).map_err(|why| invalid(&why))
+    directory::parse(OsStr::new(url), &source, &pipe::base_folder(file)).map_err(|why| invalid(&why))
 }
 
 /// The variable that moves the default directory of a user.
