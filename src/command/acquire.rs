@@ -30,6 +30,8 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
+    config::warn_of_lock_file(&acquire.key);
+    config::warn_of_descriptor(&acquire.key);
     let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();
     let mut options = AcquireOptions::read(config::key(&acquire.key)?, acquire.terms, program, settings)?;

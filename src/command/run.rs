@@ -7,7 +7,7 @@ use super::lease::report::{self, RunReport};
 use super::lease::run_command::PreparedRun;
 use crate::child::Environment;
 use crate::cli;
-use crate::config::{EnclosingLeases, RunPlan, Settings};
+use crate::config::{self, EnclosingLeases, RunPlan, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::Lease;
 use crate::model::Mode;
@@ -26,6 +26,7 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
     let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
     let pool = Pool::read(&run)?;
     let has_pool = pool.is_some();
+    [&run.key].into_iter().chain(&run.also).chain(&run.or).for_each(|key| config::warn_of_lock_file(key));
     let mut plan = RunPlan::read(run, &settings)?;
     plan.terms.info.set_scheduled(job.as_ref().is_some_and(Job::is_scheduled));
     report.set_plan(&plan);

@@ -7,6 +7,7 @@ mod config_file;
 mod directory;
 mod duration;
 mod enclosing;
+mod flock_keys;
 mod guard;
 mod once;
 mod origin;
@@ -31,6 +32,7 @@ use std::time::Duration;
 pub(crate) use self::calendar::Calendar;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
+pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file};
 pub use self::guard::GuardPlan;
 pub(crate) use self::once::Once;
 pub use self::origin::{Origin, Setting};
@@ -70,6 +72,8 @@ pub struct Settings {
     pub hidden: Option<PathBuf>,
     /// The ids of findings that the config file accepts, each with its path and line number.
     pub accept: Vec<(String, String)>,
+    /// The names of the stores in the config file, if dlock uses the default directory nevertheless.
+    pub(crate) unused_stores: Vec<String>,
     /// The ttl in the config file.
     ttl: Option<Setting<Duration>>,
     /// The time between SIGTERM and SIGKILL in the config file.
@@ -141,6 +145,8 @@ impl Settings {
         let accept = file.as_ref().map(accept).unwrap_or_default();
         let time_zone =
             file.as_ref().and_then(|file| Some(Setting { value: file.time_zone.clone()?, from: file.origin() }));
+        let unused_stores = file.iter().filter(|_| store.from == Origin::Default);
+        let unused_stores = unused_stores.flat_map(|file| file.stores.keys().cloned()).collect();
         let config = file.map(|file| file.path);
         Ok(Self {
             store,
@@ -150,6 +156,7 @@ impl Settings {
             default_by,
             hidden,
             accept,
+            unused_stores,
             ttl,
             kill_after,
             time_zone,

@@ -20,7 +20,19 @@ pub(in crate::command) fn findings(settings: &Settings) -> Vec<Finding> {
             ),
         )
     });
+    let hidden = hidden.or_else(|| unused_stores(settings));
     hidden.into_iter().chain(overlooked(settings)).chain(custom_state_home(settings)).collect()
+}
+
+/// Returns a finding if the config file defines stores, but chooses none of them.
+fn unused_stores(settings: &Settings) -> Option<Finding> {
+    let (name, path) = (settings.unused_stores.first()?, settings.config.as_ref()?.value.display());
+    Some(Finding::note(
+        FindingId::HiddenStore,
+        format!("'{path}' has [stores.{name}] but no 'store =', so dlock locks on this machine only"),
+        BOTH_RUN,
+        format!("write store = \"{name}\" in the first line of the file, or give each job '-S {name}'"),
+    ))
 }
 
 /// Returns a finding about files that the user may mistake for the config file.

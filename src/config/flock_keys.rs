@@ -1,0 +1,45 @@
+//! Warns about keys that a user of flock(1) may take for a lock file or a file descriptor.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::Path;
+
+use crate::message_code::log_warn;
+
+/// The folders that hold only lock files.
+const LOCK_FOLDERS: [&str; 3] = ["/var/lock", "/run/lock", "/var/run/lock"];
+
+/// The ends of the names of lock files.
+const LOCK_SUFFIXES: [&str; 6] = [".lock", "-lock", "_lock", "/lock", ".lck", "lockfile"];
+
+/// The largest size of a lock file, which holds a process id at most. Files like `Cargo.lock` are larger.
+const MAX_LOCK_FILE_BYTES: u64 = 64;
+
+/// Warns if a key is the path of a lock file. Makes a system call only if the name looks like one.
+pub(crate) fn warn_of_lock_file(key: &OsStr) {
+    let Some(key) = key.to_str() else { return };
+    let looks_like_one = LOCK_SUFFIXES.iter().any(|suffix| key.ends_with(suffix))
+        || LOCK_FOLDERS.iter().any(|folder| Path::new(key).starts_with(folder));
+    if looks_like_one && fs::metadata(key).is_ok_and(|file| file.is_dir() || file.len() <= MAX_LOCK_FILE_BYTES) {
+        log_warn!(
+            OddKey,
+            "the key '{key}' is only a name: dlock does not lock this file, and excludes neither flock nor users of \
+             another store; choose a name that is no file"
+        );
+    }
+}
+
+/// Warns if a key is the number of a file that the caller has opened, as in `( flock 9; … ) 9>FILE`.
+pub(crate) fn warn_of_descriptor(key: &OsStr) {
+    // The standard streams are always open, so their numbers prove nothing.
+    let Some(number) = key.to_str().and_then(|key| key.parse::<u32>().ok()).filter(|number| *number > 2) else {
+        return;
+    };
+    if fs::metadata(format!("/proc/self/fd/{number}")).is_ok_and(|file| file.is_file() || file.is_dir()) {
+        log_warn!(
+            OddKey,
+            "the key '{number}' is a name, not the file descriptor, and closing that releases nothing; to hold a lock \
+             until the script ends, write: lease=$(dlock acquire NAME --while $$)"
+        );
+    }
+}
