@@ -161,8 +161,8 @@ fn status_tables_fit_the_terminal(store: &Store) {
     };
     for (columns, headers) in [
         (160, "KEY STATE FOR WHO LEFT PROGRAM NOTE LEASE FENCE"),
-        (80, "KEY STATE FOR WHO LEFT PROGRAM NOTE LEASE"),
-        (40, "KEY STATE FOR WHO"),
+        (60, "KEY STATE FOR WHO NOTE"),
+        (32, "KEY STATE FOR"),
     ] {
         let screen = shown(columns);
         let header: Vec<&str> = screen.lines().next().unwrap_or_default().split_whitespace().collect();

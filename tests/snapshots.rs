@@ -296,9 +296,15 @@ fn history_of_a_key(store: &Store) {
         let table = masked_table(text);
         mask(&table, "unlocked by ", |c| c != '|', "WHO ")
     };
-    assert_matches_snapshot!(store, "history", masked(&store.run(&["history", "k"]).stdout));
+    let whole = store.run(&["history", "k"]).stdout;
+    assert_matches_snapshot!(store, "history", masked(&whole));
+    // The names of the host and the user decide which columns fit. Add what they need beyond these short ones.
+    let reason = whole.split("  ").find(|cell| cell.starts_with("unlocked by")).expect("a hold was unlocked");
+    let extra = reason.len().saturating_sub("unlocked by vm pid 1234 (root)".len());
+    let extra = u16::try_from(extra).expect("the names are short");
     for columns in [80, 40] {
-        let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["history", "k"]), 24, columns);
+        let width = if columns == 80 { columns + extra } else { columns };
+        let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["history", "k"]), 24, width);
         assert!(terminal.ends().success());
         let screen = masked(&terminal.screen());
         if columns == 80 {

@@ -11,7 +11,7 @@ use crate::cli;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::{self, Event, EventKind, Fence, Holder, OwnerInfo, Record, RefusedRun, Timestamp};
-use crate::output::{self, Column, Stream, Table, Terminal};
+use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 use crate::store::OpenMode;
 
 /// The columns of the table, which has a row for each hold.
@@ -25,6 +25,20 @@ const COLUMNS: [Column; 9] = [
     Column::elastic("NOTE"),
     Column::fixed("LEASE"),
     Column::fixed("FENCE"),
+];
+
+/// The steps that fit the table to a narrow terminal. The start of a hold and the way it ended stay.
+const NARROWING: [Narrowing; 10] = [
+    Narrowing::Cut("NOTE", 30),
+    Narrowing::Drop("LEASE"),
+    Narrowing::Drop("FENCE"),
+    Narrowing::Drop("WAITED"),
+    Narrowing::Drop("PROGRAM"),
+    Narrowing::Cut("WHO", 12),
+    Narrowing::Cut("NOTE", 12),
+    Narrowing::Drop("NOTE"),
+    Narrowing::Drop("WHO"),
+    Narrowing::Drop("HELD"),
 ];
 
 /// Prints the holds of a key that the store still remembers.
@@ -46,14 +60,16 @@ pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<Exi
     }
     let holds = holds(&record);
     if holds.is_empty() && record.refused_runs().is_empty() {
+        let is_pattern = record.key.as_str().contains('*');
+        let hint = if is_pattern { "; history takes no pattern, so name a key of 'dlock status --all'" } else { "" };
         messages::report_nothing(&format!(
-            "'{}' was never held in {}, or so long ago that its history is gone",
+            "'{}' was never held in {}, or so long ago that its history is gone{hint}",
             record.key,
             store.describe()
         ));
         return Ok(ExitStatus::OK);
     }
-    let mut table = Table::new(&COLUMNS);
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING);
     let mut refused = record.refused_runs().iter().peekable();
     for ((fence, lease), hold) in &holds {
         let Some(info) = hold.info() else { continue };

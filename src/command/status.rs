@@ -23,7 +23,7 @@ use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
 use crate::model::{Holder, Key, OwnerInfo, Record, Timestamp};
-use crate::output::{self, Column, Line, Stream, Table, Terminal, live, truncate};
+use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live, truncate};
 use crate::store::{ErrorKind, OpenMode};
 use crate::sys;
 
@@ -40,6 +40,21 @@ const COLUMNS: [Column; 9] = [
     Column::fixed("FENCE"),
 ];
 
+/// The steps that fit the table to a narrow terminal. The key and its state stay.
+const NARROWING: [Narrowing; 11] = [
+    Narrowing::Cut("NOTE", 30),
+    Narrowing::Drop("FENCE"),
+    Narrowing::Drop("LEASE"),
+    Narrowing::Drop("PROGRAM"),
+    Narrowing::Drop("LEFT"),
+    Narrowing::Cut("WHO", 12),
+    Narrowing::Cut("NOTE", 12),
+    Narrowing::Drop("NOTE"),
+    Narrowing::Cut("WHO", 8),
+    Narrowing::Drop("WHO"),
+    Narrowing::Drop("FOR"),
+];
+
 /// The most columns of a key in the state of a holder.
 const KEY_WIDTH: usize = 30;
 
@@ -50,7 +65,13 @@ const TICK: Duration = Duration::from_secs(1);
 pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let named: Vec<Key> = status.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
     let prefix = status.prefix.clone().unwrap_or_default();
-    let filter = if named.is_empty() { KeyFilter::Every { prefix, free: status.all } } else { KeyFilter::Named(named) };
+    let filter = if named.is_empty() {
+        KeyFilter::Every { prefix, free: status.all }
+    } else if named.iter().any(|key| key.as_str().contains('*')) {
+        KeyFilter::NamedOrMatching { names: named, free: status.all }
+    } else {
+        KeyFilter::Named(named)
+    };
     if status.watch {
         return watch(filter, status.json, settings);
     }
@@ -218,7 +239,9 @@ impl WatchView {
 
     /// Returns the records to show. Keys that were released meanwhile are hidden unless the user asked for free keys.
     fn visible_records(&self) -> Vec<Record> {
-        self.records.values().filter(|record| self.filter.shows(record)).cloned().collect()
+        let mut records = self.records.values().cloned().collect();
+        self.filter.retain_shown(&mut records);
+        records
     }
 
     /// Redraws the live table with current ages.
@@ -273,7 +296,7 @@ fn text(records: &[Record], waiting: &WaitingHolders, now: Timestamp, terminal: 
 }
 
 fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp) -> Table {
-    let mut table = Table::new(&COLUMNS);
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING);
     let is_paused = |record: &Record| record.holders.iter().any(|hold| hold.pause.is_some());
     for Record { key, holders, queue, fence, .. } in records {
         if holders.is_empty() {

@@ -22,6 +22,7 @@ use crate::message_code::MessageCode;
 pub use log::Level;
 
 pub use self::redact::{hide_arguments, redact, secrets};
+pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};
 pub use self::terminal::{Stream, Terminal};
 pub use self::text::{escape, escape_json, truncate, width, wrap};

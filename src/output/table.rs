@@ -27,6 +27,15 @@ pub struct Column {
     pub fit: Fit,
 }
 
+/// A step that makes a table narrower. It names its column by the title.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Narrowing {
+    /// Omits the column.
+    Drop(&'static str),
+    /// Cuts the cells of the column, at most down to this width.
+    Cut(&'static str, usize),
+}
+
 /// A line of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
@@ -41,6 +50,7 @@ pub struct Line {
 pub struct Table {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
+    narrowing: &'static [Narrowing],
 }
 
 impl Column {
@@ -81,7 +91,13 @@ impl Table {
     /// Creates a table without rows.
     #[must_use]
     pub fn new(columns: &'static [Column]) -> Self {
-        Self { columns, rows: Vec::new() }
+        Self { columns, rows: Vec::new(), narrowing: &[] }
+    }
+
+    /// Sets the steps that fit the table to a narrow terminal, beginning with the one that loses least.
+    #[must_use]
+    pub(crate) fn narrowed_by(self, narrowing: &'static [Narrowing]) -> Self {
+        Self { narrowing, ..self }
     }
 
     /// Adds a row with one cell for each column.
@@ -106,21 +122,53 @@ impl Table {
         std::iter::once(header).chain(self.rows.iter().map(row)).collect()
     }
 
-    /// Returns the widths of all columns that fit into `max_width`, or of the first one if none fit.
+    /// Returns the widths of the columns within `max_width`. A column that is omitted has the width 0, or none.
+    ///
+    /// If the steps of the table are not enough, elastic columns are cut and the last columns are omitted.
     fn widths(&self, max_width: Option<usize>) -> Vec<usize> {
-        let cells = |column: usize| self.rows.iter().filter_map(move |row| row.get(column)).map(|cell| width(cell));
-        let natural: Vec<usize> = (0..self.columns.len())
-            .map(|column| cells(column).max().unwrap_or(0).max(width(self.columns[column].title)))
-            .collect();
+        let natural = |column| self.cells(column).map(width).max().unwrap_or(0).max(width(self.columns[column].title));
+        let natural: Vec<usize> = (0..self.columns.len()).map(natural).collect();
         let Some(max_width) = max_width else { return natural };
-        let fits = (1..=natural.len()).rev().find_map(|count| self.shrink(&natural[..count], max_width));
-        fits.unwrap_or_else(|| natural.into_iter().take(1).collect())
+        let narrowed = self.narrow(&natural, max_width);
+        let fits = (1..=narrowed.len()).rev().find_map(|count| self.shrink(&narrowed[..count], max_width));
+        fits.unwrap_or_else(|| narrowed.into_iter().take(1).collect())
+    }
+
+    fn cells(&self, column: usize) -> impl Iterator<Item = &str> {
+        self.rows.iter().filter_map(move |row| row.get(column)).map(String::as_str)
+    }
+
+    /// Applies the steps of the table until it fits into `max_width`. Columns without any value are omitted first.
+    fn narrow(&self, natural: &[usize], max_width: usize) -> Vec<usize> {
+        let resolve = |step: &Narrowing| {
+            let (title, limit) = match *step {
+                Narrowing::Drop(title) => (title, 0),
+                Narrowing::Cut(title, limit) => (title, limit),
+            };
+            Some((self.columns.iter().position(|column| column.title == title)?, limit))
+        };
+        let steps = self.narrowing.iter().filter_map(resolve);
+        let empty = steps.clone().filter(|(column, limit)| *limit == 0 && self.cells(*column).all(|cell| cell == "-"));
+        let (mut widths, mut changed) = (natural.to_vec(), Vec::new());
+        for (column, limit) in empty.chain(steps) {
+            if total_width(&widths) > max_width {
+                widths[column] = widths[column].min(limit);
+                changed.push(column);
+            }
+        }
+        // The last step may have freed more room than needed. The columns that were cut last get it first.
+        for column in changed.into_iter().rev() {
+            if widths[column] > 0 {
+                widths[column] = natural[column].min(widths[column] + max_width.saturating_sub(total_width(&widths)));
+            }
+        }
+        widths
     }
 
     /// Makes the widest elastic columns narrower until all fit into `max_width`. Returns `None` if that is impossible.
     fn shrink(&self, natural: &[usize], max_width: usize) -> Option<Vec<usize>> {
         let mut widths = natural.to_vec();
-        while widths.iter().sum::<usize>() + GAP * (widths.len() - 1) > max_width {
+        while total_width(&widths) > max_width {
             let elastic = widths.iter_mut().zip(self.columns).filter(|(_, column)| column.fit == Fit::Elastic);
             let widest = elastic.map(|(width, _)| width).filter(|width| **width > MIN_ELASTIC_WIDTH).max()?;
             *widest -= 1;
@@ -129,10 +177,15 @@ impl Table {
     }
 }
 
+/// Returns the width of a line with columns of these widths.
+fn total_width(widths: &[usize]) -> usize {
+    widths.iter().filter(|width| **width > 0).map(|width| width + GAP).sum::<usize>().saturating_sub(GAP)
+}
+
 /// Joins cells to a line with aligned columns, without trailing spaces.
 fn align<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> String {
     let mut line = String::new();
-    for (cell, max_width) in cells.zip(widths) {
+    for (cell, max_width) in cells.zip(widths).filter(|(_, width)| **width > 0) {
         let cell = truncate(cell, *max_width);
         line.push_str(&cell);
         line.push_str(&" ".repeat(max_width - width(&cell) + GAP));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::message_code::log_warn;
-use crate::model::{Key, Record, matches};
+use crate::model::{Fence, Key, Record, matches};
 use crate::store::{ErrorKind, Scope, Store, StoreError};
 
 /// The keys that a subcommand reads.
@@ -11,6 +11,8 @@ use crate::store::{ErrorKind, Scope, Store, StoreError};
 pub(in crate::command) enum KeyFilter {
     /// These keys, held or not.
     Named(Vec<Key>),
+    /// These keys, held or not, and the keys in use that match one of them as a pattern. `free` adds free keys.
+    NamedOrMatching { names: Vec<Key>, free: bool },
     /// The key that this process waits for. The end of a long queue may be missing.
     Awaited(Key),
     /// The keys that match one of these patterns, held or not.
@@ -52,12 +54,18 @@ impl KeyFilter {
         match self {
             Self::Named(keys) => self.read_keys(store, keys),
             Self::Awaited(key) => self.read_keys(store, std::slice::from_ref(key)),
-            Self::Matching(_) | Self::Every { .. } => {
-                let is_live = matches!(self, Self::Every { free: false, .. });
+            Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => {
+                let is_live =
+                    matches!(self, Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. });
                 let mut listing = store.list(if is_live { Scope::Live } else { Scope::All })?;
                 listing.keys.retain(|key| self.includes(key));
+                if let Self::NamedOrMatching { names, .. } = self {
+                    listing.keys.extend(names.iter().cloned());
+                    listing.keys.sort_unstable();
+                    listing.keys.dedup();
+                }
                 let mut found = self.read_keys(store, &listing.keys)?;
-                found.records.retain(|record| self.shows(record));
+                self.retain_shown(&mut found.records);
                 found.unseen = listing.unseen.pop().or(found.unseen);
                 Ok(found)
             }
@@ -69,7 +77,7 @@ impl KeyFilter {
         let mut found = ReadResult::default();
         let inspected = match self {
             Self::Awaited(_) => keys.iter().map(|key| store.inspect_head(key)).collect(),
-            Self::Named(_) | Self::Matching(_) | Self::Every { .. } => store.inspect_all(keys)?,
+            _ => store.inspect_all(keys)?,
         };
         for (key, inspected) in keys.iter().zip(inspected) {
             match (self, inspected) {
@@ -80,7 +88,8 @@ impl KeyFilter {
                 }
                 (_, Err(error)) if error.is_temporary() => found.unseen = Some(error),
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
-                (Self::Matching(_) | Self::Every { .. }, Err(error)) => {
+                (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(key) => return Err(error),
+                (Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn!(UnreadableRecord, "{error}");
                     found.unreadable.insert(key.clone(), error.kind());
                 }
@@ -115,6 +124,9 @@ impl KeyFilter {
     pub(in crate::command) fn includes(&self, key: &Key) -> bool {
         match self {
             Self::Named(keys) => keys.contains(key),
+            Self::NamedOrMatching { names, .. } => {
+                *key != Key::pauses() && names.iter().any(|name| matches(name.as_str(), key))
+            }
             Self::Awaited(awaited) => awaited == key,
             Self::Matching(patterns) => patterns.iter().any(|pattern| matches(pattern, key)),
             Self::Every { prefix, .. } => key.as_str().starts_with(prefix) || *key == Key::pauses(),
@@ -125,9 +137,22 @@ impl KeyFilter {
     fn may_select(&self, pattern: &str) -> bool {
         let start = pattern.split('*').next().unwrap_or_default();
         match self {
-            Self::Named(_) | Self::Awaited(_) | Self::Matching(_) => true,
+            Self::Named(_) | Self::NamedOrMatching { .. } | Self::Awaited(_) | Self::Matching(_) => true,
             Self::Every { prefix, .. } => {
                 start.starts_with(prefix) || prefix.starts_with(start) && pattern.contains('*')
+            }
+        }
+    }
+
+    /// Removes the records that are not shown.
+    ///
+    /// A pattern that was never used as a key is shown as a free key only if it matches no other record.
+    pub(in crate::command) fn retain_shown(&self, records: &mut Vec<Record>) {
+        records.retain(|record| self.shows(record));
+        let Self::NamedOrMatching { names, .. } = self else { return };
+        for name in names {
+            if records.iter().any(|record| record.key != *name && matches(name.as_str(), &record.key)) {
+                records.retain(|record| record.key != *name || record.fence != Fence::default() || is_in_use(record));
             }
         }
     }
@@ -135,9 +160,10 @@ impl KeyFilter {
     /// Returns whether to show a record. Free keys are hidden unless the user asked for them.
     ///
     /// The list of pauses is shown instead of the keys that are only paused.
-    pub(in crate::command) fn shows(&self, record: &Record) -> bool {
+    fn shows(&self, record: &Record) -> bool {
         match self {
             Self::Named(_) | Self::Awaited(_) | Self::Matching(_) => true,
+            Self::NamedOrMatching { names, free } => *free || names.contains(&record.key) || is_in_use(record),
             Self::Every { .. } if record.key == Key::pauses() => !record.holders.is_empty(),
             Self::Every { free, .. } => {
                 *free || record.holders.iter().any(|holder| holder.pause.is_none()) || !record.queue.is_empty()
@@ -150,7 +176,12 @@ impl KeyFilter {
         match self {
             Self::Named(keys) => keys.first().filter(|_| keys.len() == 1),
             Self::Awaited(key) => Some(key),
-            Self::Matching(_) | Self::Every { .. } => None,
+            Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => None,
         }
     }
+}
+
+/// Returns whether a key is held, paused or waited for.
+fn is_in_use(record: &Record) -> bool {
+    !record.holders.is_empty() || !record.queue.is_empty()
 }
