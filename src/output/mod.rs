@@ -21,6 +21,7 @@ use crate::message_code::MessageCode;
 
 pub use log::Level;
 
+pub(crate) use self::redact::hide_command;
 pub use self::redact::{hide_arguments, redact, secrets};
 pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};

@@ -13,6 +13,9 @@ use crate::url_scheme::{Scheme, is_in_scheme, split_go_login};
 /// The arguments that contain a secret.
 static ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
 
+/// The words of the command, once a message may quote them.
+static COMMAND: OnceLock<Vec<String>> = OnceLock::new();
+
 /// The text that replaces a secret.
 const REPLACEMENT: &str = "(hidden)";
 
@@ -36,13 +39,18 @@ pub fn hide_arguments(arguments: &[OsString]) {
     }
 }
 
+/// Makes [`redact`] remove the secrets in the words of a command, before a message quotes them.
+pub(crate) fn hide_command(words: &[OsString]) {
+    let _ = COMMAND.set(words.iter().map(|word| word.to_string_lossy().into_owned()).collect());
+}
+
 /// Returns `message` without the secrets in dlock's arguments and variables.
 #[must_use]
 pub fn redact(message: &str) -> String {
     let variables = env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DLOCK"));
     let variables = variables.map(|(_, value)| value.to_string_lossy().into_owned());
-    let mut found: Vec<String> =
-        ARGUMENTS.get().into_iter().flatten().cloned().chain(variables).flat_map(|text| secrets(&text)).collect();
+    let arguments = ARGUMENTS.get().into_iter().chain(COMMAND.get()).flatten().cloned();
+    let mut found: Vec<String> = arguments.chain(variables).flat_map(|text| secrets(&text)).collect();
     // Replace longer secrets first, because one secret may contain another.
     found.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
     found.into_iter().fold(message.to_owned(), |message, secret| {

@@ -13,6 +13,7 @@ pub(super) mod report;
 pub(super) mod run_command;
 mod schedule;
 pub(super) mod script_lease;
+mod start_error;
 pub(super) mod terms;
 mod verdict;
 pub(super) mod wait_progress;

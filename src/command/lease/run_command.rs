@@ -1,6 +1,5 @@
 //! Runs a command under a key: starts the guardian, acquires the keys, supervises the command and releases the keys.
 
-use std::env;
 use std::sync::Arc;
 
 use nix::errno::Errno;
@@ -11,6 +10,7 @@ use super::acquire_all::Acquisition;
 use super::job::Job;
 use super::pool::Pool;
 use super::report::{self, RunReport};
+use super::start_error;
 use crate::child::{Environment, Guardian, Outcome, Policy, StopReason};
 use crate::command::view::messages;
 use crate::config::{EnclosingLeases, RunPlan, Settings};
@@ -120,7 +120,7 @@ impl PreparedRun {
         let command_exit = if outcome.started {
             Some(command_exit(&outcome, fault, self.signals.asks_for_end()))
         } else {
-            let code = outcome.failed.map(|errno| start_error(plan, Errno::from_raw(errno)).0);
+            let code = outcome.failed.map(|errno| start_error::explain(&plan.program.name, Errno::from_raw(errno)).0);
             code.map(|code| model::CommandExit::not_started(code.number().into()))
         };
         let ending = |key: &Key| {
@@ -218,33 +218,17 @@ fn conclude(plan: &RunPlan, outcome: &Outcome, lost: Option<&Key>, report: &mut 
     if let Some(verdict) = &outcome.verdict {
         return stop_code(verdict).into();
     }
+    if outcome.failed.is_none() && matches!(outcome.status, Some(Status::Exited(127))) {
+        start_error::warn_of_line_ends(&plan.program.name);
+    }
     match (outcome.failed, outcome.status) {
         (Some(errno), _) => {
-            let (code, message) = start_error(plan, Errno::from_raw(errno));
+            let (code, message) = start_error::explain(&plan.program.name, Errno::from_raw(errno));
             fail(code.into(), report::Outcome::Error, message);
             code.into()
         }
         (None, Some(Status::Exited(code))) => ExitStatus::Code(u8::try_from(code & 0xff).unwrap_or(u8::MAX)),
         (None, Some(Status::Killed(number))) => ExitStatus::Signal(number),
         (None, None) => ExitStatus::Signal(Signal::SIGKILL as i32),
-    }
-}
-
-/// Returns the exit code and the message for a command that could not be started.
-fn start_error(plan: &RunPlan, errno: Errno) -> (Code, String) {
-    let name = plan.program.name.to_string_lossy();
-    let why = errno.desc().to_lowercase();
-    match errno {
-        Errno::ENOENT | Errno::ENOTDIR => {
-            // The caller may have changed the directory.
-            let folder = env::current_dir().ok().filter(|_| name.contains('/') && !name.starts_with('/'));
-            let place = folder.map_or_else(String::new, |folder| format!(" in '{}'", folder.display()));
-            let hint = if name.starts_with('-') { "; options of dlock stand before '--'" } else { "" };
-            (Code::NotFound, format!("cannot find the command '{name}'{place}: {why}{hint}"))
-        }
-        Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE => {
-            (Code::Os, format!("cannot start '{name}': {why}"))
-        }
-        _ => (Code::CannotExecute, format!("cannot execute '{name}': {why}")),
     }
 }
