@@ -155,7 +155,7 @@ fn a_missing_double_dash_shows_the_corrected_line() {
         store.run(args).is(64, "", &message);
     }
     // dlock suggests no corrected line if it cannot know that the user meant a run.
-    for args in [&["rnu", "k", "--", "true"][..], &["unlok", "k"], &["-n", "k", "true"]] {
+    for args in [&["rnu", "k", "--", "true"][..], &["unlok", "k"]] {
         let done = store.run(args);
         done.says(64, &[]);
         assert!(!done.stderr.contains("is missing; write"), "{done:#?}");

@@ -25,6 +25,7 @@ mod directory;
 mod doctor;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod first_guesses;
 mod generated;
 mod guard;
 mod history;

@@ -6,14 +6,20 @@ use std::ffi::OsString;
 use clap::{Args, ValueEnum};
 use clap_complete::Shell;
 
+use super::flock;
+
 /// `dlock run`.
 #[derive(Debug, Default, Args)]
-#[command(override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...")]
+#[command(
+    override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...\n       dlock run KEY [OPTIONS] -c STRING",
+    args = flock::command_options(),
+    arg = flock::exclusive_option()
+)]
 pub struct Run {
     /// The name of the lock, 1 to 200 bytes
     pub key: OsString,
     /// The command to run while the lock is held
-    #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(last = true, required_unless_present = flock::SHELL_STRING, value_name = "CMD")]
     pub command: Vec<OsString>,
 
     /// The options of the request for the lock.
@@ -75,20 +81,42 @@ pub struct Run {
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct AcquireArgs {
     /// Do not wait if the lock is held
-    #[arg(short, long, help_heading = "Waiting", conflicts_with = "wait")]
+    #[arg(
+        short,
+        long,
+        aliases = ["nb", "nonblocking"],
+        overrides_with = "nonblock",
+        help_heading = "Waiting",
+        conflicts_with = "wait"
+    )]
     pub nonblock: bool,
     /// Wait for the lock for at most DUR [default: no limit]
-    #[arg(short, long, value_name = "DUR", help_heading = "Waiting", allow_hyphen_values = true)]
+    #[arg(
+        short,
+        long,
+        alias = "timeout",
+        overrides_with = "wait",
+        value_name = "DUR",
+        help_heading = "Waiting",
+        allow_hyphen_values = true
+    )]
     pub wait: Option<String>,
     /// Exit with N if the lock stayed busy [default: 75]
-    #[arg(short = 'E', long, value_name = "N", help_heading = "Waiting", allow_negative_numbers = true)]
+    #[arg(
+        short = 'E',
+        long,
+        overrides_with = "conflict_exit_code",
+        value_name = "N",
+        help_heading = "Waiting",
+        allow_negative_numbers = true
+    )]
     pub conflict_exit_code: Option<u8>,
     /// Acquire the lock only if it is free and its last fencing token is N
     #[arg(long, value_name = "N", help_heading = "Waiting", allow_negative_numbers = true)]
     pub if_fence: Option<u64>,
 
     /// Share the lock with other --shared holders
-    #[arg(short, long, help_heading = "Lease", conflicts_with = "slots")]
+    #[arg(short, long, overrides_with = "shared", help_heading = "Lease", conflicts_with = "slots")]
     pub shared: bool,
     /// Let up to N holders have the lock at once
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
@@ -130,7 +158,7 @@ pub enum OnLost {
 /// `dlock status`.
 #[derive(Debug, Args)]
 pub struct Status {
-    /// The locks to show [default: all that are held]
+    /// The locks to show; '*' stands for any text [default: all that are held]
     pub keys: Vec<OsString>,
     /// Only locks whose names begin with PREFIX
     #[arg(long, value_name = "PREFIX")]
@@ -213,7 +241,7 @@ pub struct Wait {
     /// The name of the lock
     pub key: OsString,
     /// Wait for at most DUR [default: no limit]
-    #[arg(short, long, value_name = "DUR", allow_hyphen_values = true)]
+    #[arg(short, long, alias = "timeout", value_name = "DUR", allow_hyphen_values = true)]
     pub wait: Option<String>,
 }
 
@@ -236,6 +264,7 @@ pub struct Fence {
 
 /// `dlock acquire`.
 #[derive(Debug, Args)]
+#[command(arg = flock::exclusive_option())]
 pub struct Acquire {
     /// The name of the lock, 1 to 200 bytes
     pub key: OsString,

@@ -2,11 +2,13 @@
 #![expect(clippy::doc_markdown, reason = "these comments are the help texts, which know no Markdown")]
 
 mod args;
+mod flock;
+mod suggestions;
 
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
+use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
 pub use self::args::{
     Acquire, AcquireArgs, Completions, Doctor, Fence, Forget, Guard, History, Keys, LeaseArgs, Man, Metrics, OnLost,
@@ -129,9 +131,6 @@ pub enum Subcommand {
     Man(Man),
 }
 
-/// The subcommands that run a command.
-const WITH_COMMAND: [&str; 2] = ["run", "guard"];
-
 /// The parsed command line.
 #[derive(Debug)]
 pub enum Parsed {
@@ -178,21 +177,35 @@ pub fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
     if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
         return Ok(Parsed::Verb(Box::new(run)));
     }
-    match Cli::try_parse_from(args) {
+    match Cli::command().try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
         Ok(cli) => Ok(Parsed::Verb(Box::new(cli))),
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             Ok(Parsed::Text(error.render().to_string()))
         }
-        Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand
+            ) =>
+        {
             Err(ExitError::usage("a verb is missing; see 'dlock --help'"))
         }
-        Err(error) => {
-            let suggestion = with_dashes(args).or_else(|| with_time(args)).or_else(|| with_key(args));
-            let suggestion = suggestion.or_else(|| with_verb(args)).or_else(|| with_verb_first(args));
-            let suggestion = suggestion.or_else(|| foreign_verb(args));
-            Err(ExitError::usage(suggestion.unwrap_or_else(|| one_line(&error, args))))
+        Err(error) if suggestions::unknown_verb(&error) == Some("help") => {
+            // The help lists no verb for this, so `dlock help VERB` is read as `dlock VERB --help`.
+            let verb = args.iter().skip(1).skip_while(|word| *word != "help").nth(1).filter(|verb| *verb != "help");
+            parse(&args.iter().take(1).chain(verb).cloned().chain(["--help".into()]).collect::<Vec<_>>())
         }
+        Err(error) => Err(ExitError::usage(suggestions::explain(&error, args))),
     }
+}
+
+/// Converts the arguments that clap has found. The string of `-c` becomes the command.
+fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
+    let mut cli = Cli::from_arg_matches(matches)?;
+    if let (Subcommand::Run(run), Some(command)) = (&mut cli.verb, flock::shell_command(matches)) {
+        run.command = command;
+    }
+    Ok(cli)
 }
 
 /// Parses `dlock run KEY -- CMD [ARG]...`. Returns `None` for any other line, also for one with options.
@@ -212,7 +225,7 @@ fn parse_run(args: &[OsString]) -> Option<Cli> {
     // It may follow options, or be the value of one.
     args.split(|word| word == "--").next()?.iter().find(|word| *word == "run")?;
     let definition = Global::augment_args(Command::new("dlock")).subcommand(Run::augment_args(Command::new("run")));
-    Cli::from_arg_matches(&definition.try_get_matches_from(args).ok()?).ok()
+    from_matches(&definition.try_get_matches_from(args).ok()?).ok()
 }
 
 /// Returns the format of the messages, as far as invalid arguments show it.
@@ -222,132 +235,6 @@ pub fn log_format(args: &[OsString]) -> LogFormat {
     let json = own_args.iter().any(|arg| arg == "--log-format=json")
         || own_args.windows(2).any(|pair| pair[0] == "--log-format" && pair[1] == "json");
     if json { LogFormat::Json } else { LogFormat::Text }
-}
-
-/// Suggests a line with `--` before the command, if only that is missing.
-fn with_dashes(args: &[OsString]) -> Option<String> {
-    if args.iter().any(|arg| arg == "--") {
-        return None;
-    }
-    let lenient = |verb: Command| {
-        verb.mut_arg("command", |command| command.last(false).trailing_var_arg(true).allow_hyphen_values(true))
-    };
-    let cli = WITH_COMMAND.iter().fold(Cli::command(), |cli, verb| cli.mut_subcommand(verb, lenient));
-    let matches = cli.try_get_matches_from(args).ok()?;
-    let (verb, matches) = matches.subcommand()?;
-    if !WITH_COMMAND.contains(&verb) {
-        return None;
-    }
-    let typed = matches.get_many::<OsString>("command")?.len();
-    let (before, command) = args.split_at(args.len() - typed);
-    // It is an unknown option, and not a command.
-    if command.first().is_some_and(|word| word.to_string_lossy().starts_with('-')) {
-        return None;
-    }
-    let words = before.iter().skip(1).cloned().chain(["--".into()]).chain(command.iter().cloned());
-    Some(format!("'--' is missing before the command; write: dlock {}", line(words)))
-}
-
-/// Suggests a line with a time after the last option, if that has none or took the key for its value.
-fn with_time(args: &[OsString]) -> Option<String> {
-    let (before, command) = args.split_at(args.iter().position(|word| word == "--")?);
-    let (last, start) = before.split_last()?;
-    let last = last.to_str()?;
-    let (option, key, start) = match (last.split_once('='), start.split_last()) {
-        (Some((option, key)), _) if option.starts_with("--") => (option, Some(key), start),
-        _ if takes_time(last) => (last, None, start),
-        (_, Some((option, start))) => (option.to_str()?, Some(last), start),
-        _ => return None,
-    };
-    let is_time = key.is_some_and(|key| key.parse::<f64>().is_ok() || humantime::parse_duration(key).is_ok());
-    let end = [option, "10m"].into_iter().chain(key).map(OsString::from);
-    let words: Vec<OsString> = start.iter().cloned().chain(end).chain(command.iter().cloned()).collect();
-    let is_whole = takes_time(option) && !is_time && Cli::try_parse_from(&words).is_ok();
-    let line = line(words.into_iter().skip(1));
-    is_whole.then(|| format!("the time after '{option}' is missing; write, for example: dlock {line}"))
-}
-
-/// Returns whether the value of this option is a time.
-fn takes_time(option: &str) -> bool {
-    let definition = Cli::command();
-    let mut arguments = definition.get_subcommands().chain([&definition]).flat_map(Command::get_arguments);
-    arguments.any(|argument| {
-        let is_meant = argument.get_long().is_some_and(|long| option == format!("--{long}"))
-            || argument.get_short().is_some_and(|short| option == format!("-{short}"));
-        is_meant && argument.get_value_names().unwrap_or_default().iter().any(|name| name == "DUR")
-    })
-}
-
-/// Suggests a line with a key before the `--`, if only that is missing.
-fn with_key(args: &[OsString]) -> Option<String> {
-    let (before, command) = args.split_at(args.iter().position(|word| word == "--")?);
-    let words = || before.iter().cloned().chain(["KEY".into()]).chain(command.iter().cloned());
-    let is_whole = Cli::try_parse_from(words()).is_ok();
-    is_whole.then(|| format!("the key is missing; write: dlock {}", line(words().skip(1))))
-}
-
-/// Suggests a line with `run`, if only that is missing. flock(1) needs no subcommand.
-fn with_verb(args: &[OsString]) -> Option<String> {
-    let (dlock, rest) = args.split_first()?;
-    let words = || ["run".into()].into_iter().chain(rest.iter().cloned());
-    let is_whole =
-        rest.iter().any(|word| word == "--") && Cli::try_parse_from([dlock.clone()].into_iter().chain(words())).is_ok();
-    is_whole.then(|| format!("the verb 'run' is missing; write: dlock {}", line(words())))
-}
-
-/// Suggests a line that begins with the subcommand, if only its options stand before it.
-fn with_verb_first(args: &[OsString]) -> Option<String> {
-    let names: Vec<String> = Cli::command().get_subcommands().map(|verb| verb.get_name().to_owned()).collect();
-    let at = args.iter().position(|word| names.iter().any(|name| word == name.as_str())).filter(|at| *at > 1)?;
-    let words = || [&args[at]].into_iter().chain(&args[1..at]).chain(&args[at + 1..]).cloned();
-    let is_whole = Cli::try_parse_from([args[0].clone()].into_iter().chain(words())).is_ok();
-    is_whole
-        .then(|| format!("options of '{}' stand behind it; write: dlock {}", args[at].to_string_lossy(), line(words())))
-}
-
-/// Suggests the subcommand for a name that other tools use.
-fn foreign_verb(args: &[OsString]) -> Option<String> {
-    let typed = args.iter().skip(1).find(|word| !word.to_string_lossy().starts_with('-'))?.to_str()?;
-    let suggestion = match typed {
-        "lock" | "exec" | "with" | "hold" | "rn" => "'dlock run KEY -- CMD' holds a key while a command runs",
-        "list" | "ls" | "ps" | "show" | "who" | "holders" => "'dlock status' shows who holds keys",
-        "kill" | "steal" | "break" | "force-unlock" => "'dlock unlock KEY' takes a key away from its holder",
-        "log" | "logs" => "'dlock history KEY' shows who held a key",
-        _ => return None,
-    };
-    Some(format!("unrecognized verb '{typed}'; {suggestion}"))
-}
-
-/// Joins words to a command line with quotes.
-fn line(words: impl Iterator<Item = OsString>) -> String {
-    let words: Vec<String> = words.map(|word| quoted(&word.to_string_lossy())).collect();
-    words.join(" ")
-}
-
-/// Quotes a word for a shell if necessary.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-/// Returns an error of clap about `args` in one line.
-fn one_line(error: &clap::Error, args: &[OsString]) -> String {
-    let text = error.render().to_string();
-    let mut paragraphs = text.split("\n\n");
-    let message = paragraphs.next().unwrap_or_default();
-    let message = message.strip_prefix("error: ").unwrap_or(message);
-    let message: Vec<&str> = message.lines().map(str::trim).collect();
-    let verb = args.get(1).and_then(|verb| verb.to_str()).filter(|verb| Cli::command().find_subcommand(verb).is_some());
-    let tip = text.lines().find_map(|line| line.trim().strip_prefix("tip: "));
-    // This tip would turn a misspelled option into a key or a command.
-    let tip = tip.filter(|tip| !tip.starts_with("to pass"));
-    let tip = tip.map(|tip| format!("; {tip}"));
-    let help = verb.map_or_else(|| "dlock --help".into(), |verb| format!("dlock {verb} --help"));
-    format!("{}{}; see '{help}'", message.join(" "), tip.unwrap_or_default()).replace("subcommand", "verb")
 }
 
 /// Returns whether any subcommand has an option of this name, with or without dashes before it.
@@ -369,7 +256,7 @@ pub fn definition() -> Command {
 
 #[cfg(test)]
 mod tests {
-    use super::{Cli, key_place, parse_plain_run, quoted};
+    use super::{Cli, key_place, parse_plain_run};
     use clap::{CommandFactory, Parser};
 
     #[test]
@@ -439,12 +326,5 @@ mod tests {
     #[test]
     fn the_definition_of_the_command_line_is_sound() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn a_word_is_quoted_as_a_shell_reads_it() {
-        assert_eq!(quoted("a/b-c=1"), "a/b-c=1");
-        assert_eq!(quoted("it's $x"), r"'it'\''s $x'");
-        assert_eq!(quoted(""), "''");
     }
 }

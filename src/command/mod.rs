@@ -57,7 +57,7 @@ fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
 /// Parses the arguments, sets up the output and runs the subcommand.
 fn parse_and_perform(args: &[OsString]) -> ExitStatus {
     output::hide_arguments(args);
-    let parsed = cli::parse(args);
+    let parsed = cli::parse(args).inspect_err(|_| output::hide_command(args));
     let (verbosity, log_format) = match &parsed {
         Ok(Parsed::Verb(cli)) => (config::verbosity(&cli.global), cli.global.log_format.unwrap_or_default()),
         Ok(Parsed::Text(_)) | Err(_) => (Verbosity::Normal, cli::log_format(args)),

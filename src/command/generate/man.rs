@@ -29,10 +29,11 @@ pub(super) const DLOCK: Page = Page {
 
 const RUN: Page = Page {
     about: &[
-        "Acquires the lock KEY, runs CMD, and releases the lock when CMD ends. dlock starts no shell, and CMD uses \
+        "Acquires the lock KEY, runs CMD, and releases the lock when CMD ends. Only -c starts a shell. CMD uses \
          dlock's stdin, stdout and stderr. CMD finds the name of the lock, the id of its lease and its fencing token \
          in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. A dlock run of the same KEY inside CMD does not wait: it enters \
-         the lock again.",
+         the lock again. The options -x, -e, -o, --exclusive, --close, --nb, --nonblocking and --timeout of flock(1) \
+         are accepted, too.",
         "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, \
          dlock stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. \
          If dlock itself is killed, these processes are killed before another holder gets KEY. Background processes \
@@ -76,7 +77,8 @@ const RUN: Page = Page {
 const STATUS: Page = Page {
     about: &[
         "Shows who holds each KEY, since when, and how many runs wait for it. Without KEY it shows all locks that are \
-         held or waited for. With --json it prints one object, whose field names never change.",
+         held or waited for. A KEY with '*' also shows the locks in use that match it, and with --all the free ones. \
+         With --json it prints one object, whose field names never change.",
     ],
     exit: &[("0", "at least one of the locks shown is held"), ("1", "none of them is held")],
     examples: &[
