@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGCONT, SIGTERM};
-use nix::sys::signal::{SigSet, SigmaskHow, pthread_sigmask};
+use nix::sys::signal::{SigmaskHow, pthread_sigmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::clock::BootInstant;
@@ -37,7 +37,7 @@ impl GroupSignals {
     /// # Errors
     /// If a system call fails.
     pub(super) fn receive() -> nix::Result<Self> {
-        let all = SigSet::all();
+        let all = crate::sys::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
         let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Self { signals, received: Vec::new() })

@@ -200,6 +200,16 @@ pub fn is_ignored(signal: Signal) -> bool {
     disposition(signal as libc::c_int) == libc::SIG_IGN
 }
 
+/// Returns the set of all signals that programs send. That of musl lacks number 34, which is `SIGRTMIN` with glibc.
+pub(crate) fn all_signals() -> SigSet {
+    let mut set = *SigSet::all().as_ref();
+    // SAFETY: a set begins with a word that has bit N - 1 for signal N. It stays initialised.
+    unsafe {
+        *(&raw mut set).cast::<u64>() |= 1 << 33;
+        SigSet::from_sigset_t_unchecked(set)
+    }
+}
+
 /// Restores the default action of a signal.
 pub fn restore_default(signal: libc::c_int) {
     // SAFETY: SIG_DFL is a valid disposition and runs no code of this process.

@@ -14,7 +14,12 @@ on_both![
 ];
 
 fn a_holder_stops_before_a_waiter_starts(store: &Store) {
-    let (journal, proxy) = (Journal::new(store), Proxy::before(store, |_| Fate::Forward));
+    // The waiter's first write joins the queue. The server refuses its first attempt to create the record again.
+    let (journal, mut writes) = (Journal::new(store), 0);
+    let proxy = Proxy::before(store, move |kind| {
+        writes += usize::from(kind == Kind::Write);
+        if kind == Kind::Write && writes == 2 { Fate::Refuse(503) } else { Fate::Forward }
+    });
     let script = journal.visit("first", "trap 'echo stopping' TERM; echo ready; until read -r line; do :; done");
     let mut holder = store.holding("k", &["--ttl", "10m", "-k", "60"], &script);
     // A client that does not know of the deletion yet must see the key as taken, too.

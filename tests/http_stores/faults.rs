@@ -11,6 +11,7 @@ on_both![
     a_failed_write_neither_loses_nor_doubles_a_lease,
     runs_take_turns_while_every_third_write_fails,
     runs_take_turns_with_a_delay_of_100_ms,
+    a_release_that_is_sent_twice_counts_although_the_next_read_fails,
     a_server_that_takes_no_write_ends_a_run_in_time,
     a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
     waiters_leave_one_write_a_second_to_the_holder_and_time_out,
@@ -73,6 +74,19 @@ fn runs_take_turns_while_every_third_write_fails(store: &Store) {
         }
         assert_turns(store, &journal, (before + 1) * 4);
     }
+}
+
+fn a_release_that_is_sent_twice_counts_although_the_next_read_fails(store: &Store) {
+    let (mut writes, mut has_refused) = (0, false);
+    let proxy = Proxy::before(store, move |kind| {
+        writes += usize::from(kind == Kind::Write);
+        match (kind, writes) {
+            (Kind::Write, 2) => Fate::SendTwice,
+            (Kind::Read, 2) if !std::mem::replace(&mut has_refused, true) => Fate::Refuse(429),
+            _ => Fate::Forward,
+        }
+    });
+    take_turns(store, &proxy.url, 1, &[], ":");
 }
 
 fn runs_take_turns_with_a_delay_of_100_ms(store: &Store) {

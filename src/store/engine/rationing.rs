@@ -8,8 +8,10 @@
 
 use std::collections::HashMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::backoff::{Backoff, Pause};
 use super::plan::Write;
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelState, Record};
@@ -27,6 +29,9 @@ const RESERVE: Duration = Duration::from_secs(5);
 /// The pause of a client that holds or gets the key, after the server has throttled its write.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
 
+/// The backoff of other clients if the server throttles even their reads.
+const READ_BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_millis(800) };
+
 /// How long a waiter counts as alive, for each waiter of the queue. So the rate of their writes does not rise with their number.
 const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
 
@@ -39,6 +44,8 @@ pub(super) struct Rationing {
     /// The records that its waiters have read last; `None` if the server has never throttled it.
     sightings: Mutex<Option<HashMap<Key, Sighting>>>,
     last_write: Mutex<LastWrite>,
+    /// Whether the server has ever granted it a key.
+    was_holder: AtomicBool,
 }
 
 #[derive(Default)]
@@ -59,8 +66,16 @@ struct Sighting {
 }
 
 impl Rationing {
-    pub(super) fn note_write(&self) {
+    pub(super) fn note_write<V>(&self, write: &Write<'_, V>) {
         *lock(&self.last_write) = LastWrite::Taken;
+        let holds = write.call.me.is_some_and(|me| matches!(write.after.standing(me), LevelState::Holding { .. }));
+        self.was_holder.fetch_or(holds, Ordering::Relaxed);
+    }
+
+    /// Returns the pause after a throttled attempt. If the record `was_read`, the next read decides who may write.
+    pub(super) fn pause_before_retry(&self, was_read: bool) -> Pause {
+        let is_urgent = was_read || self.was_holder.load(Ordering::Relaxed);
+        if is_urgent { Pause::Exactly(RETRY) } else { Pause::Backoff(READ_BACKOFF) }
     }
 
     /// Notes that the server has throttled a request. Returns whether that is likely to pass.

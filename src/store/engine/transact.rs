@@ -175,7 +175,8 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             let is_passing = server.client().rationing.note_throttling();
             // An attempt that is cut short would hide the cause.
             if call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2 {
-                return Ok(Attempt::Failed(Pause::Exactly(rationing::RETRY)));
+                let was_read = !matches!(failure, RequestError::Unchanged(_));
+                return Ok(Attempt::Failed(server.client().rationing.pause_before_retry(was_read)));
             }
             return Err(if is_passing { RequestError::Rationed(failure.into()) } else { failure });
         }
@@ -310,7 +311,7 @@ fn store<S: Transactions, T>(
         Swapped::Again => return Ok(Attempt::Failed(Pause::NONE)),
     };
     client.note_served();
-    client.rationing.note_write();
+    client.rationing.note_write(&write);
     client.entries.note(call, &write.overflow);
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {
         lock(&client.written).insert((call.key.clone(), me), Written { snapshot, at: BootInstant::now() });

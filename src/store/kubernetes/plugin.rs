@@ -80,7 +80,8 @@ impl Plugin {
         let failed = |why: &str| format!("the plug-in '{}' of the kubeconfig {why}", self.program.display());
         let broken = |error: io::Error| failed(&format!("cannot be run: {}", sys::words(&error)));
         let mut run = running.take().map_or_else(|| self.start(), Ok).map_err(broken)?;
-        let status = run.child.try_wait().map_err(broken)?;
+        // If SIGCHLD is ignored, the status is lost, and the output decides.
+        let status = run.child.try_wait().unwrap_or_else(|_| Some(std::process::ExitStatus::default()));
         if let Some(stdout) = &mut run.child.stdout {
             // The pipe does not block. What was read before that error is kept.
             let _ = stdout.take(MAX_OUTPUT.saturating_sub(run.printed.len() as u64)).read_to_end(&mut run.printed);

@@ -36,7 +36,9 @@ impl KubernetesBackend {
             // To acquire or to renew twice does no harm, but a second release would not find its lease.
             let is_repeatable = call.me.is_some_and(|me| after.standing(me) != LevelState::Gone);
             let name = self.api.address.lease_name(call.key);
-            let is_done = !is_repeatable && self.get(connection, &name, call.until)?.0.writes().contains(&id);
+            // Without this read, the caller must not conclude that nothing has changed.
+            let mut read = || self.get(connection, &name, call.until).map_err(|_| RequestError::Timeout);
+            let is_done = !is_repeatable && read()?.0.writes().contains(&id);
             return Ok(if is_done { Swapped::Written(None) } else { Swapped::Lost });
         }
         let lease = Lease(answer.of_kind("Lease")?.body);

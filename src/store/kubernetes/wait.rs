@@ -91,11 +91,12 @@ impl KubernetesBackend {
     ///
     /// A Lease that loses the label of a waiter looks deleted to that waiter. The server then refuses to create it.
     fn restore(&self, connection: &mut Connection, deleted: &Snapshot<Lease>, until: BootInstant) {
-        if let Some(record) = deleted.replacement() {
-            let body = Lease::default().with_record(&self.api.address, &record, &record, deleted.now).to_string();
+        deleted.restore(until, |record| {
+            let body = Lease::default().with_record(&self.api.address, record, record, deleted.now).to_string();
             // Another client may have been faster, or the namespace is being deleted. The next read shows what happened.
-            let _ = self.api.send(connection, "create", &self.api.leases(""), body.as_bytes(), until);
-        }
+            let answer = self.api.send(connection, "create", &self.api.leases(""), body.as_bytes(), until);
+            answer.is_ok_and(|answer| !matches!(answer.code, 408 | 429 | 500..))
+        });
     }
 }
 

@@ -42,6 +42,10 @@ impl Proxy {
     fn parse(url: &str) -> Option<Self> {
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme_str().is_none_or(|scheme| scheme == "http"))?;
         let login = uri.authority()?.as_str().rsplit_once('@');
+        // A `/` in the password ends the authority early. Messages would then show a part of the login as the host.
+        if url.matches('@').count() != uri.authority()?.as_str().matches('@').count() {
+            return None;
+        }
         Some(Self {
             endpoint: Endpoint::Tcp(uri.host()?.trim_matches(['[', ']']).into(), uri.port_u16().unwrap_or(80)),
             login: login.map(|(login, _)| BASE64_STANDARD.encode(percent_decode_str(login).collect::<Vec<_>>())),

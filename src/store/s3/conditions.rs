@@ -16,6 +16,9 @@ use crate::store::net::http::Connection;
 /// How long a good result counts.
 const VALID: Duration = Duration::from_secs(86_400);
 
+/// How long one check may take.
+const PROBE_LIMIT: Duration = Duration::from_secs(5 * 60);
+
 /// The number of objects on which clients check, so that a crowd in a new place does not compete for one.
 const PROBES: u32 = 16;
 
@@ -36,6 +39,8 @@ pub(super) struct Probe {
     object: Option<String>,
     /// The number of writes that the server has answered correctly.
     steps: usize,
+    /// When these answers no longer count.
+    expires_at: Option<BootInstant>,
 }
 
 impl S3Backend {
@@ -72,7 +77,6 @@ impl S3Backend {
         let checked = Checked { bucket: self.address.base.clone(), at: now };
         let body = serde_json::to_vec(&checked).map_err(|_| RequestError::Protocol)?;
         self.put(connection, &name, &body, Condition::None, until)?;
-        *probe = Probe::default();
         Ok(checked)
     }
 
@@ -83,6 +87,9 @@ impl S3Backend {
         probe: &mut Probe,
         until: BootInstant,
     ) -> Result<(), RequestError> {
+        if probe.expires_at.is_none_or(|end| end.left().is_zero()) {
+            *probe = Probe { expires_at: Some(BootInstant::now().after(PROBE_LIMIT)), ..Probe::default() };
+        }
         let random = || format!("checks/probe-{}.json", getrandom::u32().unwrap_or_default() % PROBES);
         let name = probe.object.get_or_insert_with(random);
         if probe.steps == 0 {

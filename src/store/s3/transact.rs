@@ -80,7 +80,8 @@ impl Server for S3Backend {
             Ok(Some(Stamp(etag))) => {
                 return Ok(Swapped::Written(etag.is_some().then(|| Version { etag: etag.clone(), ..next })));
             }
-            Ok(None) => self.read(connection, key, until)?,
+            // Without that read, the caller must not conclude that nothing has changed.
+            Ok(None) => self.read(connection, key, until).map_err(|_| RequestError::Timeout)?,
             Err(RequestError::Unchanged(_)) => None,
             Err(_) => self.read(connection, key, until).ok().flatten(),
         };

@@ -37,13 +37,12 @@ impl Waits for S3Backend {
         state.took = [state.took[1], BootInstant::now().since(sent)];
         if read.as_ref().is_some_and(|read| !read.is_stored)
             && let Some(deleted) = &state.last
-            && let Some(record) = deleted.replacement()
         {
-            let mut version = deleted.version.clone();
+            let (mut version, until) = (deleted.version.clone(), wait.deadline());
             version.etag = None;
             version.writes.add()?;
             // Another client may have been faster. The caller's next request shows what happened.
-            self.put_record(connection, &record, &version, wait.deadline())?;
+            deleted.restore(until, |record| self.put_record(connection, record, &version, until).is_ok());
         }
         state.last = read;
         Ok(state.last.clone())
