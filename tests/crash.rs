@@ -276,14 +276,14 @@ fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
 #[test]
 fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
     let args = ["run", "k", "--", "/bin/true"];
-    let Some(calls) = Store::new().trace("openat,pwrite64,fcntl,close,sendmsg", &args) else { return };
+    let Some(calls) = Store::new().trace("?open,openat,pwrite64,fcntl,close,sendmsg", &args) else { return };
     let thread_of = |words| calls.lines().find(|line| line.contains(words))?.split(' ').next();
     let (dlock, guardian) = (thread_of("pwrite64("), thread_of("Ended"));
     let step = |line: &str| match line.split(' ').next() {
         _ if line.contains("Ended") => Some("report"),
         _ if !line.contains("k.lock") => None,
         id if id == guardian && line.contains("close(") => Some("close"),
-        id if id == dlock && line.contains("openat(") => Some("open"),
+        id if id == dlock && (line.contains("openat(") || line.contains(" open(")) => Some("open"),
         id if id == dlock && line.contains("pwrite64(") => Some("write"),
         id if id == dlock && line.contains("F_UNLCK") && line.contains("F_OFD_SETLK") => Some("unlock"),
         _ => None,

@@ -191,7 +191,8 @@ fn status_shows_the_keys_that_match_a_pattern(store: &Store) {
     shows(&["*/a", "nightly/a", "unused"], 0, &["nightly/a", "unused"]);
     shows(&["weekly/*"], 1, &["weekly/*"]);
     store.run(&["run", "nightly/*", "--", "true"]).is(0, "", "");
-    shows(&["nightly/*"], 0, &["nightly/*", "nightly/a"]);
+    // A key of that name is no pattern.
+    shows(&["nightly/*"], 1, &["nightly/*"]);
     assert!(store.run(&["pause", "nightly/free", "--for", "1h"]).status.success());
     shows(&["*free"], 1, &["nightly/free"]);
 }

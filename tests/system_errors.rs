@@ -22,6 +22,9 @@ on_file_and_redis![
 /// The names of poll(2). Some architectures only have the second one.
 const POLL: &str = "?poll,ppoll";
 
+/// The names of open(2). musl uses the first one where it exists.
+const OPEN: &str = "?open,openat";
+
 /// A command that prints its process id, and survives SIGTERM.
 const STUBBORN: &str = "exec 2>&-; trap 'echo asked' TERM; echo ready; echo $$; while :; do sleep 0.02; done";
 
@@ -111,7 +114,7 @@ fn a_waiter_without_a_timer_warns_and_still_gives_up_in_time(store: &Store) {
 fn a_guardian_that_cannot_list_processes_kills_the_command_and_says_so() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "sleep 1000 >/dev/null 2>&1 &");
-    let Some(injection) = Injection::start(guardian, "openat", "ENFILE") else { return };
+    let Some(injection) = Injection::start(guardian, OPEN, "ENFILE") else { return };
     holder.signal(SIGKILL);
     wait_for("the end of the command", || !is_alive(job));
     let before = injection.count();
@@ -182,7 +185,7 @@ fn the_key_stays_taken_while_dlock_cannot_list_the_processes_of_a_killed_guardia
     holder.await_line("ready");
     let guardian = holder.read_line().and_then(|line| line.parse().ok()).expect("it prints a process id");
     let left = await_number(&store.path("left"));
-    let Some(injection) = Injection::start(holder.pid().as_raw(), "openat", "ENFILE") else { return };
+    let Some(injection) = Injection::start(holder.pid().as_raw(), OPEN, "ENFILE") else { return };
     kill(Pid::from_raw(guardian), SIGKILL).expect("it runs");
     wait_for("many attempts", || injection.count() > 50 || !is_alive(holder.pid().as_raw()));
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held"]);

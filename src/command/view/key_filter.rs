@@ -146,13 +146,18 @@ impl KeyFilter {
 
     /// Removes the records that are not shown.
     ///
-    /// A pattern that was never used as a key is shown as a free key only if it matches no other record.
+    /// A name that was ever used as a key is no pattern. A pattern is shown as a free key only if it matches no record.
     pub(in crate::command) fn retain_shown(&self, records: &mut Vec<Record>) {
         records.retain(|record| self.shows(record));
         let Self::NamedOrMatching { names, .. } = self else { return };
-        for name in names {
-            if records.iter().any(|record| record.key != *name && matches(name.as_str(), &record.key)) {
-                records.retain(|record| record.key != *name || record.fence != Fence::default() || is_in_use(record));
+        let was_used = |record: &Record| record.fence != Fence::default() || is_in_use(record);
+        let is_key = |name: &Key| records.iter().any(|record| record.key == *name && was_used(record));
+        let patterns: Vec<&Key> = names.iter().filter(|name| !is_key(name)).collect();
+        let is_match = |record: &Record| patterns.iter().any(|pattern| matches(pattern.as_str(), &record.key));
+        records.retain(|record| names.contains(&record.key) || is_match(record));
+        for pattern in patterns {
+            if records.iter().any(|record| record.key != *pattern && matches(pattern.as_str(), &record.key)) {
+                records.retain(|record| record.key != *pattern);
             }
         }
     }
