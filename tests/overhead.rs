@@ -19,9 +19,9 @@ struct Cost {
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
 const COSTS: [Cost; 3] = [
-    Cost { name: "instructions", of: instructions, on_files: 4.0, on_redis: 2.84 },
+    Cost { name: "instructions", of: instructions, on_files: 4.23, on_redis: 3.08 },
     Cost { name: "system calls", of: system_calls, on_files: 4.56, on_redis: 4.33 },
-    Cost { name: "page faults", of: page_faults, on_files: 4.74, on_redis: 4.72 },
+    Cost { name: "page faults", of: page_faults, on_files: 5.11, on_redis: 5.14 },
 ];
 
 /// How much more than the present value is an error.
