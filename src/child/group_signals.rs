@@ -37,7 +37,7 @@ impl GroupSignals {
     /// # Errors
     /// If a system call fails.
     pub(super) fn receive() -> nix::Result<Self> {
-        let all = crate::sys::all_signals();
+        let all = crate::os::c_library::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
         let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         Ok(Self { signals, received: Vec::new() })

@@ -1,5 +1,6 @@
 //! What dlock needs from the operating system: time, processes, signals, streams and files.
 
+pub(crate) mod c_library;
 pub mod clock;
 pub(crate) mod mutex;
 pub mod process;

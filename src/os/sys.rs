@@ -1,5 +1,4 @@
-//! All `unsafe` code of dlock but the entry point: system calls for which neither the standard library nor nix has a safe
-//! function.
+//! System calls for which neither the standard library nor nix has a safe function.
 #![expect(unsafe_code, reason = "system calls without a safe function are here; each block says why it is sound")]
 
 use std::ffi::{CStr, OsStr, OsString};
@@ -53,7 +52,7 @@ static ARGUMENT_COUNT: AtomicUsize = AtomicUsize::new(0);
 #[must_use]
 pub unsafe fn start(count: libc::c_int, arguments: *mut *mut libc::c_char) -> Vec<OsString> {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    look_up_names_without_plugins();
+    super::c_library::look_up_names_without_plugins();
     let count = usize::try_from(count).unwrap_or(0);
     ARGUMENTS.store(arguments, Ordering::Relaxed);
     ARGUMENT_COUNT.store(count, Ordering::Relaxed);
@@ -80,20 +79,6 @@ pub unsafe fn start(count: libc::c_int, arguments: *mut *mut libc::c_char) -> Ve
     // SAFETY: the caller passes an array of this many zero-terminated strings.
     let argument = |index| unsafe { CStr::from_ptr(*arguments.add(index)) };
     (0..count).map(|index| OsStr::from_bytes(argument(index).to_bytes()).to_owned()).collect()
-}
-
-/// Makes a statically linked program find hosts and users by what it contains: files and DNS.
-///
-/// Otherwise it would load the plugins of the machine's C library, which crash it unless both have the same version.
-#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-fn look_up_names_without_plugins() {
-    unsafe extern "C" {
-        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
-    }
-    for (database, services) in [(c"passwd", c"files"), (c"group", c"files"), (c"hosts", c"files dns")] {
-        // SAFETY: the function is part of glibc, and both strings end with a zero. No other thread looks up names.
-        unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
-    }
 }
 
 /// Overwrites `secret` in the arguments that other users can read.
@@ -198,16 +183,6 @@ pub fn utc_offset(time: i64) -> i64 {
 #[must_use]
 pub fn is_ignored(signal: Signal) -> bool {
     disposition(signal as libc::c_int) == libc::SIG_IGN
-}
-
-/// Returns the set of all signals that programs send. That of musl lacks number 34, which is `SIGRTMIN` with glibc.
-pub(crate) fn all_signals() -> SigSet {
-    let mut set = *SigSet::all().as_ref();
-    // SAFETY: a set begins with a word that has bit N - 1 for signal N. It stays initialised.
-    unsafe {
-        *(&raw mut set).cast::<u64>() |= 1 << 33;
-        SigSet::from_sigset_t_unchecked(set)
-    }
 }
 
 /// Restores the default action of a signal.
