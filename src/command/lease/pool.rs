@@ -255,7 +255,7 @@ impl Wait<'_> {
         holder.is_none_or(|held| held.mode.contains(plan.terms.mode) && held.levels.len() <= plan.max_reentry as usize)
     }
 
-    /// Requests the keys with these indexes, until one is granted. Returns `None` if all are taken, and notes by whom.
+    /// Requests the keys with these indexes, until one is granted. Returns `None` if all are taken, and notes their holders.
     fn request(
         &mut self,
         indexes: &[usize],
