@@ -95,8 +95,8 @@ fn compare(driver: &mut Driver, steps: &[Step]) -> Result<(), String> {
     for step in steps {
         driver.execute(step, &reference.apply(step))?;
     }
-    while reference.has_runs() {
-        driver.execute(&steps::END_NEWEST, &reference.apply(&steps::END_NEWEST))?;
+    while let Some(step) = reference.next_ending() {
+        driver.execute(&step, &reference.apply(&step))?;
     }
     steps::final_checks().try_for_each(|step| driver.execute(&step, &reference.apply(&step)))
 }

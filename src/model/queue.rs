@@ -117,6 +117,20 @@ impl Record {
             && !ahead.iter().any(|waiter| is_excluded(&waiter.terms()))
     }
 
+    /// Returns whether a client that joins no queue should request the key.
+    ///
+    /// Waiters do not count: only a request removes those that have missed their turn.
+    pub(crate) fn looks_free(&self, mode: Mode, terms: &Terms) -> bool {
+        self.looks_owned(mode, terms) || self.admits(mode, terms, 0)
+    }
+
+    /// Returns whether a client that passes over paused keys could enter the lease of its owner now.
+    pub(crate) fn looks_owned(&self, mode: Mode, terms: &Terms) -> bool {
+        let Some(owner) = &terms.owner else { return false };
+        let mut open = self.holders.iter().filter(|holder| holder.levels.len() == 1 && holder.mode.contains(mode));
+        (terms.ignore_pause || self.pauses().next().is_none()) && open.any(|holder| holder.belongs_to(owner))
+    }
+
     /// Marks the waiters that could take the key now, with the time since when they could.
     pub(super) fn offer(&mut self, now: Timestamp) {
         for index in 0..self.queue.len() {

@@ -15,6 +15,9 @@ const FIELD: &str = "terms";
 /// How that field begins in JSON. Quotes in strings are escaped, so no text of a user looks like this.
 pub(super) const TERMS_START: &str = r#""terms":{"#;
 
+/// The field in [`OwnerInfo`] that marks the request of a keeper.
+const KEEPER: &str = "keeper";
+
 /// What a request demands besides its mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -77,6 +80,11 @@ impl OwnerInfo {
         self.unknown.contains_key(FIELD)
     }
 
+    /// Marks the request as one of a keeper, which holds a lease for the process of `dlock acquire --while`.
+    pub(crate) fn set_keeper(&mut self) {
+        self.unknown.insert(KEEPER.into(), true.into());
+    }
+
     /// Changes the terms of the request.
     pub(crate) fn change_terms(&mut self, change: impl FnOnce(&mut Terms)) {
         let mut terms = self.terms();
@@ -102,6 +110,11 @@ impl Waiter {
 }
 
 impl Holder {
+    /// Returns whether a keeper holds this lease for a script.
+    pub(crate) fn has_keeper(&self) -> bool {
+        self.info.unknown.contains_key(KEEPER)
+    }
+
     /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.
     pub(crate) fn belongs_to(&self, owner: &str) -> bool {
         let terms = self.info.terms();

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Fence, Holder, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal, Waiter,
+    AcquireRequest, AcquireResult, Fence, Holder, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal, WaitMode,
+    Waiter,
 };
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -21,6 +22,7 @@ const OWNERS: [&str; 2] = ["pr-1", "\"terms\":{é/"];
 
 /// The terms of a request. The model keeps its own type private, so this one reads and writes the stored format.
 #[derive(Clone, Debug, Default, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an option")]
 pub(crate) struct Terms {
     pub(crate) sequence: Option<u64>,
     pub(crate) owner: Option<String>,
@@ -28,6 +30,8 @@ pub(crate) struct Terms {
     pub(crate) is_for_owner: bool,
     pub(crate) first: bool,
     pub(crate) ignore_pause: bool,
+    /// Whether a keeper holds the lease, as after `dlock acquire --while`.
+    pub(crate) keeper: bool,
 }
 
 impl Terms {
@@ -39,6 +43,7 @@ impl Terms {
             is_for_owner: terms["ttl_ms"].is_u64(),
             first: terms["first"] == true,
             ignore_pause: terms["ignore_pause"] == true,
+            keeper: info.unknown.contains_key("keeper"),
         }
     }
 
@@ -51,7 +56,8 @@ impl Terms {
             ("first", self.first.then_some(json!(true))),
             ("ignore_pause", self.ignore_pause.then_some(json!(true))),
         ];
-        if *self != Self::default() {
+        info.unknown.extend(self.keeper.then(|| ("keeper".into(), json!(true))));
+        if fields.iter().any(|(_, value)| value.is_some()) {
             info.unknown
                 .insert("terms".into(), fields.into_iter().filter_map(|(name, it)| Some((name, it?))).collect());
         }
@@ -65,7 +71,7 @@ pub(crate) fn terms() -> impl Strategy<Value = Terms> {
     (maybe(0.3, select(&NUMBERS[..])), owner, any::<bool>(), chance(0.3), chance(0.3)).prop_map(
         |(sequence, owner, acquires, first, ignore_pause)| {
             let is_for_owner = acquires && owner.is_some();
-            Terms { sequence, owner, is_for_owner, first, ignore_pause }
+            Terms { sequence, owner, is_for_owner, first, ignore_pause, keeper: false }
         },
     )
 }
@@ -85,9 +91,19 @@ pub(crate) fn step() -> BoxedStrategy<Step> {
         Step::Reenter(index, params) => Step::Reenter(index, with(params, terms)),
         step => step,
     });
+    let of_keeper = params().prop_map(|params| {
+        let terms = Terms { is_for_owner: params.terms.owner.is_some(), keeper: true, ..params.terms };
+        RequestParams { attended: true, terms, ..params }
+    });
+    // A run with `--or` requests a key without waiting for it.
+    let of_pool = params().prop_map(|params| {
+        let terms = Terms { sequence: None, is_for_owner: false, first: false, ..params.terms };
+        RequestParams { patience: WaitMode::None, if_fence: None, attended: true, terms, ..params }
+    });
+    let new = prop_oneof![3 => params().boxed(), 2 => of_keeper.boxed(), 1 => of_pool.boxed()];
     prop_oneof![
         28 => usual.boxed(),
-        12 => (0..PROCESSES, params()).prop_map(|(process, params)| Step::Acquire(process, params)).boxed(),
+        16 => (0..PROCESSES, new).prop_map(|(process, params)| Step::Acquire(process, params)).boxed(),
         5 => (any::<Index>(), params()).prop_map(|(index, params)| Step::Enter(index, params)).boxed(),
         2 => target().prop_map(Step::Remove),
         3 => pause_step(Duration::from_millis(1)),
@@ -111,6 +127,8 @@ const RULES: &[(&str, rules::Rule)] = rules::rules![
     a_removed_waiter_stays_out_until_it_releases,
     a_run_only_enters_a_lease_that_belongs_to_its_owner,
     only_force_ends_a_lease_with_a_run_inside,
+    only_force_takes_a_lease_from_its_keeper,
+    a_request_that_does_not_wait_blocks_nothing,
 ];
 
 /// Returns a field that the model keeps private.
@@ -278,6 +296,22 @@ fn only_force_ends_a_lease_with_a_run_inside(t: &Transition) -> bool {
             _ => t.after.standing(level.id) != LevelState::Gone,
         })
     })
+}
+
+/// The keeper first has to stop its process, also after runs have entered and left the lease.
+fn only_force_takes_a_lease_from_its_keeper(t: &Transition) -> bool {
+    let Operation::Unlock(_, false, _) = t.operation else { return true };
+    let is_held = |record: &Record, lease| matches!(record.standing(lease), LevelState::Holding { .. });
+    let kept = leases(&t.current).filter(|was| Terms::of(&was.info).keeper && is_held(&t.current, was.lease));
+    kept.into_iter().all(|was| is_held(&t.after, was.lease))
+}
+
+fn a_request_that_does_not_wait_blocks_nothing(t: &Transition) -> bool {
+    let Some((request, _, AcquireResult::Busy(..))) = request(t) else { return true };
+    let mut others = t.current.queue.iter().filter(|waiter| waiter.lease != request.lease);
+    t.after.standing(request.level) == LevelState::Gone
+        && others.all(|waiter| t.after.standing(waiter.lease) != LevelState::Gone)
+        && (t.after.fence, sequence(&t.after)) == (t.current.fence, sequence(&t.current))
 }
 
 /// The build numbers that were granted, and were neither forgotten nor taken back.

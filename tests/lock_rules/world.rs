@@ -183,9 +183,9 @@ fn without_expired(world: &World, before: &Record, caller: Option<LevelId>) -> (
     for was in &before.holders {
         let mut hold = was.clone();
         hold.levels.retain(|level| is_valid(world, level.until, level.ticket, Role::Holding));
-        // The unlock of an owner's lease only waits for the runs inside.
-        if hold.revoked && Terms::of(&hold.info).is_for_owner && hold.levels.iter().all(|level| level.id == hold.lease)
-        {
+        // The unlock of an owner's lease only waits for the runs inside, and for its keeper.
+        let Terms { is_for_owner, keeper, .. } = Terms::of(&hold.info);
+        if hold.revoked && is_for_owner && !keeper && hold.levels.iter().all(|level| level.id == hold.lease) {
             hold.levels.clear();
         }
         let is_cooling = !hold.revoked && hold.hold_until.is_some_and(|end| world.now < end);

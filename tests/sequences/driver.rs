@@ -14,8 +14,8 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Once, Request, Run, SLOTS, Step, Terms};
-use crate::support::{Done, Running, Store, child_of, finish, state, wait_for};
+use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step, Terms};
+use crate::support::{Done, Running, Store, child_of, command, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
 const SEQUENCES_PER_PREFIX: usize = 20;
@@ -23,10 +23,10 @@ const SEQUENCES_PER_PREFIX: usize = 20;
 /// A period that no sequence outlasts.
 const LONG: &str = "1h";
 
-/// The script that stays until it gets an exit code or a signal. It first prints its id, the id of the command, and
-/// the variables for nested runs.
+/// The script that stays until it gets an exit code or a signal. It first prints its id, the id of the command, its
+/// key, and the variables for nested runs.
 const WORK: &str = r#"trap 'exit 0' TERM USR1; read -r id _ </proc/self/stat
-    echo "$id|$$|$DLOCK_HELD|$DLOCK_HELD_BY"; read -r code; exit "${code:-0}""#;
+    echo "$id|$$|$DLOCK_KEY|$DLOCK_HELD|$DLOCK_HELD_BY"; read -r code; exit "${code:-0}""#;
 
 /// A run that has not exited yet.
 struct Process {
@@ -48,6 +48,8 @@ pub(super) struct Driver<'a> {
     runs: BTreeMap<Client, Process>,
     /// The key and the lease id of each script.
     scripts: BTreeMap<Client, [String; 2]>,
+    /// The process of each `dlock acquire --while`.
+    processes: BTreeMap<Client, Running>,
     transcript: Vec<String>,
 }
 
@@ -61,8 +63,8 @@ impl<'a> Driver<'a> {
             url if url.contains("prefix=") => url.replace("prefix=", &format!("prefix=s{group}p")),
             url => format!("{url}?prefix=s{group}"),
         };
-        let (runs, scripts, transcript) = Default::default();
-        Self { store, url, directory, start: format!("s{number}/"), timeout, runs, scripts, transcript }
+        let (runs, scripts, processes, transcript) = Default::default();
+        Self { store, url, directory, start: format!("s{number}/"), timeout, runs, scripts, processes, transcript }
     }
 
     /// Returns what has been done so far, one line for each action.
@@ -83,8 +85,12 @@ impl<'a> Driver<'a> {
                 return has_code(&done, done.stderr.contains("has no success").into());
             }
             (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => self.launch(client, run, parent, waits),
-            (&Expected::Acquire { client, code, same_as }, Step::Acquire(request)) => {
-                let done = self.call(&format!("acquire -n --ttl 5m {}", self.options(request)));
+            (&Expected::Acquire { client, code, same_as }, Step::Acquire(request) | Step::Keep(request)) => {
+                let lasts = match step {
+                    Step::Keep(_) => format!("--while {}", self.start_process(client)),
+                    _ => "--ttl 5m".into(),
+                };
+                let done = self.call(&format!("acquire -n {lasts} {}", self.options(request)));
                 let id = done.stdout.trim();
                 let known = self.scripts.iter().find(|(_, [_, other])| other == id && !id.is_empty());
                 if code == 0 && known.map(|(client, _)| *client) != same_as {
@@ -108,7 +114,8 @@ impl<'a> Driver<'a> {
                 self.transcript.push(format!("#{client} gets SIGTERM while it waits"));
                 self.runs[client].dlock.signal(Signal::SIGTERM);
             }
-            (&Expected::Starts(client), _) => return self.await_start(client),
+            (&Expected::Starts(client, key), _) => return self.await_start(client, key),
+            (&Expected::ProcessEnds { client, is_stopped }, _) => return self.end_process(client, is_stopped),
             (&Expected::Exits(client, exit), _) => return self.await_exit(client, exit),
             (Expected::Shows(view), _) => return self.compare(view, Self::view, Duration::ZERO),
             (Expected::Reaches(view), _) => return self.compare(view, Self::view, self.timeout),
@@ -160,6 +167,7 @@ impl<'a> Driver<'a> {
             Some(format!("run {}", self.options(&run.request))),
             (!waits).then(|| "-n".into()),
             run.also.map(|key| format!("--also {}", self.name(key))),
+            run.or.map(|key| format!("--or {}", self.name(key))),
             run.once.map(|once| match once {
                 Once::Per => format!("--once-per {LONG}"),
                 // Blanks separate the words of the line, and tabs the fields of the schedule.
@@ -201,11 +209,28 @@ impl<'a> Driver<'a> {
         [Some(key), mode, if_fence, min_hold].into_iter().chain(terms).flatten().collect::<Vec<_>>().join(" ")
     }
 
-    fn await_start(&mut self, client: Client) -> Result<(), String> {
+    fn start_process(&mut self, client: Client) -> Pid {
+        self.processes.entry(client).or_insert_with(|| Running::start(&mut command("cat"))).pid()
+    }
+
+    fn end_process(&mut self, client: Client, is_stopped: bool) -> Result<(), String> {
+        let process = self.processes.remove(&client).expect("it was started");
+        if !is_stopped {
+            self.transcript.push(format!("process {} ends", process.pid()));
+        } else if !process.has_output_within(self.timeout) {
+            return Err(format!("the keeper should stop process {}", process.pid()));
+        }
+        has_code(&process.finish(), if is_stopped { 128 + 15 } else { 0 })
+    }
+
+    fn await_start(&mut self, client: Client, expected_key: Name) -> Result<(), String> {
         let Some(line) = self.next_line(client)? else {
             return Err(format!("#{client} should start its command: {:?}", self.finish(client)));
         };
-        let [work, command, held, held_by] = line.split('|').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let [work, command, key, held, held_by] = line.split('|').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        if key != self.name(expected_key) {
+            return Err(format!("#{client} should get {expected_key}, but has got {key}"));
+        }
         let [work, command] = [work, command].map(|id| id.parse().expect("a process id"));
         // A shell may miss a signal that arrives just before it reads. The command is gone once the guardian has its status.
         wait_for("work that reads", || state(work) == Some('S') && (work == command || state(command).is_none()));

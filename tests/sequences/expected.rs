@@ -8,7 +8,7 @@ use super::steps::{Ending, Mode, Name};
 pub(super) type Client = usize;
 
 /// An event that the driver has to cause or to observe.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Expected {
     /// The driver calls the subcommand of the step, which exits with this code.
     Exit(i32),
@@ -26,8 +26,10 @@ pub(super) enum Expected {
     End(Client, Ending),
     /// The driver sends SIGTERM to a run that waits.
     Cancel(Client),
-    /// The command of a run starts.
-    Starts(Client),
+    /// The command of a run starts, with this `DLOCK_KEY`.
+    Starts(Client, Name),
+    /// The process of a keeper ends. Either the keeper has stopped it, or it has run until the driver ends it.
+    ProcessEnds { client: Client, is_stopped: bool },
     /// A run exits.
     Exits(Client, Exit),
     /// `dlock status` shows this.
@@ -54,7 +56,7 @@ pub(super) enum Exit {
 /// The state of each key.
 pub(super) type View = BTreeMap<Name, KeyView>;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyView {
     /// The mode and the depth of each lease, sorted. A lease that only `--min-hold` keeps has the depth 0.
     pub(super) leases: Vec<(Mode, usize)>,

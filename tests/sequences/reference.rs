@@ -11,6 +11,7 @@ const USAGE: i32 = 64;
 const BUSY: i32 = 75;
 const LOST: i32 = 76;
 
+#[derive(Clone)]
 struct Lease {
     key: Name,
     mode: Mode,
@@ -21,6 +22,7 @@ struct Lease {
     owner: Option<Name>,
     /// Whether `dlock acquire` has begun the lease.
     is_of_script: bool,
+    has_keeper: bool,
 }
 
 #[derive(Clone)]
@@ -33,13 +35,15 @@ struct OpenRun {
     awaits: Option<Name>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Reference {
     last_client: Client,
     leases: Vec<Lease>,
     runs: Vec<OpenRun>,
     /// The scripts that have got a lease and have not released it.
     scripts: Vec<Client>,
+    /// The scripts whose keepers have got a lease, and whose processes still run.
+    processes: Vec<Client>,
     /// The pattern of each pause, with the keys that it still includes.
     pauses: BTreeMap<Name, BTreeSet<Name>>,
     /// The options for which each key has succeeded.
@@ -51,12 +55,35 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    pub(super) fn has_runs(&self) -> bool {
-        !self.runs.is_empty()
+    /// Returns a step that ends a run or a process, or `None` if all have ended.
+    pub(super) fn next_ending(&self) -> Option<Step> {
+        let end_run = self.runs.first().map(|_| Step::End { run: 0, ending: Ending::Success });
+        end_run.or(self.processes.first().map(|_| Step::EndProcess { process: 0 }))
     }
 
     /// Applies a step, and returns what has to happen in which order.
     pub(super) fn apply(&mut self, step: &Step) -> Vec<Expected> {
+        let mut changed = self.clone();
+        changed.change(step);
+        // If both keys of a pool become free, their speed decides which one its waiter gets. So that waiter leaves first.
+        if let Some(waiter) = changed.waiter().map(|index| &changed.runs[index])
+            && changed.free_keys(waiter).len() > 1
+            && let Some(index) = self.waiter()
+        {
+            self.end(index, Ending::Success);
+            self.change(step);
+        } else {
+            *self = changed;
+        }
+        self.move_waiter();
+        if matches!(step, Step::EndProcess { .. }) {
+            // No process reports the release by a keeper.
+            self.expected.push(Expected::Reaches(self.view()));
+        }
+        std::mem::take(&mut self.expected)
+    }
+
+    fn change(&mut self, step: &Step) {
         match *step {
             Step::Run(run, ending) => self.run(run, ending),
             Step::End { run, ending } => {
@@ -64,7 +91,15 @@ impl Reference {
                     self.end(index, ending);
                 }
             }
-            Step::Acquire(request) => self.acquire(request),
+            Step::Acquire(request) => self.acquire(request, false),
+            Step::Keep(request) => self.acquire(request, true),
+            Step::EndProcess { process } => {
+                if let Some(index) = from_newest(self.processes.len(), process) {
+                    let client = self.processes.remove(index);
+                    self.leave(client);
+                    self.expected.push(Expected::ProcessEnds { client, is_stopped: false });
+                }
+            }
             Step::Release { lease } => self.release(lease),
             Step::ReleaseFor { key, owner } => {
                 if let Some(script) = self.find_for(key, owner) {
@@ -105,8 +140,6 @@ impl Reference {
             Step::Status => self.expected.push(Expected::Shows(self.view())),
             Step::ListPauses => self.expected.push(Expected::Lists(self.patterns())),
         }
-        self.move_waiter();
-        std::mem::take(&mut self.expected)
     }
 
     fn run(&mut self, options: Run, ending: Option<Ending>) {
@@ -118,28 +151,44 @@ impl Reference {
         let waits = options.waits && self.waiter().is_none();
         self.expected.push(Expected::Launch { client, parent: ancestors.last().copied(), waits });
         let run = OpenRun { client, options, ancestors, awaits: None };
-        let blocked = options.keys().into_iter().find(|key| !self.admits(key, options.request, &run.ancestors));
+        let is_free = match options.or {
+            Some(_) => !self.free_keys(&run).is_empty(),
+            None => options.keys().into_iter().all(|key| self.admits(key, options.request, &run.ancestors)),
+        };
         if options.once.is_some() && self.enclosing(options.request.key, &run.ancestors).is_some() {
             self.expected.push(Expected::Exits(client, Exit::Code(USAGE)));
         } else if self.is_done(options) {
             self.expected.push(Expected::Exits(client, Exit::LeftOut));
-        } else if blocked.is_none() {
+        } else if is_free {
             self.start(run);
             if let Some(ending) = ending {
                 self.end(self.runs.len() - 1, ending);
             }
-        } else if waits && !self.is_refused(options.request) {
+        } else if waits && (options.or.is_some() || !self.is_refused(options.request)) {
             self.runs.push(OpenRun { awaits: Some(options.keys()[0]), ..run });
         } else {
             self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
         }
     }
 
-    fn start(&mut self, run: OpenRun) {
+    /// Returns the keys that a run with `--or` could get now, the preferred one first. Other runs have none.
+    fn free_keys(&self, OpenRun { options, ancestors, .. }: &OpenRun) -> Vec<Name> {
+        let (request, is_inherited) = (options.request, |key| self.enclosing(key, ancestors).is_some());
+        let is_passed_over = |key| !is_inherited(key) && !request.terms.ignore_pause && !self.pauses_of(key).is_empty();
+        let mut keys: Vec<Name> = options.or.into_iter().flat_map(|or| [request.key, or]).collect();
+        keys.retain(|key| self.admits(key, request, ancestors) && !is_passed_over(key));
+        keys.sort_by_key(|key| (!is_inherited(key), self.owned(Request { key, ..request }).is_none()));
+        keys
+    }
+
+    fn start(&mut self, mut run: OpenRun) {
+        if let Some(key) = self.free_keys(&run).first() {
+            (run.options.request.key, run.options.or) = (key, None);
+        }
         for key in run.options.keys() {
             self.grant(run.client, Request { key, ..run.options.request }, &run.ancestors);
         }
-        self.expected.push(Expected::Starts(run.client));
+        self.expected.push(Expected::Starts(run.client, run.options.request.key));
         self.runs.push(OpenRun { awaits: None, ..run });
     }
 
@@ -170,6 +219,9 @@ impl Reference {
         let Some(index) = self.waiter() else { return };
         let run = self.runs.remove(index);
         let (client, options) = (run.client, run.options);
+        if options.or.is_some() {
+            return if self.free_keys(&run).is_empty() { self.runs.insert(index, run) } else { self.start(run) };
+        }
         self.leave(client);
         for key in options.keys() {
             let request = Request { key, min_hold: false, ..options.request };
@@ -194,8 +246,13 @@ impl Reference {
         }
     }
 
-    fn acquire(&mut self, request: Request) {
+    fn acquire(&mut self, request: Request, has_keeper: bool) {
         let client = self.new_client();
+        if let Some(index) = self.owned(request).filter(|_| has_keeper) {
+            // A process shares no lease with another one, whose end would end it.
+            let code = if self.leases[index].has_keeper { BUSY } else { USAGE };
+            return self.expected.push(Expected::Acquire { client, code, same_as: None });
+        }
         let owned = self.owned(request).map(|index| self.leases[index].outermost);
         let is_granted = if owned.is_some() {
             // Unlike a run, it does not wait for the run that is inside.
@@ -205,6 +262,7 @@ impl Reference {
         };
         if is_granted {
             self.scripts.push(client);
+            self.processes.extend(has_keeper.then_some(client));
             self.grant(client, request, &[]);
         }
         if is_granted && owned.is_some() {
@@ -250,6 +308,9 @@ impl Reference {
             self.leave(run.client);
             self.expected.push(Expected::Exits(run.client, Exit::Code(LOST)));
         }
+        let is_stopped = |client: &mut Client| ended.iter().any(|lease| lease.levels.contains(client));
+        let stopped = self.processes.extract_if(.., is_stopped);
+        self.expected.extend(stopped.map(|client| Expected::ProcessEnds { client, is_stopped: true }));
     }
 
     fn resume(&mut self, name: Name) {
@@ -319,9 +380,11 @@ impl Reference {
         })
     }
 
-    /// Returns the run in the queue of a key. A run that waits to enter the lease of its owner is not in the queue.
+    /// Returns the run in the queue of a key. A run that waits for a pool, or to enter the lease of its owner, is in none.
     fn queued(&self, key: Name) -> Option<&OpenRun> {
-        self.runs.iter().find(|run| run.awaits == Some(key) && self.owned(run.options.request).is_none())
+        self.runs.iter().find(|run| {
+            run.awaits == Some(key) && run.options.or.is_none() && self.owned(run.options.request).is_none()
+        })
     }
 
     fn grant(&mut self, client: Client, request: Request, ancestors: &[Client]) {
@@ -340,6 +403,7 @@ impl Reference {
                 min_hold,
                 owner,
                 is_of_script,
+                has_keeper: self.processes.contains(&client),
             });
         }
     }

@@ -22,9 +22,6 @@ const OWNERS: [Name; 2] = ["pr-1", "pr-2"];
 /// The value of `--slots`.
 pub(super) const SLOTS: usize = 2;
 
-/// Ends the newest run with a success.
-pub(super) const END_NEWEST: Step = Step::End { run: 0, ending: Ending::Success };
-
 /// One action of a user.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
@@ -35,6 +32,12 @@ pub(super) enum Step {
         ending: Ending,
     },
     Acquire(Request),
+    /// Starts a process, and calls `dlock acquire --while` for it.
+    Keep(Request),
+    /// Ends a process for which a keeper has got a key.
+    EndProcess {
+        process: usize,
+    },
     Release {
         lease: usize,
     },
@@ -93,6 +96,7 @@ pub(super) struct Terms {
 pub(super) struct Run {
     pub(super) request: Request,
     pub(super) also: Option<Name>,
+    pub(super) or: Option<Name>,
     pub(super) once: Option<Once>,
     /// The command exits with 0 at once, and dlock waits for the work that it leaves behind.
     pub(super) background: bool,
@@ -188,7 +192,7 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
         let holder = Run { request: Request { key, ..Request::default() }, ..Run::default() };
         let request = Request { if_fence: None, ..waiter.request };
         let also = Some(if request.key == key { KEYS[0] } else { key });
-        let waiter = valid(Run { request, also, waits: true, inside: None, ..waiter });
+        let waiter = valid(Run { request, also, or: None, waits: true, inside: None, ..waiter });
         [Step::Run(holder, None), Step::Run(waiter, None)].into_iter().chain(pause.map(Step::Pause)).collect()
     });
     let resumed = (name(), name()).prop_map(|(paused, resumed)| vec![Step::Pause(paused), Step::Resume(resumed)]);
@@ -201,7 +205,7 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
 
 /// Generates the situations in which terms matter.
 fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
-    let on = |key, run: Run| Run { request: Request { key, ..run.request }, also: None, inside: None, ..run };
+    let on = |key, run: Run| Run { request: Request { key, ..run.request }, also: None, or: None, inside: None, ..run };
     let owned = (request(abilities), owner(), run(abilities), maybe(0.3, ending()), chance(0.3)).prop_map(
         move |(request, owner, run, ending, is_repeated)| {
             let named = |request: Request| Request { terms: Terms { owner: Some(owner), ..request.terms }, ..request };
@@ -217,12 +221,41 @@ fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
             vec![obstacle, Step::Run(waiter, None), Step::Run(on(key, later), ending)]
         },
     );
+    let kept = (request(abilities), maybe(0.6, owner()), run(abilities), maybe(0.5, ending()), 0..6).prop_map(
+        move |(request, owner, run, ending, last)| {
+            let named = |request: Request| Request { terms: Terms { owner, ..request.terms }, ..request };
+            let (key, run) = (request.key, valid(on(request.key, Run { request: named(run.request), ..run })));
+            let last = match last {
+                0 => Step::Keep(run.request),
+                1 => Step::Acquire(run.request),
+                2 => Step::Unlock { key, force: false },
+                3 => Step::Release { lease: 0 },
+                _ => Step::EndProcess { process: 0 },
+            };
+            vec![Step::Keep(named(request)), Step::Run(run, ending), last, Step::Status]
+        },
+    );
+    let obstacle = move |key| {
+        prop_oneof![
+            Just(Step::Pause(key)),
+            request(abilities).prop_map(move |request| Step::Acquire(Request { key, ..request })),
+            run(abilities).prop_map(move |run| Step::Run(valid(on(key, run)), None)),
+        ]
+    };
+    let free =
+        prop_oneof![end(), key().prop_map(Step::Resume), key().prop_map(|key| Step::Unlock { key, force: false })];
+    let pool = (obstacle(KEYS[0]), maybe(0.7, obstacle(KEYS[1])), run(abilities), 0..2usize, chance(0.7), free)
+        .prop_map(move |(first, second, run, at, waits, free)| {
+            let run = valid(Run { or: Some(KEYS[1 - at]), waits, ..on(KEYS[at], run) });
+            [Some(first), second, Some(Step::Run(run, None)), Some(free)].into_iter().flatten().collect()
+        });
     let single = prop_oneof![
         Just(Step::RemoveWaiter),
+        (0..2usize).prop_map(|process| Step::EndProcess { process }),
         (key(), owner()).prop_map(|(key, owner)| Step::ReleaseFor { key, owner }),
         (key(), owner()).prop_map(|(key, owner)| Step::RenewFor { key, owner }),
     ];
-    prop_oneof![2 => owned, 2 => queued, 3 => single.prop_map(|step| vec![step])]
+    prop_oneof![2 => owned.boxed(), 2 => queued.boxed(), 2 => kept.boxed(), 2 => pool.boxed(), 3 => single.prop_map(|step| vec![step])]
 }
 
 fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
@@ -243,17 +276,25 @@ fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
     ]
 }
 
-fn run(abilities: Abilities) -> impl Strategy<Value = Run> {
+/// Generates a run. The strategy is boxed, since many of its values would not fit on the stack of a test.
+fn run(abilities: Abilities) -> BoxedStrategy<Run> {
     let once = maybe(0.45, select(&[Once::Per, Once::Schedule][..]));
-    (request(abilities), maybe(0.2, key()), once, chance(0.2), chance(0.1), maybe(0.25, 0..2usize)).prop_map(
-        |(request, also, once, background, waits, inside)| {
-            valid(Run { request, also, once, background, waits, inside })
-        },
-    )
+    let or = maybe(0.15, key()).prop_map(move |key| key.filter(|_| abilities.has_terms));
+    (request(abilities), maybe(0.2, key()), or, once, chance(0.2), chance(0.1), maybe(0.25, 0..2usize))
+        .prop_map(|(request, also, or, once, background, waits, inside)| {
+            valid(Run { request, also, or, once, background, waits, inside })
+        })
+        .boxed()
 }
 
 /// Removes the options that do not go with the others.
 fn valid(run: Run) -> Run {
+    let run = if run.or.is_some_and(|key| key != run.request.key) {
+        let terms = Terms { sequence: None, first: false, ..run.request.terms };
+        Run { request: Request { if_fence: None, terms, ..run.request }, also: None, once: None, ..run }
+    } else {
+        Run { or: None, ..run }
+    };
     let has_fence = run.request.if_fence.is_some();
     let also = run.also.filter(|key| *key != run.request.key && !has_fence);
     // The reference does not know what is left of a run that has got only some of its keys.

@@ -27,19 +27,11 @@ use crate::message_code::{MessageCode, log_warn};
 use crate::model::{self, AcquireRequest, CommandExit, EventKind, Holder, Key};
 use crate::process::{self, KEEPER_NAME};
 
-/// The field of the owner that marks the lease of a keeper.
-const MARK: &str = "keeper";
-
 /// How often the keeper looks whether the process has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the store may take to tell why a lease has ended.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Returns whether a keeper holds this lease for a script.
-pub(in crate::command) fn is_kept(holder: &Holder) -> bool {
-    holder.info.unknown.contains_key(MARK)
-}
 
 /// The state of the keeper.
 pub(in crate::command) struct Keeper {
@@ -85,7 +77,7 @@ impl Keeper {
         request.attended = true;
         request.info.pid = process.pid().as_raw().unsigned_abs();
         request.info.program = process::program(process.pid().as_raw());
-        request.info.unknown.insert(MARK.into(), true.into());
+        request.info.set_keeper();
         events.postpone(BootInstant::now(), move || {
             if process.has_ended() {
                 sender.send(Event::Signal(Signal::SIGHUP));

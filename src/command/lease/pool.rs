@@ -24,7 +24,7 @@ use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, LeaseSet};
 use crate::message_code::{MessageCode, log_info};
-use crate::model::{Holder, Key, Record};
+use crate::model::{Key, Record};
 use crate::output::{Line, Stream, live};
 use crate::stdio::StdioWatch;
 use crate::store::{ErrorKind, StoreError};
@@ -231,19 +231,9 @@ impl Wait<'_> {
             // The request is refused, and that tells the user why.
             return inherited;
         }
-        // Waiters do not count: only a request removes those that have missed their turn.
         let terms = plan.terms.info.terms();
-        let is_owned = |index: &usize| {
-            let is_open = |holder: &Holder| holder.levels.len() == 1 && holder.mode.contains(mode);
-            let mut holders = records[*index].holders.iter();
-            (terms.ignore_pause || records[*index].pauses().next().is_none())
-                && terms
-                    .owner
-                    .as_deref()
-                    .is_some_and(|owner| holders.any(|holder| holder.belongs_to(owner) && is_open(holder)))
-        };
-        let is_free = |index: &usize| is_owned(index) || records[*index].admits(mode, &terms, 0);
-        others.sort_by_key(|index| (!is_owned(index), self.misses.get(&records[*index].key)));
+        let is_free = |index: &usize| records[*index].looks_free(mode, &terms);
+        others.sort_by_key(|index| (!records[*index].looks_owned(mode, &terms), self.misses.get(&records[*index].key)));
         let entries = inherited.into_iter().filter(|index| self.may_enter(&records[*index]));
         entries.chain(others.into_iter().filter(is_free)).collect()
     }

@@ -1,6 +1,5 @@
 //! Finds the lease that a script names for `renew`, `release` and `check`.
 
-use super::keeper;
 use crate::config::{LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::message_code::log_warn;
@@ -37,12 +36,12 @@ pub(in crate::command) fn read(
         return Err(ExitError::usage(message));
     }
     // A keeper releases a revoked lease itself, after it has stopped the script.
-    Ok(hold.filter(|hold| !(hold.revoked && keeper::is_kept(hold))).cloned())
+    Ok(hold.filter(|hold| !(hold.revoked && hold.has_keeper())).cloned())
 }
 
 /// Returns whether a `dlock run` has acquired this lease.
 fn is_of_run(hold: &Holder) -> bool {
-    hold.attended && !hold.entered && !keeper::is_kept(hold)
+    hold.attended && !hold.entered && !hold.has_keeper()
 }
 
 /// Reports that the lease does not hold the key any more.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::report::Reason;
-use super::{acquire, enclosing_run, keeper};
+use super::{acquire, enclosing_run};
 use crate::clock::BootInstant;
 use crate::command::retry;
 use crate::config::{AcquireOptions, Settings};
@@ -127,7 +127,7 @@ impl Claim<'_> {
                 "'{option}' has no effect inside the lease of the owner of '{key}'; leave out one of them"
             ))),
             Joining::Renew { has_ttl } => self.renew(request, holder, has_ttl),
-            Joining::Keep if !keeper::is_kept(holder) => Err(ExitError::usage(format!(
+            Joining::Keep if !holder.has_keeper() => Err(ExitError::usage(format!(
                 "the owner of '{key}' has a lease without '--while' already; leave out that option, or release it first"
             ))),
             Joining::Keep if is_same_process => self.renew(request, holder, false),

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::memory::Stored;
 use crate::clock::BootInstant;
-use crate::model::{AcquireRequest, Holder, LeaseId, LevelId, Mode, Record, Terms, Timestamp};
+use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, Record, Terms, Timestamp};
 use crate::store::engine::overflow;
 
 /// What has happened in a simulation.
@@ -34,6 +34,10 @@ pub(super) struct Counts {
     pub(super) entries: u64,
     pub(super) removals: u64,
     pub(super) grants_in_pause: u64,
+    /// The number of keepers that were asked to release their key.
+    pub(super) unlocked_keepers: u64,
+    /// The number of runs that have got the second key of their pool.
+    pub(super) grants_of_spare: u64,
 }
 
 impl Counts {
@@ -43,12 +47,15 @@ impl Counts {
         self.entries += other.entries;
         self.removals += other.removals;
         self.grants_in_pause += other.grants_in_pause;
+        self.unlocked_keepers += other.unlocked_keepers;
+        self.grants_of_spare += other.grants_of_spare;
     }
 }
 
 /// A level on which a client relies until its deadline.
 #[derive(Clone, Debug, PartialEq)]
 struct Claim {
+    key: Key,
     lease: LeaseId,
     level: LevelId,
     mode: Mode,
@@ -74,12 +81,13 @@ pub(super) fn has_failed() -> bool {
 }
 
 /// Notes that a client relies on a level until `deadline`. No incompatible client may do so at the same time.
-pub(super) fn claim(request: &AcquireRequest, deadline: BootInstant) {
+pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) {
     let &AcquireRequest { lease, level, mode, attended, .. } = request;
-    let Terms { sequence, owner, .. } = request.info.terms();
-    let run_of = owner.filter(|_| attended);
+    let Terms { sequence, owner, ttl_ms, .. } = request.info.terms();
+    let run_of = owner.filter(|_| attended && ttl_ms.is_none());
     give_up(level);
-    let (others, deployed) = OUTCOME.with_borrow(|outcome| (outcome.claims.clone(), outcome.deployed));
+    let (mut others, deployed) = OUTCOME.with_borrow(|outcome| (outcome.claims.clone(), outcome.deployed));
+    others.retain(|other| other.key == *key);
     let leases: BTreeMap<_, _> = others.iter().filter(|it| it.lease != lease).map(|it| (it.lease, it.mode)).collect();
     if !mode.fits(leases.into_values()) {
         fail("incompatible holders within their deadlines");
@@ -93,7 +101,7 @@ pub(super) fn claim(request: &AcquireRequest, deadline: BootInstant) {
     }
     OUTCOME.with_borrow_mut(|outcome| {
         outcome.deployed = deployed.max(sequence);
-        outcome.claims.push(Claim { lease, level, mode, run_of, deadline });
+        outcome.claims.push(Claim { key: key.clone(), lease, level, mode, run_of, deadline });
     });
 }
 
@@ -162,6 +170,7 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
         fail("a waiter with terms in the overflow queue");
     }
     let is_entered = |it: &&Holder| it.entered && before.record.hold(it.lease).is_some_and(|was| !was.entered);
+    let is_told = |it: &&Holder| it.revoked && before.record.hold(it.lease).is_some_and(|was| !was.revoked);
     OUTCOME.with_borrow_mut(|outcome| {
         let mut hasher = DefaultHasher::new();
         (outcome.digest, BootInstant::now().as_duration(), after.record.fence.0, line.len()).hash(&mut hasher);
@@ -172,6 +181,8 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
             entries: leases(&after.record).filter(is_entered).count() as u64,
             removals: 0,
             grants_in_pause: if is_paused { granted.len() as u64 } else { 0 },
+            unlocked_keepers: leases(&after.record).filter(is_told).count() as u64,
+            grants_of_spare: if after.record.key.as_str() == "spare" { granted.len() as u64 } else { 0 },
         });
     });
 }

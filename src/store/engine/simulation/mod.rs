@@ -4,7 +4,8 @@
 //! resolution of the server's clock, all delays, and all faults: lost requests, lost replies, writes that arrive after their
 //! client has given up, and processes that freeze or die. [`checks`] has the rules that must hold.
 //!
-//! In a second series the requests have terms, such as build numbers and owners, and an [`operator`] intervenes.
+//! In a second series the requests have terms, such as build numbers and owners. Some processes are keepers, some take
+//! either of two keys, and an [`operator`] intervenes.
 //!
 //! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation` repeats it exactly.
 
@@ -72,10 +73,10 @@ fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
         let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, pick(&[20, 100, 1000])));
         let start = |number| {
             let store = RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
-            let (network, key) = (Arc::clone(&network), Key::parse("k").expect("a key"));
+            let (network, keys) = (Arc::clone(&network), ["k", "spare"].map(|key| Key::parse(key).expect("a key")));
             move || match (workload, number) {
-                (Workload::Pipelines, 0) => operator::run(&store, &key),
-                _ => Process { store, network, key, workload }.run(),
+                (Workload::Pipelines, 0) => operator::run(&store, &keys[0]),
+                _ => Process { store, network, keys, workload }.run(),
             }
         };
         (0..pick(&[2, 3, 5, 8, 8, 12, 30]) + u32::from(workload == Workload::Pipelines)).map(start).collect()
@@ -112,8 +113,10 @@ fn a_million_steps_with_faults_break_no_rule() {
 #[test]
 fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
     let Some(counts) = simulate_many(Workload::Pipelines) else { return };
-    let Counts { grants, overflows, entries, removals, grants_in_pause } = counts;
-    assert!(grants.min(overflows) > 1_000 && entries.min(removals).min(grants_in_pause) > 10, "{counts:?}");
+    let Counts { grants, overflows, entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare } = counts;
+    assert!(grants.min(overflows) > 1_000, "{counts:?}");
+    let rare = [entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare];
+    assert!(rare.into_iter().all(|count| count > 10), "{counts:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A simulated user who pauses the key, resumes it and removes waiters while there are faults.
+//! A simulated user who pauses the key, resumes it, unlocks keepers and removes waiters while there are faults.
 
 use std::time::Duration;
 
@@ -19,12 +19,18 @@ pub(super) fn run(store: &RecordStore<MemoryBackend>, key: &Key) {
 
 fn intervene(store: &RecordStore<MemoryBackend>, key: &Key) -> Result<(), StoreError> {
     let (lease, info) = (LeaseId::new([u8::MAX; 16]), OwnerInfo::default());
-    match below(5) {
+    match below(6) {
         0 | 1 => {
             let (since, left) = (Timestamp::from_micros(1), up_to(Duration::from_secs(10)));
             store.pause(key, &Pause { lease, since, pattern: "*".into(), left, info }, None)
         }
         2 => store.revoke(key, &[lease], true, &info).map(drop),
+        3 => {
+            // Their processes go on until the keepers have stopped them, so the key has to stay taken.
+            let holders = store.inspect(key)?.map(|record| record.holders).unwrap_or_default();
+            let kept: Vec<_> = holders.iter().filter(|holder| holder.has_keeper()).map(|holder| holder.lease).collect();
+            store.revoke(key, &kept, false, &info).map(drop)
+        }
         _ => {
             let record = store.inspect(key)?;
             let waiters: Vec<_> = record.iter().flat_map(|record| &record.queue).map(|waiter| waiter.lease).collect();

@@ -1,4 +1,4 @@
-//! A simulated process: it requests a key, holds it and releases it again and again, as `dlock run` would.
+//! A simulated process: it requests a key, holds it and releases it again and again, as `dlock run` or a keeper would.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use super::network::Network;
 use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, up_to};
 use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, OwnerInfo, Released, Renewed, Terms,
-    WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, OwnerInfo, Record, Released, Renewed,
+    Terms, WAITER_TTL, WaitMode,
 };
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
@@ -18,15 +18,17 @@ use crate::store::{RecordStore, Store as _, WaitFor};
 /// The time limit of an operation.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
-const TTL: Duration = Duration::from_secs(5);
+const TTL_MS: u64 = 5_000;
+const TTL: Duration = Duration::from_millis(TTL_MS);
 
-/// How often a waiter that ignores pauses repeats its request.
-const PAUSE_POLL: Duration = Duration::from_secs(1);
+/// How often a waiter that ignores pauses repeats its request, and a run with a pool reads its keys.
+const POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Process {
     pub(super) store: RecordStore<MemoryBackend>,
     pub(super) network: Arc<Network>,
-    pub(super) key: Key,
+    /// The key that all processes request, and a second one for pools.
+    pub(super) keys: [Key; 2],
     pub(super) workload: Workload,
 }
 
@@ -47,7 +49,7 @@ impl Process {
     }
 
     fn run_once(&self, patience: Option<Duration>) -> Result<(), Ended> {
-        let lease = LeaseId::new(u128::from(random()).to_le_bytes());
+        let lease = new_id();
         let modes = [Mode::Exclusive, Mode::Exclusive, Mode::Shared, Mode::Slots(NonZeroU32::MIN.saturating_add(1))];
         let mut request = AcquireRequest {
             lease,
@@ -62,59 +64,106 @@ impl Process {
             attended: true,
             info: OwnerInfo::default(),
         };
-        if self.workload == Workload::Pipelines && below(2) == 0 {
-            request.info.change_terms(|terms| *terms = random_terms());
-            request.attended = request.info.terms().ttl_ms.is_none();
-        }
         let until = patience.map(|patience| BootInstant::now().after(patience));
-        self.use_key(&request, until)?;
-        self.entry(&request).map_or(Ok(()), |entry| self.use_key(&entry, until))
+        if self.workload == Workload::Pipelines {
+            if below(2) == 0 {
+                request.info.change_terms(|terms| *terms = random_terms());
+                request.attended = request.info.terms().ttl_ms.is_none();
+            }
+            match below(6) {
+                0 => return self.use_pool(&request, until),
+                1 => {
+                    request.attended = true;
+                    request.info.set_keeper();
+                    request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().map(|_| TTL_MS));
+                }
+                _ => {}
+            }
+        }
+        self.use_or_enter(&self.keys[0], &request, until).map(drop)
+    }
+
+    /// Reads both keys and requests one that looks free, until it has got one: `dlock run --or`.
+    fn use_pool(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<(), Ended> {
+        let mut request = AcquireRequest { patience: WaitMode::None, attended: true, ..request.clone() };
+        request.info.change_terms(|terms| (terms.sequence, terms.ttl_ms, terms.first) = (None, None, false));
+        loop {
+            self.live()?;
+            let looks_free = |key: &&Key| {
+                let record = self.store.inspect(key).map(|read| read.unwrap_or_else(|| Record::new((*key).clone())));
+                record.is_ok_and(|record| record.looks_free(request.mode, &request.info.terms()))
+            };
+            for key in self.keys.iter().filter(looks_free) {
+                request.lease = new_id();
+                request.level = request.lease;
+                if self.use_or_enter(key, &request, Some(BootInstant::now()))? {
+                    return Ok(());
+                }
+            }
+            if until.is_some_and(|until| until.left().is_zero()) {
+                return Ok(());
+            }
+            sleep(up_to(POLL));
+        }
+    }
+
+    /// Uses a lease of its own, or else that of its owner. Returns whether it has got either.
+    fn use_or_enter(&self, key: &Key, request: &AcquireRequest, until: Option<BootInstant>) -> Result<bool, Ended> {
+        if self.use_key(key, request, until)? {
+            return Ok(true);
+        }
+        self.entry(key, request).map_or(Ok(false), |entry| self.use_key(key, &entry, until))
     }
 
     /// Returns the request with which a run enters the lease of its owner, if there is such a lease.
-    fn entry(&self, request: &AcquireRequest) -> Option<AcquireRequest> {
-        request.info.terms().owner.filter(|_| request.attended)?;
-        let Obstacle::Owned(holder) = self.store.inspect_head(&self.key).ok()??.obstacle(request)? else { return None };
-        let level = LeaseId::new(u128::from(random()).to_le_bytes());
-        let mut entry =
-            AcquireRequest { lease: holder.lease, level, mode: holder.mode, max_reentry: 1, ..request.clone() };
+    fn entry(&self, key: &Key, request: &AcquireRequest) -> Option<AcquireRequest> {
+        let terms = request.info.terms();
+        terms.owner.filter(|_| terms.ttl_ms.is_none())?;
+        let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(request)? else { return None };
+        let (lease, mode) = (holder.lease, holder.mode);
+        let mut entry = AcquireRequest { lease, level: new_id(), mode, max_reentry: 1, ..request.clone() };
         entry.info.change_terms(|terms| terms.sequence = None);
         Some(entry)
     }
 
-    /// Requests a level, holds it if it is granted, and releases it.
-    fn use_key(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<(), Ended> {
-        let asked = self.acquire(request, until)?;
-        let deadline = asked.map(|asked| self.hold(request, asked)).transpose()?;
+    /// Requests a level, holds it if it is granted, and releases it. Returns whether it was granted.
+    fn use_key(&self, key: &Key, request: &AcquireRequest, until: Option<BootInstant>) -> Result<bool, Ended> {
+        let asked = self.acquire(key, request, until)?;
+        let deadline = asked.map(|asked| self.hold(key, request, asked)).transpose()?;
         checks::give_up(request.level);
         let mut is_known = true;
         loop {
             self.live()?;
-            match self.store.release(&self.key, request.level, Some(CommandExit::default()), TIMEOUT) {
+            match self.store.release(key, request.level, Some(CommandExit::default()), TIMEOUT) {
                 Ok(Released::NotYours) if is_known && deadline.is_some_and(|deadline| !deadline.left().is_zero()) => {
                     checks::fail("a holder that is told within its deadline that it has lost its lease");
                 }
-                Ok(_) => return Ok(()),
+                Ok(_) => return Ok(asked.is_some()),
                 Err(error) => is_known &= !error.maybe_done,
             }
         }
     }
 
     /// Waits for the key. Returns the time from which its lease counts, or `None` if the process has given up.
-    fn acquire(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<Option<BootInstant>, Ended> {
+    fn acquire(
+        &self,
+        key: &Key,
+        request: &AcquireRequest,
+        until: Option<BootInstant>,
+    ) -> Result<Option<BootInstant>, Ended> {
         // A request without a reply may be the one that was granted.
         let mut asked = BootInstant::now();
         loop {
             self.live()?;
-            match self.store.acquire(&self.key, request, TIMEOUT) {
+            match self.store.acquire(key, request, TIMEOUT) {
                 Ok(AcquireResult::Granted(_)) => return Ok(Some(asked)),
                 Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(AcquireResult::Queued(_)) => {
-                    let longest = if request.info.terms().ignore_pause { PAUSE_POLL } else { Duration::MAX };
+                    let longest = if request.info.terms().ignore_pause { POLL } else { Duration::MAX };
                     let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.
-                    let _ = self.store.await_change(&self.key, &WaitFor::Turn(request.level), Some(timeout));
+                    let _ = self.store.await_change(key, &WaitFor::Turn(request.level), Some(timeout));
                     asked = BootInstant::now();
                 }
                 Err(_) => {}
@@ -123,18 +172,18 @@ impl Process {
     }
 
     /// Relies on a lease and renews it for a while. Returns its last deadline.
-    fn hold(&self, request: &AcquireRequest, asked: BootInstant) -> Result<BootInstant, Ended> {
+    fn hold(&self, key: &Key, request: &AcquireRequest, asked: BootInstant) -> Result<BootInstant, Ended> {
         let deadline_of = |asked| Deadline::of_lease(asked, TTL).moment();
         let mut deadline = deadline_of(asked);
         for renewals in (0..=below(3)).rev() {
             if deadline.left().is_zero() {
                 break;
             }
-            checks::claim(request, deadline);
+            checks::claim(key, request, deadline);
             sleep(up_to(TTL / 4));
             self.live()?;
             let asked = BootInstant::now();
-            match (renewals > 0).then(|| self.store.renew(&self.key, request.level, TTL, TIMEOUT)) {
+            match (renewals > 0).then(|| self.store.renew(key, request.level, TTL, TIMEOUT)) {
                 Some(Ok(Renewed::Until(_))) if !deadline.left().is_zero() => deadline = deadline_of(asked),
                 Some(Ok(Renewed::NotYours)) if !deadline.left().is_zero() => {
                     checks::fail("a holder that is told within its deadline that it has lost its lease");
@@ -151,12 +200,16 @@ impl Process {
     }
 }
 
+fn new_id() -> LeaseId {
+    LeaseId::new(u128::from(random()).to_le_bytes())
+}
+
 /// Returns terms whose build numbers rise with time, though not strictly.
 fn random_terms() -> Terms {
     let owner = pick(&[None, None, Some("a"), Some("a"), Some("b")]).map(String::from);
     Terms {
         sequence: (below(2) == 0).then(|| BootInstant::now().as_duration().as_secs() / 4 + below(4)),
-        ttl_ms: (owner.is_some() && below(2) == 0).then_some(TTL.as_secs() * 1_000),
+        ttl_ms: (owner.is_some() && below(2) == 0).then_some(TTL_MS),
         owner,
         first: below(4) == 0,
         ignore_pause: below(4) == 0,
