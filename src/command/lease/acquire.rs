@@ -132,7 +132,12 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
     let message = match refusal {
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
-            format!("'{key}' has fencing token {fence}, not {expected}: it was held in the meantime")
+            let cause = if fence < expected {
+                "that token is of another key or store, or this store has lost the key"
+            } else {
+                "it was held in the meantime"
+            };
+            format!("'{key}' has fencing token {fence}, not {expected}: {cause}")
         }
         Refusal::Ahead(ahead) => {
             let ahead = messages::span(Duration::from_secs(ahead.as_secs()));
