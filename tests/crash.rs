@@ -320,6 +320,13 @@ fn dlock_dies_of_the_real_time_signal_that_killed_its_command() {
     }
 }
 
+/// musl keeps number 34 for itself, but it is `SIGRTMIN` for programs with glibc.
+#[test]
+fn no_real_time_signal_ends_the_guardian() {
+    let script = "trap '' 34 64; kill -34 $PPID; kill -64 $PPID; echo sent";
+    Store::new().run(&["run", "k", "--", "sh", "-c", script]).is(0, "sent\n", "");
+}
+
 #[test]
 fn dlock_dies_of_sigquit_without_a_core_dump() {
     let store = Store::new();

@@ -1,5 +1,6 @@
 //! Lost replies, errors, delays and limits between dlock and the server: no lease is lost or doubled.
 
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::{assert_turns, note, on_both, start_runs, take_turns};
@@ -13,6 +14,7 @@ on_both![
     runs_take_turns_with_a_delay_of_100_ms,
     a_release_that_is_sent_twice_counts_although_the_next_read_fails,
     a_server_that_takes_no_write_ends_a_run_in_time,
+    a_server_that_throttles_reads_is_asked_ever_less_often,
     a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
     waiters_leave_one_write_a_second_to_the_holder_and_time_out,
     #[ignore = "it takes four minutes"]
@@ -97,6 +99,18 @@ fn runs_take_turns_with_a_delay_of_100_ms(store: &Store) {
 fn a_server_that_takes_no_write_ends_a_run_in_time(store: &Store) {
     let proxy = faulty(store, Fate::Refuse(429), |_| true);
     store.run(&["run", "-S", &proxy.url, "--store-timeout", "2s", "k", "--", "true"]).says(69, &[]);
+}
+
+fn a_server_that_throttles_reads_is_asked_ever_less_often(store: &Store) {
+    let (request, requests) = mpsc::channel();
+    let proxy = Proxy::before(store, move |_| {
+        request.send(()).expect("the test counts the requests");
+        Fate::Refuse(429)
+    });
+    store.run(&["run", "-S", &proxy.url, "--store-timeout", "3s", "k", "--", "true"]).says(69, &[]);
+    // At the pace of a throttled write, there would be 60.
+    let count = requests.try_iter().count();
+    assert!((1..30).contains(&count), "{count}");
 }
 
 fn a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease(store: &Store) {

@@ -192,6 +192,15 @@ fn a_plugin_may_print_a_client_certificate() {
 }
 
 #[test]
+fn a_plugin_works_if_the_caller_ignores_sigchld() {
+    on_a_share(|store| {
+        let url = url_with_plugin(store, r#"status="\"token\": \"$GOOD\"""#);
+        finish(command("env").args(["--ignore-signal=CHLD", DLOCK, "run", "-S", &url, "k", "--", "true"]))
+            .is(0, "", "");
+    });
+}
+
+#[test]
 fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
     on_a_share(|store| {
         let script = r#"[ ! -e used ] || exec sleep 50; touch used

@@ -100,7 +100,13 @@ fn is_in_network(host: &str, network: &str) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::is_listed;
+    use super::{Proxy, is_listed};
+
+    #[test]
+    fn no_part_of_a_login_is_taken_for_the_host() {
+        assert!(Proxy::parse("http://ann:12/34@proxy.example:3128").is_none());
+        assert!(Proxy::parse("http://ann:12%2F34@proxy.example:3128").is_some());
+    }
 
     #[test]
     fn no_proxy_lists_names_domains_and_networks() {
