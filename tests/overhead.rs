@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped};
+use crate::support::{DLOCK, DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped};
 
 /// A cost, how it is measured, and its present values.
 struct Cost {
@@ -23,6 +23,12 @@ const COSTS: [Cost; 3] = [
     Cost { name: "system calls", of: system_calls, on_files: 4.56, on_redis: 4.33 },
     Cost { name: "page faults", of: page_faults, on_files: 5.11, on_redis: 5.14 },
 ];
+
+/// The same for the static binary, with a tenth more than after `.ci/order-functions`.
+///
+/// Most changes of the code outdate the list of that script a little. Run it again if this cost is exceeded.
+const STATIC_COST: Cost =
+    Cost { name: "page faults of the static binary", of: page_faults, on_files: 3.7, on_redis: 3.6 };
 
 /// How much more than the present value is an error.
 const TOLERANCE: f64 = 1.05;
@@ -56,12 +62,14 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
         return;
     }
     let empty = &copy(&empty_program(&store.path("linked")), &store.path("empty"));
-    let dlock = &copy(Path::new(DYNAMIC_DLOCK), &store.path("dlock"));
+    let dynamic = &copy(Path::new(DYNAMIC_DLOCK), &store.path("dlock"));
+    let released = (DLOCK != DYNAMIC_DLOCK).then(|| copy(Path::new(DLOCK), &store.path("static")));
     for _ in 0..HISTORY {
         store.run(&["run", "k", "--", empty]).is(0, "", "");
     }
     let mut losses = Vec::new();
-    for cost in &COSTS {
+    let costs = COSTS.iter().map(|cost| (cost, dynamic)).chain(released.iter().map(|dlock| (&STATIC_COST, dlock)));
+    for (cost, dlock) in costs {
         let alone = (cost.of)(&[empty], store);
         let run = (cost.of)(&[dlock, "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
