@@ -85,6 +85,10 @@ impl<'a> Driver<'a> {
                 return has_code(&done, done.stderr.contains("has no success").into());
             }
             (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => self.launch(client, run, parent, waits),
+            (Expected::FindsNoKey, Step::Run(run, _)) => {
+                let or = self.name(run.or.expect("the run has a pool"));
+                return has_code(&self.call(&format!("run -n {} --or {or} -- true", self.options(&run.request))), 75);
+            }
             (&Expected::Acquire { client, code, same_as }, Step::Acquire(request) | Step::Keep(request)) => {
                 let lasts = match step {
                     Step::Keep(_) => format!("--while {}", self.start_process(client)),
@@ -99,7 +103,9 @@ impl<'a> Driver<'a> {
                 self.scripts.insert(client, [self.name(request.key), id.into()]);
                 return has_code(&done, code);
             }
-            (Expected::Launch { .. } | Expected::Acquire { .. }, _) => panic!("{step:?} does not cause {expected:?}"),
+            (Expected::Launch { .. } | Expected::FindsNoKey | Expected::Acquire { .. }, _) => {
+                panic!("{step:?} does not cause {expected:?}")
+            }
             (Expected::Release { client, code }, _) => {
                 let [key, lease] = &self.scripts[client];
                 return has_code(&self.call(&format!("release {key} {lease}")), *code);

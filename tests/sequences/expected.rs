@@ -16,6 +16,8 @@ pub(super) enum Expected {
     Forgets,
     /// The driver starts the run of the step.
     Launch { client: Client, parent: Option<Client>, waits: bool },
+    /// The driver tries the run of the step without waiting, and all keys of its pool are taken.
+    FindsNoKey,
     /// The driver calls `dlock acquire`. It prints the id that the client `same_as` has got, or else a new one.
     Acquire { client: Client, code: i32, same_as: Option<Client> },
     /// The driver removes the waiter of this key.

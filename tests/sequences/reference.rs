@@ -149,12 +149,16 @@ impl Reference {
         let ancestors = parent.map(|parent| [&parent.ancestors[..], &[parent.client]].concat()).unwrap_or_default();
         // The order of several waiters would depend on their speed.
         let waits = options.waits && self.waiter().is_none();
-        self.expected.push(Expected::Launch { client, parent: ancestors.last().copied(), waits });
         let run = OpenRun { client, options, ancestors, awaits: None };
         let is_free = match options.or {
             Some(_) => !self.free_keys(&run).is_empty(),
             None => options.keys().into_iter().all(|key| self.admits(key, options.request, &run.ancestors)),
         };
+        // The first request for an unused key holds it until it has found its pauses. A waiter would do that during later steps.
+        if waits && !is_free && options.or.is_some() {
+            self.expected.push(Expected::FindsNoKey);
+        }
+        self.expected.push(Expected::Launch { client, parent: run.ancestors.last().copied(), waits });
         if options.once.is_some() && self.enclosing(options.request.key, &run.ancestors).is_some() {
             self.expected.push(Expected::Exits(client, Exit::Code(USAGE)));
         } else if self.is_done(options) {
