@@ -148,6 +148,6 @@ fn if_fence_refuses_an_outdated_fence(store: &Store) {
     let done = store.run(&["run", "--if-fence", &during, "-E", "3", "k", "--", "echo", "in"]);
     done.says(3, &["it was held in the meantime"]);
     let now = fence(store);
-    store.run(&["run", "--if-fence", &now, "new", "--", "echo", "in"]).says(75, &["is of another key or store"]);
+    store.run(&["run", "--if-fence", &now, "new", "--", "echo", "in"]).says(75, &["belongs to another key or store"]);
     store.run(&["run", "--if-fence", &now, "k", "--", "echo", "in"]).is(0, "in\n", "");
 }

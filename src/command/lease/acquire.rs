@@ -133,7 +133,7 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
             let cause = if fence < expected {
-                "that token is of another key or store, or this store has lost the key"
+                "that token belongs to another key or store, or this store has lost the key"
             } else {
                 "it was held in the meantime"
             };
