@@ -318,7 +318,7 @@ fn a_build_needs_the_glibc_that_the_manual_names() {
 fn exactly_two_commands_set_everything_up() {
     let text = fs::read_to_string(root("README.md")).expect("README.md is there");
     let setup: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
-    assert_eq!(setup, ["cargo run --release -- run hello -- echo \"the lock is mine\"", "tests/run"]);
+    assert_eq!(setup, ["cargo run -- run hello -- echo \"the lock is mine\"", "tests/run"]);
     let ci = fs::read_to_string(root(".ci/run")).expect(".ci/run is there");
     for command in setup {
         assert!(ci.lines().any(|line| line == command), ".ci/run does not run {command}");
