@@ -1,14 +1,17 @@
-//! Compatibility with the releases 0.1.0 (commit e6c9f06) and 0.2.0 (commit d865ae4): their data, their command lines and
-//! their public Rust names.
+//! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4) and 0.3.0 (17a34f8): their data, their command
+//! lines and their public Rust items.
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --rest` builds it, and also runs the tests
 //! of that release against the new binary.
 
+// A build without a kind of store has fewer items.
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "mysql", feature = "nats"))]
+#[cfg(all(feature = "postgres", feature = "redis", feature = "s3"))]
+mod api;
 mod binary;
 mod command_lines;
 mod data;
 mod ids;
-// A build without a kind of store has fewer names.
 #[cfg(all(feature = "etcd", feature = "nats", feature = "postgres", feature = "redis"))]
 mod names;
 mod urls;

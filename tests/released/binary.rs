@@ -10,7 +10,7 @@ use crate::support::{DLOCK, command, finish};
 
 /// The released subcommands.
 const VERBS: &str = "run status unlock pause resume fence acquire renew release check guard history metrics doctor setup \
-                     keys completions man";
+                     keys completions man wait overdue forget";
 
 #[test]
 fn the_command_lines_are_those_of_the_released_version() {
@@ -52,7 +52,7 @@ fn each_released_flag_is_tested_in_a_command_line() {
 }
 
 /// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
-/// hold time, for pauses, refusals and successes, and for runs. It contains what version 0.1.0 had, too.
+/// hold time, for pauses, refusals and successes, for schedules, builds and owners, and for runs.
 const DOCUMENTS: &str = "
     dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
     dlock acquire --json --note n held
@@ -81,13 +81,24 @@ const DOCUMENTS: &str = "
     dlock run -n --report paused free -- true; cat paused
     dlock resume 'f*' --note n
     dlock history --json free
+    dlock run --report scheduled --schedule @yearly job -- true; cat scheduled
+    dlock run --report done --log-format json --schedule @yearly job -- true 2>&1; cat done
+    dlock run --schedule @yearly late -- false
+    dlock overdue --json --grace 0
+    dlock status --json job late
+    dlock history --json job
+    dlock acquire --json --owner pr --sequence 7 --first --ignore-pause build
+    dlock run --report step --owner pr build -- dlock status --json build; cat step
+    dlock run --report old --log-format json --sequence 6 build -- true 2>&1; cat old
+    dlock history --json build
+    dlock run --report pool build --or spare --slots 2 -- true; cat pool
 ";
 
 /// The number of documents that this script prints.
-const DOCUMENT_COUNT: usize = 20;
+const DOCUMENT_COUNT: usize = 33;
 
 /// The fields whose values are fixed words.
-const WORDS: [&str; 8] = ["code", "event", "id", "level", "mode", "outcome", "reason", "severity"];
+const WORDS: [&str; 9] = ["code", "event", "id", "level", "mode", "outcome", "reason", "result", "severity"];
 
 /// Adds the paths of all values in a JSON document to `found`, each with its type or its fixed word.
 fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
@@ -129,7 +140,8 @@ fn all_released_json_fields_still_exist() {
 fn all_released_metrics_still_exist() {
     let Some(old) = released() else { return };
     let [old, new] = [old, DLOCK].map(|binary| {
-        let done = run(binary, "dlock run k -- true; dlock acquire k >id; dlock run -n k -- true; dlock metrics");
+        let script = "dlock run --once-per day k -- true; dlock acquire k >id; dlock run -n k -- true; dlock metrics";
+        let done = run(binary, script);
         let name =
             |line: &str| line.rsplit_once(' ').filter(|_| !line.starts_with("# HELP")).map(|(name, _)| name.to_owned());
         done.stdout.lines().filter_map(name).collect::<BTreeSet<_>>()

@@ -156,8 +156,49 @@ const LINES_0_2_0: &[(i32, &str)] = &[
     (78, "dlock -S 'file:$HOME/locks' run k -- true"),
 ];
 
+/// Lines for what version 0.3.0 has added.
+const LINES_0_3_0: &[(i32, &str)] = &[
+    // Schedules.
+    (75, "dlock run --schedule @yearly k -- true && dlock run --schedule '0 0 1 1 *' k -- true"),
+    (0, "dlock run --schedule @yearly k -- false; dlock run --schedule @yearly k -- true"),
+    (9, "dlock run --once-per year k -- true && dlock run --once-per year --done-exit-code 9 k -- true"),
+    (0, "dlock run --once-per day --time-zone Asia/Tokyo k -- printenv DLOCK_SCHEDULED | grep -q 'T00:00:00+09:00$'"),
+    (
+        0,
+        "echo 'time_zone = \"Asia/Tokyo\"' >config.toml
+         dlock --config config.toml run --once-per day k -- printenv DLOCK_SCHEDULED | grep -q '+09:00$'",
+    ),
+    (64, "dlock run --schedule '0 25 * * *' k -- true"),
+    (0, "dlock overdue && dlock run --schedule @yearly k -- true && dlock overdue 'k*' --grace 0"),
+    (1, "dlock run --schedule @yearly k -- false; dlock overdue --grace 0 --json"),
+    (0, "dlock run --schedule @yearly k -- true && dlock forget k --yes && dlock run --schedule @yearly k -- true"),
+    (75, "dlock acquire k >id && dlock forget k --yes"),
+    (0, "dlock wait k && dlock wait -w 1 k"),
+    (75, "dlock acquire k >id && dlock wait --wait 0.1 k"),
+    // Pipelines.
+    (75, "dlock run --sequence 7 k -- true && dlock run --sequence 6 k -- true"),
+    (0, "dlock acquire --sequence 7 --first --ignore-pause k"),
+    (0, "dlock pause k --for 1h && dlock run -n --first --ignore-pause k -- true"),
+    (0, "dlock acquire --owner pr k && dlock run -n --owner pr k -- true && dlock renew --owner pr k"),
+    (
+        0,
+        "dlock acquire --owner pr k && dlock check --owner pr k && dlock release --owner pr k && dlock run -n k -- true",
+    ),
+    (0, "export DLOCK_OWNER=pr; dlock acquire k && dlock run -n k -- true && dlock release k"),
+    (0, "sh -c 'dlock acquire --while $$ k >id && dlock status k' && dlock wait -w 60 k"),
+    (0, "dlock acquire a >id && dlock run -n a --or b -- printenv DLOCK_KEY | grep -qx b"),
+    (0, "dlock run --slots 2 k -- printenv DLOCK_SLOT | grep -qx 1"),
+    // For users of flock.
+    (3, "dlock run k -c 'true && exit 3'"),
+    (3, "dlock run k --command 'exit 3'"),
+    (0, "dlock run -x -e --exclusive -o --close k -- true"),
+    (0, "dlock run --nb k -- true && dlock run --nonblocking k -- true && dlock run --timeout 1 k -- true"),
+    (0, "dlock help && dlock help run && dlock man overdue && dlock man wait && dlock man forget"),
+    (0, "dlock run a/b -- dlock status 'a/*'"),
+];
+
 /// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
-const SERVER_LINES_0_2_0: &[(bool, i32, &str)] = &[
+const SERVER_LINES: &[(bool, i32, &str)] = &[
     (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
     (cfg!(feature = "mysql"), 69, "dlock -S 'mysql://u@/d?socket=socket' --store-timeout 0.1 run k -- true"),
     (cfg!(feature = "mysql"), 0, "dlock -S 'mariadb://u@/d?socket=socket' setup --print | grep -q dlock_life"),
@@ -166,13 +207,21 @@ const SERVER_LINES_0_2_0: &[(bool, i32, &str)] = &[
         0,
         "PGHOST=$PWD PGPORT=7 dlock -S postgres://u@/d --store-timeout 0.1 status 2>&1 | grep -q \"$PWD/.s.PGSQL.7\"",
     ),
+    (cfg!(feature = "kubernetes"), 78, "dlock -S 'kubernetes://jobs?kubeconfig=missing' run k -- true"),
+    (cfg!(feature = "kubernetes"), 0, "dlock -S k8s://jobs setup --print | grep -q leases"),
+    (
+        cfg!(feature = "s3"),
+        69,
+        "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=s AWS_REGION=r AWS_ENDPOINT_URL=http://127.0.0.1:1 \
+             dlock -S s3://bucket --store-timeout 0.1 run k -- true",
+    ),
 ];
 
 /// Returns the lines of all released versions that this build can run. Another test checks that they contain every flag.
 pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
     let old = LINES_0_1_0.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
-    let servers = SERVER_LINES_0_2_0.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
-    old.chain(LINES_0_2_0).copied().chain(servers)
+    let servers = SERVER_LINES.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
+    old.chain(LINES_0_2_0).chain(LINES_0_3_0).copied().chain(servers)
 }
 
 /// Runs a script in a new directory, where `dlock` is this binary.

@@ -2,7 +2,8 @@
 //!
 //! `tests/released/data/VERSION/` contains a dump of one store of each kind. When it was taken, some keys were held, some
 //! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
-//! queue. Each dump also contains what the released binary printed then.
+//! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Each dump also contains what the released binary
+//! printed then.
 
 mod dump;
 mod file;
@@ -19,10 +20,16 @@ use self::dump::{Clients, Dump, items, text};
 use crate::support::Store;
 
 /// The latest released version.
-const LATEST: &str = "0.2.0";
+const LATEST: &str = "0.3.0";
 
 /// The keys whose histories are in the dumps of that version.
-const HISTORIES: [&str; 6] = ["past", "held", "readers", "cooling", "also", "night/used"];
+const HISTORIES: [&str; 9] = ["past", "held", "readers", "cooling", "also", "night/used", "job", "deployed", "step"];
+
+/// The free keys that have a schedule or a build number in those dumps.
+const JOBS: [&str; 3] = ["job", "late", "deployed"];
+
+/// The options of their schedule.
+const YEARLY: [&str; 4] = ["--schedule", "@yearly", "--time-zone", "UTC"];
 
 /// The fields of holders, waiters and pauses that change as time passes. In etcd, ends come from the remaining time.
 const CHANGING: [&str; 4] = ["held_ms", "waiting_ms", "hold_until", "until"];
@@ -79,6 +86,19 @@ impl Restored {
     fn json(&self, args: &[&str]) -> Value {
         let done = self.store.run(args);
         serde_json::from_str(&done.stdout).unwrap_or_else(|error| panic!("{error}: {done:#?}"))
+    }
+
+    fn check_what_0_1_0_has(&self) {
+        self.check_histories();
+        self.check_status();
+        self.check_leases();
+    }
+
+    fn check_what_0_2_0_has(&self, dump: &Dump) {
+        self.check_what_0_1_0_has();
+        self.check_success_and_unlock();
+        self.check_pauses();
+        self.check_long_queue(dump);
     }
 
     fn check_histories(&self) {
@@ -138,6 +158,35 @@ impl Restored {
         }
     }
 
+    /// Checks that a job that is done is left out, and that one that has failed is overdue until it succeeds.
+    fn check_schedules(&self) {
+        let (before, now) = (&self.told["jobs"], self.json(&[&["status", "--json"], &JOBS[..]].concat()));
+        assert!(contains_all(&now["keys"], before), "{before:#} {now:#}");
+        let overdue = || {
+            let report = self.json(&["overdue", "--json", "--grace", "0"]);
+            items(&report["jobs"]).iter().map(|job| job["key"].clone()).collect::<Vec<_>>()
+        };
+        let job = |key| self.store.run(&[&["run", key], &YEARLY[..], &["--", "echo", "ran"]].concat());
+        assert_eq!(overdue(), ["late"]);
+        job("job").says(75, &["'job' has succeeded"]);
+        job("late").is(0, "ran\n", "");
+        assert_eq!(overdue(), [""; 0]);
+    }
+
+    /// Checks that older builds are left out, and that an owner can go on with its lease.
+    fn check_pipelines(&self) {
+        let run = |words: &[&str]| self.store.run(&[&["run", "-n"], words, &["--", "echo", "ran"]].concat());
+        run(&["deployed", "--sequence", "11"]).says(75, &["superseded by build 12"]);
+        run(&["step", "--sequence", "8"]).says(75, &["superseded by build 9, which waits"]);
+        run(&["step", "--owner", "pr"]).says(75, &["'step'"]);
+        run(&["kept"]).says(75, &["'kept' is held by"]);
+        run(&["owned", "--owner", "other"]).says(75, &["'owned' is held by"]);
+        run(&["owned", "--owner", "pr é"]).is(0, "ran\n", "");
+        self.store.run(&["release", "owned", "--owner", "pr é"]).is(0, "", "");
+        run(&["owned", "--sequence", "6"]).says(75, &["superseded by build 7"]);
+        run(&["owned", "--sequence", "7"]).is(0, "ran\n", "");
+    }
+
     /// Checks that a change of the record keeps all waiters, and that no newcomer passes them.
     fn check_long_queue(&self, dump: &Dump) {
         let leases = || {
@@ -166,19 +215,19 @@ fn remove_changing_fields(value: &mut Value) {
 
 fn reads_all_of_0_1_0(dump: &Dump) {
     let Some(restored) = Restored::new("0.1.0", dump) else { return };
-    restored.check_histories();
-    restored.check_status();
-    restored.check_leases();
+    restored.check_what_0_1_0_has();
 }
 
 fn reads_all_of_0_2_0(dump: &Dump) {
     let Some(restored) = Restored::new("0.2.0", dump) else { return };
-    restored.check_histories();
-    restored.check_status();
-    restored.check_leases();
-    restored.check_success_and_unlock();
-    restored.check_pauses();
-    restored.check_long_queue(dump);
+    restored.check_what_0_2_0_has(dump);
+}
+
+fn reads_all_of_0_3_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.3.0", dump) else { return };
+    restored.check_what_0_2_0_has(dump);
+    restored.check_schedules();
+    restored.check_pipelines();
 }
 
 /// Creates tests that run a check on the dumps of these servers.
@@ -189,6 +238,8 @@ macro_rules! on_servers {
     (@mysql $check:ident) => { on_servers!(@"mysql" mysql MYSQL $check); };
     (@nats $check:ident) => { on_servers!(@"nats" nats NATS $check); };
     (@etcd $check:ident) => { on_servers!(@"etcd" etcd ETCD $check); };
+    (@s3 $check:ident) => { on_servers!(@"s3" s3 S3 $check); };
+    (@kubernetes $check:ident) => { on_servers!(@"kubernetes" kubernetes KUBERNETES $check); };
     (@$feature:literal $name:ident $dump:ident $check:ident) => {
         #[cfg(feature = $feature)]
         #[test]
@@ -221,6 +272,11 @@ mod what_version_0_1_0_stored_opens_whole {
 mod what_version_0_2_0_stored_opens_whole {
     on_files!(reads_all_of_0_2_0);
     on_servers!(reads_all_of_0_2_0: redis postgres mysql nats etcd);
+}
+
+mod what_version_0_3_0_stored_opens_whole {
+    on_files!(reads_all_of_0_3_0);
+    on_servers!(reads_all_of_0_3_0: redis postgres mysql nats etcd s3 kubernetes);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.
@@ -259,5 +315,5 @@ fn raise_layout(kept: &mut Value) {
 
 #[cfg(feature = "remote")]
 mod what_a_later_version_stored_is_not_taken_for_nothing {
-    on_servers!(reports_newer_records: redis postgres mysql nats etcd);
+    on_servers!(reports_newer_records: redis postgres mysql nats etcd s3 kubernetes);
 }

@@ -4,7 +4,7 @@ use dlock::exit::Code;
 use dlock::message_code::MessageCode;
 use dlock::store::FindingId;
 
-/// The codes of `--log-format json` in version 0.2.0.
+/// The codes of `--log-format json` in version 0.3.0. It has all those of earlier versions.
 const MESSAGE_CODES: &str = "\
     usage unreachable bug system-error cannot-create busy lost refused config max-run cannot-execute not-found \
     waiting done acquired released not-released revoked killed guardian-killed not-stopped renewal-failed retry \
@@ -12,9 +12,10 @@ const MESSAGE_CODES: &str = "\
     holder was-free other-lease unlocked paused resumed not-paused script-goes-on still-held ready keys-held \
     unknown-finding not-acceptable unknown-variable ambiguous-duration note-cut odd-directory odd-key \
     unreadable-config hidden-store readable-secret useless-setting passfile-ignored not-encrypted \
-    certificate-not-checked damaged-record unreadable-record foreign-entry not-notified node-closed";
+    certificate-not-checked damaged-record unreadable-record foreign-entry not-notified node-closed \
+    superseded removed other-schedule forgotten";
 
-/// The ids of the findings of `dlock doctor` in version 0.2.0.
+/// The ids of the findings of `dlock doctor` in version 0.3.0. It has all those of earlier versions.
 const FINDING_IDS: &str = "\
     unreachable held-up refused not-set-up unfit untrusted system-error unread-config hidden-store state-home \
     clock-off clock-differs slow-answers unreadable-records old-version untested-version not-encrypted almost-full \
@@ -26,7 +27,7 @@ const FINDING_IDS: &str = "\
     few-masters unserved-slots cluster-down full-coverage clocks-apart same-server not-in-ring other-ring \
     late-commit unsafe-writes few-connections no-table no-schema table-rights cannot-make-table pooler \
     several-primaries statement-log slow-compare one-copy lost-copies late-sync unknown-sync no-bucket no-users \
-    several-clusters database-full alarm faulty-version few-members one-host-in-url never-compacted";
+    several-clusters database-full alarm faulty-version few-members one-host-in-url never-compacted table-engine";
 
 /// Checks that each of the `released` words is among the `known` ones.
 #[track_caller]

@@ -1,8 +1,6 @@
 //! The URLs of the released versions still name the same stores. A run inside another run finds its lease by the identity
 //! of the store.
 
-use std::path::Path;
-
 use dlock::store::StoreUrl;
 
 /// URLs from the manual of version 0.1.0, and the identity of the store for each.
@@ -109,6 +107,37 @@ const URLS_0_2_0: &[(&str, &str)] = &[
     ("nats+tls://n1?tls_first=true&ca=/ca.pem&cert=/c.pem&key=/k.pem", "nats://n1:4222?prefix=dlock"),
 ];
 
+/// The schemes and parameters that version 0.3.0 has added.
+const URLS_0_3_0: &[(&str, &str)] = &[
+    ("redis-sentinel://s1,s2/3#locks", "redis+sentinel://s1:26379,s2:26379/locks/3?prefix=dlock"),
+    ("redis://r1?socket_timeout=5&protocol=3", "redis://r1:6379/0?prefix=dlock"),
+    ("postgis://u@h/d?pool=5", "postgres://h:5432/d?prefix=dlock"),
+    ("pgsql://u@h/d?connection_limit=1&pgbouncer=true", "postgres://h:5432/d?prefix=dlock"),
+    ("postgresql+psycopg://u@h/d?schema=ops", "postgres://h:5432/d?prefix=ops.dlock"),
+    ("jdbc:postgresql://h/d?user=u&currentSchema=ops&ssl=true", "postgres://h:5432/d?prefix=ops.dlock"),
+    ("mysql2://u@h:3306/d?pool=5", "mysql://h:3306/d?prefix=dlock"),
+    ("trilogy://u@h:3306/d", "mysql://h:3306/d?prefix=dlock"),
+    ("mysql+pymysql://u@h:3306/d?charset=utf8mb4", "mysql://h:3306/d?prefix=dlock"),
+    ("jdbc:mysql://h:3306/d?user=u", "mysql://h:3306/d?prefix=dlock"),
+    ("jdbc:mariadb://h:3306/d?user=u", "mysql://h:3306/d?prefix=dlock"),
+    ("u:p@tcp(h:3306)/d?parseTime=true", "mysql://h:3306/d?prefix=dlock"),
+    ("s3://bucket?endpoint=https://s3.example", "s3://bucket/dlock?endpoint=https://s3.example"),
+    (
+        "s3://bucket/team/locks?endpoint=https://s3.example:9000&region=r&ca=/ca.pem&creds=/credentials",
+        "s3://bucket/team/locks?endpoint=https://s3.example:9000",
+    ),
+    ("kubernetes://jobs?kubeconfig=config", "kubernetes://jobs?server=https://k.example:6443&prefix=dlock"),
+    ("k8s://?kubeconfig=config&context=c&prefix=team", "kubernetes://usual?server=https://k.example:6443&prefix=team"),
+];
+
+/// The file `config` of these URLs.
+const KUBECONFIG: &str = "
+current-context: c
+contexts: [{name: c, context: {cluster: k, user: u, namespace: usual}}]
+clusters: [{name: k, cluster: {server: 'https://k.example:6443'}}]
+users: [{name: u, user: {token: t}}]
+";
+
 #[test]
 fn released_urls_keep_their_identities() {
     let features = [
@@ -117,11 +146,17 @@ fn released_urls_keep_their_identities() {
         ("mysql", cfg!(feature = "mysql")),
         ("nats", cfg!(feature = "nats")),
         ("etcd", cfg!(feature = "etcd")),
+        ("s3", cfg!(feature = "s3")),
+        ("kubernetes", cfg!(feature = "kubernetes")),
     ];
     let is_known =
         |identity: &str| features.iter().all(|(scheme, is_there)| *is_there || !identity.starts_with(scheme));
-    for (url, identity) in URLS_0_1_0.iter().chain(URLS_0_2_0).filter(|(_, identity)| is_known(identity)) {
-        let parsed = StoreUrl::parse(url, Path::new("/here")).unwrap_or_else(|error| panic!("{url}: {error}"));
-        assert_eq!(parsed.identity(), *identity, "{url}");
+    let here = tempfile::tempdir().expect("a directory");
+    std::fs::write(here.path().join("config"), KUBECONFIG).expect("a file");
+    let all = URLS_0_1_0.iter().chain(URLS_0_2_0).chain(URLS_0_3_0);
+    for (url, identity) in all.filter(|(_, identity)| is_known(identity)) {
+        let identity = identity.replace("/here", here.path().to_str().expect("UTF-8"));
+        let parsed = StoreUrl::parse(url, here.path()).unwrap_or_else(|error| panic!("{url}: {error}"));
+        assert_eq!(parsed.identity(), identity, "{url}");
     }
 }

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use serde_json::Value;
-#[cfg(any(feature = "etcd", feature = "nats", feature = "redis"))]
+#[cfg(any(feature = "etcd", feature = "kubernetes", feature = "nats", feature = "redis", feature = "s3"))]
 use serde_json::json;
 
 use crate::support::Store;
@@ -27,8 +27,8 @@ pub(super) struct Dump {
     pub(super) records: fn(&Store, &Value) -> Vec<String>,
     /// The number of waiters in the long queue, and the length of their notes.
     pub(super) queue: (usize, usize),
-    /// Returns whether some waiters in this content are kept apart from the record.
-    pub(super) has_overflow: fn(&Value) -> bool,
+    /// Returns whether some waiters in this content are kept apart from the record. `None` if the store keeps none there.
+    pub(super) has_overflow: Option<fn(&Value) -> bool>,
 }
 
 /// Returns a field that is a text.
@@ -80,7 +80,7 @@ pub(super) const REDIS: Dump = Dump {
     // The lock script stores a record as the fields of a hash.
     records: |_, _| Vec::new(),
     queue: (3, 1),
-    has_overflow: |kept| items(kept).iter().any(|content| content["key"] == "dlock:{queue}:queue"),
+    has_overflow: Some(|kept| items(kept).iter().any(|content| content["key"] == "dlock:{queue}:queue")),
 };
 
 /// A PostgreSQL database. The dump contains the statements that create its tables.
@@ -105,7 +105,7 @@ pub(super) const POSTGRES: Dump = Dump {
     },
     records: |store, _| store.sql("SELECT record FROM TABLE").lines().map(str::to_owned).collect(),
     queue: (67, 1),
-    has_overflow: |kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'")),
+    has_overflow: Some(|kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'"))),
 };
 
 /// A `MySQL` database. The dump contains the statements that create its tables.
@@ -114,7 +114,8 @@ pub(super) const MYSQL: Dump = Dump {
     kind: "mysql",
     start: || {
         use crate::support::mysql::{Server, has_mysql};
-        has_mysql().then(|| Store::on_own_mysql(Server::start(&[])))
+        // Waiters leave half of the connections to others.
+        has_mysql().then(|| Store::on_own_mysql(Server::start(&["max-connections=300"])))
     },
     save: |store| {
         let ask = |sql: &str| {
@@ -142,7 +143,7 @@ pub(super) const MYSQL: Dump = Dump {
         done.stdout.lines().map(str::to_owned).collect()
     },
     queue: (67, 1),
-    has_overflow: |kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'")),
+    has_overflow: Some(|kept| items(kept).iter().filter_map(Value::as_str).any(|line| line.contains("'\u{1}queue'"))),
 };
 
 /// The option that keeps the client of `MySQL` from choosing a character set by the locale.
@@ -192,7 +193,9 @@ pub(super) const NATS: Dump = Dump {
         records.map(|message| text(message, "payload").to_owned()).collect()
     },
     queue: (19, 1),
-    has_overflow: |kept| items(&kept["messages"]).iter().any(|message| text(message, "subject").contains(".more.")),
+    has_overflow: Some(|kept| {
+        items(&kept["messages"]).iter().any(|message| text(message, "subject").contains(".more."))
+    }),
 };
 
 /// Returns a connection for each waiter in an overflow queue. It listens on the subjects where the waiter has listened.
@@ -232,6 +235,11 @@ pub(super) const ETCD: Dump = Dump {
     restore: |store, kept| {
         use crate::support::etcd::client::{ask, encoded};
         let host = store.etcd().host();
+        // The name of an event ends with a revision, and the record must be newer. A snapshot of etcd keeps its revisions.
+        let revision = |entry| text(entry, "key").strip_prefix("dlock/event/")?.rsplit_once('.')?.1.parse::<u64>().ok();
+        for _ in 0..items(kept).iter().filter_map(revision).max().unwrap_or(0) {
+            ask(host, "kv/put", &json!({ "key": encoded("filler") }));
+        }
         for entry in items(kept) {
             let ttl = entry["ttl"].as_str().map(|ttl| ttl.parse().expect("seconds"));
             let ttl = ttl.map(|ttl: u64| ttl.max(super::time::RESPITE.as_secs()));
@@ -246,5 +254,59 @@ pub(super) const ETCD: Dump = Dump {
         records.map(|entry| text(entry, "value").to_owned()).collect()
     },
     queue: (11, 1),
-    has_overflow: |kept| items(kept).iter().any(|entry| text(entry, "key").contains("/overflow/")),
+    has_overflow: Some(|kept| items(kept).iter().any(|entry| text(entry, "key").contains("/overflow/"))),
+};
+
+/// A path in a bucket. The dump contains the name and the text of each object.
+#[cfg(feature = "s3")]
+pub(super) const S3: Dump = Dump {
+    kind: "s3",
+    start: || crate::support::s3::shared_server().map(Store::on_s3),
+    save: |store| {
+        let names = |folder| store.s3().objects(folder).into_iter().map(move |name| format!("{folder}/{name}"));
+        let object = |name: String| json!({ "text": store.s3().ask(&[], &name), "name": name });
+        names("checks").chain(names("keys")).map(object).collect()
+    },
+    restore: |store, kept| {
+        for object in items(kept) {
+            store.s3().ask(&["-X", "PUT", "--data-binary", text(object, "text")], text(object, "name"));
+        }
+        Box::new(())
+    },
+    records: |_, kept| {
+        let objects = items(kept).iter().filter(|object| text(object, "name").starts_with("keys/"));
+        let record = |object| serde_json::from_str::<Value>(text(object, "text")).expect("JSON")["record"].to_string();
+        objects.map(record).collect()
+    },
+    queue: (6, 1),
+    has_overflow: None,
+};
+
+/// A namespace of Kubernetes. The dump contains its Leases, without the fields that the server sets.
+#[cfg(feature = "kubernetes")]
+pub(super) const KUBERNETES: Dump = Dump {
+    kind: "kubernetes",
+    start: || {
+        use crate::support::kubernetes::{is_installed, shared_server};
+        is_installed().then(|| Store::on_kubernetes(shared_server()))
+    },
+    save: |store| {
+        let written = |lease: Value| {
+            let metadata = ["name", "labels", "annotations"].map(|name| (name, lease["metadata"][name].clone()));
+            json!({ "metadata": Value::from_iter(metadata), "spec": lease["spec"] })
+        };
+        store.kubernetes().leases().into_iter().map(written).collect()
+    },
+    restore: |store, kept| {
+        let place = store.kubernetes();
+        for lease in items(kept) {
+            place.api.must("POST", &place.path(), lease);
+        }
+        Box::new(())
+    },
+    records: |_, kept| {
+        items(kept).iter().map(|lease| text(&lease["metadata"]["annotations"], "dlock/record").to_owned()).collect()
+    },
+    queue: (6, 1),
+    has_overflow: None,
 };

@@ -1,7 +1,8 @@
 //! Saves a lock directory as JSON, and restores it.
 //!
-//! The dump contains the newest page of each file: a binary header, the record as text, and the description of its tail.
-//! The positions here are those of the released versions, so they are not imported from dlock.
+//! The dump contains the newest page of each file: a binary header and the record as text. Version 0.2.0 also wrote the
+//! description of a tail behind a long record. The positions here are those of the released versions, so they are not
+//! imported from dlock.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -46,9 +47,9 @@ pub(super) const FILE: Dump = Dump {
     },
     restore: |store, kept| restore(store, kept, dlock::process::boot_id().expect("the kernel has one")),
     records: |_, kept| items(kept).iter().map(|page| text(page, "record").to_owned()).collect(),
-    // The long notes of these waiters fill the space before the tail.
+    // With these long notes, the record reaches beyond the start of a tail.
     queue: (28, 1000),
-    has_overflow: |kept| items(kept).iter().any(|page| page["tail"].is_string()),
+    has_overflow: None,
 };
 
 /// A lock directory that was written before the machine has started.
@@ -66,7 +67,6 @@ fn newest_page(entry: &fs::DirEntry) -> Value {
         "at": at,
         "header": BASE64_STANDARD.encode(&slot[..HEADER]),
         "record": String::from_utf8_lossy(&slot[HEADER..end]),
-        "tail": (end > TAIL_START).then(|| BASE64_STANDARD.encode(&slot[end..end + TAIL_END])),
     })
 }
 
@@ -123,7 +123,7 @@ fn attend(file: &File, record: &Value) {
 /// The times in a restored page are new, and so are its checksums. They must be those that a release would have written.
 #[test]
 fn restored_pages_have_the_checksums_of_the_released_versions() {
-    for version in ["0.1.0", "0.2.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0"] {
         for page in items(&super::read(version, &FILE)["kept"]) {
             let mut slot = slot_of(page);
             set_checksums(&mut slot);

@@ -10,6 +10,9 @@ use serde_json::Value;
 /// The number of digits of a timestamp in microseconds, until the year 2286.
 const DIGITS: usize = 16;
 
+/// The length of a time with milliseconds, as dlock prints it.
+const MILLIS_LENGTH: usize = "2000-01-01T00:00:00.000Z".len();
+
 /// The time that a slow machine may need for a test. Waiters and running holders in a dump live longer by this time.
 pub(super) const RESPITE: Duration = Duration::from_secs(3600);
 
@@ -28,12 +31,23 @@ pub(super) fn move_to_present(data: &mut Value) {
     // Whole seconds keep the fractions that the released binary has printed.
     let [then, now] = [taken + LAST_EVENT, since_epoch(SystemTime::now())].map(|time| time.as_secs());
     let moved = |time: Duration| {
+        // The jobs in a dump are due once a year.
+        if let Some(years) = [0, 1].into_iter().find(|years| time == new_year(taken, *years)) {
+            return Some(new_year(Duration::from_secs(now), years));
+        }
         let since_first = time.checked_sub(Duration::from_secs(then).saturating_sub(FIRST_EVENT))?;
         let ends_soon = (taken + LAST_EVENT..taken + RESPITE).contains(&time);
         let respite = if ends_soon { RESPITE } else { Duration::ZERO };
         Some(Duration::from_secs(now).saturating_sub(FIRST_EVENT) + since_first + respite)
     };
     replace_times(data, &moved);
+}
+
+/// Returns the start of the year that comes `years` after that of `time`, in UTC.
+fn new_year(time: Duration, years: u16) -> Duration {
+    let year: u16 =
+        humantime::format_rfc3339(UNIX_EPOCH + time).to_string()[..4].parse().expect("it begins with the year");
+    since_epoch(humantime::parse_rfc3339(&format!("{}-01-01T00:00:00Z", year + years)).expect("it is a time"))
 }
 
 fn since_epoch(time: SystemTime) -> Duration {
@@ -53,6 +67,10 @@ fn replace_times(value: &mut Value, moved: &dyn Fn(Duration) -> Option<Duration>
         }
         Value::String(text) => {
             *text = match humantime::parse_rfc3339(text).ok().map(since_epoch).and_then(moved) {
+                // Kubernetes demands six digits of a fraction.
+                Some(time) if text.len() > MILLIS_LENGTH => {
+                    humantime::format_rfc3339_micros(UNIX_EPOCH + time).to_string()
+                }
                 Some(time) => humantime::format_rfc3339_millis(UNIX_EPOCH + time).to_string(),
                 None => replace_timestamps(text, &micros),
             };

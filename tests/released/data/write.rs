@@ -6,8 +6,8 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use super::dump::Dump;
-use super::{HISTORIES, LATEST, file, path};
-use crate::support::{Running, Store, finish};
+use super::{HISTORIES, JOBS, LATEST, YEARLY, file, path};
+use crate::support::{Running, Store, command, finish};
 
 /// The length of the leases in the dumps.
 const LONG: &str = "50years";
@@ -38,6 +38,10 @@ pub(in crate::released) fn write_all(binary: &str) {
         &super::dump::NATS,
         #[cfg(feature = "etcd")]
         &super::dump::ETCD,
+        #[cfg(feature = "s3")]
+        &super::dump::S3,
+        #[cfg(feature = "kubernetes")]
+        &super::dump::KUBERNETES,
     ];
     for dump in dumps {
         let store = (dump.start)().expect("its server is installed");
@@ -54,7 +58,9 @@ impl Release<'_> {
         self.write_histories();
         let lease = self.write_leases();
         self.write_pauses();
+        self.write_jobs();
         let queue_lease = self.run(0, &["acquire", "--ttl", LONG, "queue"]);
+        let _steps = self.start_pipelines();
         let _clients = self.start_clients(dump.queue);
         let json = |args: &[&str]| serde_json::from_str::<Value>(&self.run(0, args)).expect("JSON");
         let mut status = json(&["status", "--json"]);
@@ -70,10 +76,17 @@ impl Release<'_> {
             (key, history)
         });
         let history: Value = histories.into_iter().collect();
-        let told =
-            json!({ "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history });
+        let jobs = self.run(1, &[&["status", "--json"], &JOBS[..]].concat());
+        let jobs = serde_json::from_str::<Value>(&jobs).expect("JSON")["keys"].take();
+        let told = json!({
+            "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history, "jobs": jobs,
+        });
         let kept = (dump.save)(self.store);
-        assert!((dump.has_overflow)(&kept), "the queue in {} is too short", dump.kind);
+        assert!(
+            dump.has_overflow.is_none_or(|has_overflow| has_overflow(&kept)),
+            "the queue in {} is too short",
+            dump.kind
+        );
         json!({ "told": told, "kept": kept })
     }
 
@@ -111,6 +124,32 @@ impl Release<'_> {
         self.run(0, &["pause", "night/*", "--for", "30d", "--note", "pattern"]);
         self.run(0, &["pause", "paused", "--for", "30d", "--note", "exact"]);
         self.run(75, &["run", "-n", "night/used", "--", "true"]);
+    }
+
+    /// Writes a job that is done, one that has failed, and the numbers of builds.
+    fn write_jobs(&self) {
+        let job = |code, key, program| self.run(code, &[&["run", key], &YEARLY[..], &["--", program]].concat());
+        job(0, "job", "true");
+        job(75, "job", "true");
+        job(1, "late", "false");
+        self.run(0, &["run", "deployed", "--sequence", "12", "--", "true"]);
+        self.run(75, &["run", "deployed", "--sequence", "3", "--", "true"]);
+        self.run(0, &["acquire", "--ttl", LONG, "owned", "--owner", "pr é", "--sequence", "7"]);
+    }
+
+    /// Starts a run inside the lease of an owner, two waiters with terms behind it, and a script with a keeper.
+    fn start_pipelines(&self) -> Vec<Running> {
+        let start = |args: &[&str]| Running::start(&mut self.store.dlock_of(self.binary, args));
+        self.run(0, &["acquire", "--ttl", LONG, "step", "--owner", "pr"]);
+        let mut step = start(&["run", "step", "--owner", "pr", "--", "sh", "-c", "echo ready; cat >/dev/null"]);
+        step.await_line("ready");
+        let build = start(&["run", "step", "--sequence", "9", "--", "true"]);
+        self.store.await_waiting("step", 1);
+        let fix = start(&["run", "step", "--first", "--ignore-pause", "--", "true"]);
+        self.store.await_waiting("step", 2);
+        let script = Running::start(&mut command("cat"));
+        self.run(0, &["acquire", "kept", "--while", &script.pid().to_string()]);
+        vec![step, build, fix, script]
     }
 
     /// Starts a holder with one waiter, and the waiters of the long queue.
