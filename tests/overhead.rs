@@ -1,4 +1,4 @@
-//! The cost of a run of a short command, in units of a Rust program that does nothing.
+//! The cost of a run of a short command with the static binary, in units of a Rust program that does nothing.
 //!
 //! Such figures hardly depend on the machine and its load, so a small loss is noticed.
 
@@ -19,16 +19,11 @@ struct Cost {
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
 const COSTS: [Cost; 3] = [
-    Cost { name: "instructions", of: instructions, on_files: 4.23, on_redis: 3.08 },
-    Cost { name: "system calls", of: system_calls, on_files: 4.56, on_redis: 4.33 },
-    Cost { name: "page faults", of: page_faults, on_files: 5.11, on_redis: 5.14 },
+    Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.43 },
+    Cost { name: "system calls", of: system_calls, on_files: 4.33, on_redis: 3.98 },
+    // These are of a binary that was linked with an empty `.ci/functions.ld`, so that an old list fails no test.
+    Cost { name: "page faults", of: page_faults, on_files: 4.53, on_redis: 4.56 },
 ];
-
-/// The same for the static binary, with a tenth more than after `.ci/order-functions`.
-///
-/// Most changes of the code outdate the list of that script a little. Run it again if this cost is exceeded.
-const STATIC_COST: Cost =
-    Cost { name: "page faults of the static binary", of: page_faults, on_files: 3.7, on_redis: 3.6 };
 
 /// How much more than the present value is an error.
 const TOLERANCE: f64 = 1.05;
@@ -54,22 +49,20 @@ mod on_a_calm_machine {
 }
 
 fn check(store: &Store, expected: fn(&Cost) -> f64) {
-    if option_env!("DLOCK_UNDER_TEST").is_none() {
-        skipped("only the release build counts");
+    if DLOCK == DYNAMIC_DLOCK {
+        skipped("only the static binary counts: 'tests/run --rest' builds it");
         return;
     }
     if !["valgrind", "strace", "python3"].into_iter().all(has) {
         return;
     }
     let empty = &copy(&empty_program(&store.path("linked")), &store.path("empty"));
-    let dynamic = &copy(Path::new(DYNAMIC_DLOCK), &store.path("dlock"));
-    let released = (DLOCK != DYNAMIC_DLOCK).then(|| copy(Path::new(DLOCK), &store.path("static")));
+    let dlock = &copy(Path::new(DLOCK), &store.path("dlock"));
     for _ in 0..HISTORY {
         store.run(&["run", "k", "--", empty]).is(0, "", "");
     }
     let mut losses = Vec::new();
-    let costs = COSTS.iter().map(|cost| (cost, dynamic)).chain(released.iter().map(|dlock| (&STATIC_COST, dlock)));
-    for (cost, dlock) in costs {
+    for cost in &COSTS {
         let alone = (cost.of)(&[empty], store);
         let run = (cost.of)(&[dlock, "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
