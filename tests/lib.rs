@@ -21,6 +21,7 @@ mod completion;
 mod config;
 mod contention;
 mod crash;
+mod dependencies;
 mod directory;
 mod doctor;
 #[cfg(feature = "etcd")]
@@ -75,6 +76,7 @@ mod s3;
 mod schedule;
 mod screen;
 mod secrets;
+mod selection;
 mod sequences;
 mod setup;
 mod signals;
