@@ -8,7 +8,7 @@ const INPUTS: u64 = 2000;
 /// Bytes that have a meaning for one of the parsers, and bytes that are rare in text.
 const SPECIAL: &[u8] = b"\0\t\n\r \"#$%&'*+,-./09:;<=>?@[\\]{|}~\x7f\x80\xc3\xff";
 
-/// Random numbers that are the same in each run (xorshift, Marsaglia 2003).
+/// Random numbers from a seed that is not zero (xorshift, Marsaglia 2003).
 struct Random(u64);
 
 impl Random {
@@ -61,7 +61,7 @@ impl Random {
 #[expect(clippy::print_stderr, reason = "the input is needed to repeat the failure")]
 pub(crate) fn check(samples: &[&[u8]], mut parse: impl FnMut(&[u8])) {
     let inputs = std::env::var("DLOCK_TEST_INPUTS").ok().and_then(|inputs| inputs.parse().ok()).unwrap_or(INPUTS);
-    let mut random = Random(0x9e37_79b9_7f4a_7c15);
+    let mut random = Random(0x9e37_79b9_7f4a_7c15 ^ harness::seed());
     let damaged = (0..inputs).map(|_| {
         let mut bytes = samples[random.below(samples.len())].to_vec();
         (0..=random.below(4)).for_each(|_| random.damage(&mut bytes, samples));

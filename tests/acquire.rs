@@ -64,7 +64,8 @@ fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "500ms"]);
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let waited = start.elapsed();
-    assert!((Duration::from_millis(450)..Duration::from_secs(3) + store.grain()).contains(&waited), "{waited:?}");
+    assert!(waited >= Duration::from_millis(450), "{waited:?}");
+    assert_within!(start, Duration::from_secs(3) + store.grain());
     store.run(&["renew", "k", &id]).says(76, &["not held"]);
 }
 
@@ -154,7 +155,7 @@ fn unlock_ends_the_lease_of_a_script_at_once(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "1h"]);
     let start = Instant::now();
     store.run(&["unlock", "k", "--yes"]).says(0, &["'k' was held by a script, which dlock cannot stop"]);
-    assert!(start.elapsed() < Duration::from_secs(1));
+    assert_within!(start, Duration::from_secs(1));
     store.run(&["check", "k", &id]).says(76, &["not held"]);
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }

@@ -95,7 +95,7 @@ fn the_config_file_sets_kill_after() {
     let stubborn = ["run", "--max-run", "0.1", "k", "--", "sh", "-c", "trap '' TERM; sleep 60 & wait; sleep 60"];
     run_with_config(&store, "store = 'LOCKS'\nttl = 600\nkill_after = '100ms'", &stubborn).says(124, &[]);
     // The default is five seconds.
-    assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(4));
 }
 
 #[cfg(feature = "redis")]
@@ -128,7 +128,7 @@ fn the_config_file_sets_the_store_timeout() {
     run_with_config(&store, &config("'100ms'"), &["fence", "k"]).says(69, &["127.0.0.1:1"]);
     run_with_config(&store, &config("1e-1"), &["fence", "k"]).says(69, &["127.0.0.1:1"]);
     run_with_config(&store, &config("60"), &["fence", "--store-timeout", "0.1", "k"]).says(69, &["127.0.0.1:1"]);
-    assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(8));
 }
 
 #[test]

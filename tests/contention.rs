@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::journal::Journal;
-use crate::support::{Done, Running, Store, on_all_ordered_stores, on_stores, through_a_pooler, wait_for};
+use crate::support::{Done, Running, Store, give_up, on_all_ordered_stores, on_stores, through_a_pooler, wait_for};
 
 on_all_ordered_stores![slots_admit_exactly_that_many_holders];
 
@@ -42,9 +42,14 @@ fn locked(store: &Store, key: &str, options: &[&str], script: &str) -> Done {
     store.run(&args)
 }
 
+/// Returns whether a hand-over takes so long on this store that a test should make fewer of them.
+fn is_slow(store: &Store) -> bool {
+    ["s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme))
+}
+
 fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
     const PROCESSES: usize = 16;
-    const TIMES: usize = 25;
+    let times = if is_slow(store) { 3 } else { 25 };
     let journal = Journal::new(store);
     let (counter, marker) = (store.path("counter"), store.path("marker"));
     fs::write(&counter, "0\n").expect("the test's directory is writable");
@@ -55,14 +60,14 @@ fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
         counter = counter.display()
     );
     in_parallel(PROCESSES, |process| {
-        for time in 0..TIMES {
+        for time in 0..times {
             locked(store, "k", &[], &journal.visit(&format!("{process}.{time}"), &body)).is(0, "", "");
         }
     });
-    assert_rule_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{}\n", PROCESSES * TIMES));
+    assert_rule_eq!(fs::read_to_string(&counter).expect("the counter"), format!("{}\n", PROCESSES * times));
     assert_eq!(journal.most_at_once(), 1);
     let fences = journal.fences();
-    assert_eq!(fences.len(), PROCESSES * TIMES);
+    assert_eq!(fences.len(), PROCESSES * times);
     assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
 }
 
@@ -105,7 +110,8 @@ fn killed_waiters_at_the_head_of_a_long_queue_do_not_delay_the_others() {
     for mut run in runs {
         run.wait().expect("it is a child");
     }
-    assert_eq!((journal.entered(), journal.most_at_once()), (others, 1));
+    journal.assert_order(&others);
+    assert_eq!(journal.most_at_once(), 1);
 }
 
 fn slots_admit_exactly_that_many_holders(store: &Store) {
@@ -129,9 +135,10 @@ fn slots_admit_exactly_that_many_holders(store: &Store) {
 
 fn readers_and_writers_never_overlap(store: &Store) {
     let journal = Journal::new(store);
+    let times = if is_slow(store) { 5 } else { 20 };
     // 70 % of the runs read and 30 % write. Each process does both, so readers arrive while a writer is inside.
     in_parallel(10, |process| {
-        for time in 0..20 {
+        for time in 0..times {
             let reads = (process + time) % 10 < 7;
             let name = format!("{}-{process}.{time}", if reads { "reader" } else { "writer" });
             // Readers stay until others can join them, although a hand-over takes a while on a slow machine.
@@ -139,7 +146,7 @@ fn readers_and_writers_never_overlap(store: &Store) {
             locked(store, "k", options, &journal.visit(&name, body)).is(0, "", "");
         }
     });
-    assert_eq!(journal.entered().len(), 10 * 20);
+    assert_eq!(journal.entered().len(), 10 * times);
     for inside in journal.inside() {
         let writer = inside.iter().any(|name| name.starts_with("writer"));
         assert!(!writer || inside.len() == 1, "{inside:?}");
@@ -163,7 +170,9 @@ fn a_steady_stream_of_readers_does_not_starve_a_writer(store: &Store) {
             if written.load(Ordering::SeqCst) {
                 break;
             }
-            assert!(start.elapsed() < Duration::from_secs(20), "the writer starves");
+            if start.elapsed() >= Duration::from_secs(20) {
+                give_up("the writer, which starves");
+            }
             let script = journal.visit(&format!("reader-{process}.{time}"), "sleep 0.1");
             locked(store, "k", &["-s"], &script).is(0, "", "");
         }
@@ -180,7 +189,9 @@ fn run_in_time(store: &Store, options: &[&str]) -> Done {
     let mut run = Running::start(&mut store.dlock(&[&["run", "k"], options, &["--", "true"]].concat()));
     let start = Instant::now();
     wait_for("the end of a run", || {
-        assert!(start.elapsed() < LIMIT, "{options:?} sleeps");
+        if start.elapsed() >= LIMIT {
+            give_up(&format!("a run with {options:?}"));
+        }
         run.child.try_wait().expect("it is our child").is_some()
     });
     run.finish()

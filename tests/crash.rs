@@ -187,7 +187,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
         victim.signal(SIGKILL);
         let killed = Instant::now();
         let done = other.finish();
-        assert!(killed.elapsed() < AT_ONCE + store.grain(), "{:?} after the kill", killed.elapsed());
+        assert_within!(killed, AT_ONCE + store.grain());
         let fence: u64 = done.stdout.trim_end().parse().unwrap_or_else(|_| panic!("{done:#?}"));
         done.is(0, &format!("{fence}\n"), "");
         assert_rule!(fence != last, "{fence} was given twice");
@@ -269,7 +269,7 @@ fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
         holder.signal(signal);
     }
     holder.finish().says(124, &["ran for 100ms"]);
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(20));
 }
 
 /// If dlock were killed during the release, a frozen guardian would otherwise keep the mutex of the file.

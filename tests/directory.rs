@@ -203,7 +203,7 @@ fn a_holder_stops_its_command_if_the_key_file_is_deleted() {
     store.run(&RUN).is(0, "", "");
     holder.finish().says(76, &["lost 'k'", "stopping the command"]);
     // Long before the next heartbeat.
-    assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(10));
     let short = store.holding("k", &[], "echo ready; cat >/dev/null");
     fs::remove_file(store.key_file("k")).expect("it is ours");
     let done = short.finish();

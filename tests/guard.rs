@@ -302,7 +302,7 @@ fn guard_stops_the_command_if_its_file_is_deleted() {
     // Its stdin stays open, so only dlock can end the command.
     wait_for("the guard to end", || !is_alive(holder.pid().as_raw()));
     holder.finish().says(76, &["lost 'db'", "stopping the command"]);
-    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(20));
 }
 
 #[cfg(feature = "redis")]

@@ -245,7 +245,7 @@ fn a_rejected_renewal_is_reported_as_a_loss_at_once() {
     let start = Instant::now();
     let (event, _) = fixture.next_event();
     assert!(matches!(event, Event::Lost(..)), "{event:?}");
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(1));
     assert_eq!(lease.release(None).expect("memory answers"), Released::NotYours);
 }
 
@@ -257,7 +257,7 @@ fn the_holder_learns_of_a_revocation_within_a_second() {
     let start = Instant::now();
     let (event, _) = fixture.next_event();
     assert!(matches!(&event, Event::Revoked(_, Some(by)) if *by == OwnerInfo::default().to_string()), "{event:?}");
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(1));
 }
 
 #[test]
@@ -305,5 +305,5 @@ fn a_release_gives_up_on_a_silent_store_after_two_seconds() {
     fixture.memory.silent.store(true, Ordering::SeqCst);
     let start = Instant::now();
     assert_eq!(lease.release(None).map_err(|error| error.kind()), Err(ErrorKind::Unreachable));
-    assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(3));
 }

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 
 use crate::released::version_0_1_0;
-use crate::support::journal::Journal;
+use crate::support::journal::{Journal, assert_order};
 use crate::support::mysql::{Server as Mysql, has_mysql};
 use crate::support::nats::{NATS, Server as Nats};
 use crate::support::postgres::{Server as Postgres, has_postgres};
@@ -121,7 +121,7 @@ fn waiters_of_a_very_long_queue_get_the_key_in_order(store: &Store) {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered()[RECORD..], names);
+    assert_order(&journal.entered()[RECORD..], &names);
     assert_eq!(journal.most_at_once(), 1);
     assert_eq!(overflow(store), 0);
 }
@@ -232,5 +232,6 @@ fn waiters_keep_their_places_in_a_restart(store: &mut Store) {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!((journal.entered(), journal.most_at_once()), (names, 1));
+    journal.assert_order(&names);
+    assert_eq!(journal.most_at_once(), 1);
 }

@@ -105,7 +105,7 @@ fn a_nested_run_reenters_by_store_identity_and_not_by_path() {
 fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     let start = Instant::now();
     store.run(&["run", "--min-hold", "2s", "k", "--", "true"]).is(0, "", "");
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(1));
     let busy = store.run(&["run", "-n", "k", "--", "true"]);
     busy.says(75, &["'k' stays taken for"]);
     let shown =

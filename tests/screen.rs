@@ -383,7 +383,7 @@ mod watched_by_programs {
         command.args(["-c", &script]).env("DLOCK_STORE", store.url());
         let start = std::time::Instant::now();
         crate::support::finish(&mut command).is(0, "", "");
-        assert!(start.elapsed() < Duration::from_secs(10), "it must end although nothing changes");
+        assert_within!(start, Duration::from_secs(10), "it must end although nothing changes");
     }
 }
 

@@ -67,6 +67,8 @@ fn try_sequences(store: &Store, abilities: Abilities) {
     let sequence = steps::sequence(abilities);
     match TestRunner::new(config).run(&sequence, |steps| attempt(&steps).map_err(TestCaseError::fail)) {
         Err(TestError::Fail(report, steps)) => {
+            // The leases of a sequence are long. So a stall can only cost a waiter its turn.
+            harness::observe::disorder();
             panic!("dlock differs from the reference:\n{}", shorten(steps, report.to_string(), attempt));
         }
         result => result.expect("no sequence is rejected"),

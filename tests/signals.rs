@@ -207,7 +207,7 @@ fn a_signal_at_any_moment_ends_the_run(store: &Store) {
             killpg(dlock.pid(), signal).expect("dlock runs");
         }
         dlock.finish().died_of(signal);
-        assert!(start.elapsed() < Duration::from_secs(30), "{signal} after {:?} was lost", STARTUP * moment / MOMENTS);
+        assert_within!(start, Duration::from_secs(30), "{signal} after {:?} was lost", STARTUP * moment / MOMENTS);
         store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
     }
 }

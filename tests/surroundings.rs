@@ -256,7 +256,7 @@ fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
     let busybox = Running::start(command("busybox").args(["crond", "-f", "-c"]).arg(store.path("busybox")));
     let begun = Instant::now();
     while store.status("k")["queue"].as_array().is_none_or(|queue| queue.len() < 2) {
-        assert!(begun.elapsed() < Duration::from_secs(100), "cron starts jobs once a minute");
+        assert_within!(begun, Duration::from_secs(100), "cron starts jobs once a minute");
         thread::sleep(Duration::from_millis(500));
     }
     holder.finish().is(0, "", "");

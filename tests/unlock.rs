@@ -61,7 +61,7 @@ fn unlock_stops_the_holder_within_a_second_and_frees_the_key(store: &Store) {
     let unlock = store.dlock(&["unlock", "k", "--yes"]).stderr(Stdio::piped()).spawn().expect("it starts");
     let user = format!(" pid {} (", unlock.id());
     assert!(unlock.wait_with_output().expect("it ends").status.success());
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert_within!(start, SOON);
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
     holder.finish().says(76, &["'k' was unlocked by", &user, "; stopping the command"]);
 }
@@ -71,7 +71,7 @@ fn unlock_reaches_an_idle_holder_within_a_second(store: &Store) {
     store.await_listening(&holder);
     let start = Instant::now();
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    assert_within!(start, SOON);
     holder.finish().says(76, &["unlocked by"]);
 }
 

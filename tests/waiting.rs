@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::activity::{Activity, at_rest, open_files};
-use crate::support::journal::Journal;
+use crate::support::journal::{Journal, assert_order};
 use crate::support::{
     Running, Store, child_of, is_alive, on_all_stores, on_stores, on_stores_and_quorum, through_a_pooler, wait_for,
 };
@@ -83,7 +83,7 @@ fn fifty_waiters_get_the_key_in_order_of_arrival(store: &Store) {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered(), names);
+    journal.assert_order(&names);
     assert_eq!(journal.most_at_once(), 1);
 }
 
@@ -113,7 +113,7 @@ fn three_hundred_waiters_get_the_key_at_a_constant_cost_each(store: &Store) {
     for mut waiter in waiters {
         assert!(waiter.wait().expect("it can be waited for").success());
     }
-    assert_eq!(journal.entered(), order);
+    journal.assert_order(&order);
     assert_eq!(journal.most_at_once(), 1);
 }
 
@@ -217,7 +217,7 @@ fn a_waiting_writer_goes_before_later_readers(store: &Store) {
     for reader in readers {
         reader.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered()[0], "writer");
+    assert_order(&journal.entered()[..1], &["writer"]);
     assert!(journal.inside().contains(&vec!["writer".to_owned()]));
     assert_eq!(journal.most_at_once(), 4);
 }
@@ -239,7 +239,7 @@ fn a_killed_waiter_is_skipped(store: &Store) {
     let start = Instant::now();
     holder.finish().is(0, "", "");
     journal.await_entry(&names[dead]);
-    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+    assert_within!(start, limit);
     // Now a waiter dies while the key is offered to it.
     holder = waiters.remove(0);
     let frozen = waiters.remove(0);
@@ -248,7 +248,7 @@ fn a_killed_waiter_is_skipped(store: &Store) {
     holder.finish().is(0, "", "");
     frozen.signal(Signal::SIGKILL);
     journal.await_entry(&names[dead + 2]);
-    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
+    assert_within!(start, limit);
     assert_eq!(journal.entered(), [&*names[dead], &*names[dead + 2]]);
 }
 
@@ -265,7 +265,7 @@ fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {
             wait_for("the end of a waiter", || !is_alive(waiter.pid().as_raw()) || start.elapsed() > OFFER * 5);
             waiter.signal(Signal::SIGKILL);
             waiter.finish().died_of(signal);
-            assert!(start.elapsed() < Duration::from_secs(1), "{signal}: {:?}", start.elapsed());
+            assert_within!(start, Duration::from_secs(1), "{signal}");
         }
         assert_eq!(store.queue("k"), [0; 0], "{signal}");
     }
@@ -305,7 +305,7 @@ fn a_signal_during_the_handover_loses_neither_the_signal_nor_the_key(store: &Sto
         thread::sleep(Duration::from_micros(200) * attempt);
         waiter.signal(Signal::SIGTERM);
         waiter.finish().died_of(Signal::SIGTERM);
-        assert!(start.elapsed() < Duration::from_secs(10), "try {attempt}: {:?}", start.elapsed());
+        assert_within!(start, Duration::from_secs(10), "try {attempt}");
         holder.finish().is(0, "", "");
         store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
         assert_eq!(store.queue("k"), [0; 0], "try {attempt}");
@@ -322,7 +322,8 @@ fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     let start = Instant::now();
     holder.finish().is(0, "", "");
     journal.await_entry("w2");
-    assert!((OFFER..OFFER * 3 + store.grain()).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!(start.elapsed() >= OFFER, "{:?}", start.elapsed());
+    assert_within!(start, OFFER * 3 + store.grain());
     assert_eq!(store.queue("k"), [third.pid().as_raw()]);
     // The thawed waiter finds that it has lost its place, and queues at the end.
     frozen.signal(Signal::SIGCONT);
@@ -330,7 +331,7 @@ fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     second.finish().is(0, "", "");
     third.finish().is(0, "", "");
     frozen.finish().is(0, "", "");
-    assert_eq!(journal.entered(), ["w2", "w3", "w1"]);
+    journal.assert_order(&["w2", "w3", "w1"]);
     assert_eq!(journal.most_at_once(), 1);
 }
 
@@ -348,12 +349,12 @@ fn a_waiter_leaves_the_queue_after_its_timeout(store: &Store) {
     }
     let limit = Duration::from_secs(5);
     assert!(start.elapsed() >= limit, "{:?}", start.elapsed());
-    assert!(all_wait.elapsed() < limit + Duration::from_secs(1), "{:?}", all_wait.elapsed());
+    assert_within!(all_wait, limit + Duration::from_secs(1));
     assert_eq!(store.queue("k"), [first.pid().as_raw(), second.pid().as_raw()]);
     holder.finish().is(0, "", "");
     first.finish().is(0, "", "");
     second.finish().is(0, "", "");
-    assert_eq!(journal.entered(), ["w1", "w2"]);
+    journal.assert_order(&["w1", "w2"]);
 }
 
 fn a_waiter_keeps_its_place_beyond_its_ttl(store: &Store) {
@@ -368,7 +369,7 @@ fn a_waiter_keeps_its_place_beyond_its_ttl(store: &Store) {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered(), ["w1", "w2"]);
+    journal.assert_order(&["w1", "w2"]);
 }
 
 #[test]
@@ -416,7 +417,7 @@ fn frozen_waiters_at_the_head_of_the_queue_delay_the_others_for_a_limited_time(s
     let start = Instant::now();
     holder.finish().is(0, "", "");
     next.finish().is(0, "", "");
-    assert!(start.elapsed() < POLL_DELAY, "{:?}", start.elapsed());
+    assert_within!(start, POLL_DELAY);
     for waiter in frozen {
         waiter.signal(Signal::SIGCONT);
         waiter.finish().is(0, "", "");
@@ -437,6 +438,6 @@ pub(crate) fn hand_over(store: &Store, waiting: usize) -> Duration {
         waiter.finish().is(0, "", "");
     }
     let average = start.elapsed() / u32::try_from(waiting).expect("a few");
-    assert_eq!(journal.entered(), names);
+    journal.assert_order(&names);
     average
 }

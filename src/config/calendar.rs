@@ -317,7 +317,8 @@ mod tests {
         let months = prop_oneof![3 => Just(("*".to_owned(), (1..=12).collect())), 1 => field(1..=12, 3..=4)];
         let fields = (field(0..=59, 0..=1), field(0..=23, 0..=3), field(1..=31, 25..=31), months, field(0..=7, 6..=7));
         let cases = (fields, prop::sample::select(&ZONES[..]), 0..20_usize, 0..4 * 1440 * 60_i64);
-        let config = Config { cases: 400, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() };
+        let rng_seed = RngSeed::Fixed(harness::seed());
+        let config = Config { cases: 400, rng_seed, failure_persistence: None, ..Config::default() };
         let result = TestRunner::new(config).run(&cases, |(fields, name, change, second)| {
             let fields: [Field; 5] = fields.into();
             let text = fields.each_ref().map(|(text, _)| &**text).join(" ");

@@ -130,7 +130,7 @@ fn clients_with_an_expired_token_log_in_again_and_keep_their_locks_and_places() 
         std::thread::sleep(std::time::Duration::from_secs(3));
         let start = std::time::Instant::now();
         locks.run(&["unlock", "k", "--yes"]).is(0, "", "");
-        assert!(start.elapsed() < std::time::Duration::from_secs(2), "{:?}", start.elapsed());
+        assert_within!(start, std::time::Duration::from_secs(2));
         holder.finish().says(76, &["unlocked by"]);
     });
 }

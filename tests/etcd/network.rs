@@ -169,10 +169,10 @@ fn clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unl
         compact(&near);
         let start = Instant::now();
         near.run(&["unlock", "k", "--yes"]).is(0, "", "");
-        assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+        assert_within!(start, Duration::from_secs(1));
         holder.finish().says(76, &["'k' was unlocked by"]);
         waiter.finish().is(0, "in\n", "");
-        assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+        assert_within!(start, Duration::from_secs(2));
     });
 }
 

@@ -112,7 +112,7 @@ fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
         assert_eq!(reader.read_line().as_deref(), Some("in"));
     }
     // Without the help of the others, each group of eight would wait until one of them renews its sign of life.
-    assert!(start.elapsed() < Duration::from_secs(16), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(16));
     for reader in readers {
         reader.finish().is(0, "", "");
     }

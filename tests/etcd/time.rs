@@ -91,7 +91,7 @@ fn an_unlock_reaches_a_holder_within_a_second() {
         store.await_listening(&holder);
         let start = Instant::now();
         store.run(&["unlock", "k", "--yes"]).is(0, "", "");
-        assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+        assert_within!(start, Duration::from_secs(1));
         holder.finish().says(76, &["unlocked by"]);
     });
 }

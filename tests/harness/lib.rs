@@ -1,4 +1,4 @@
-//! Runs each test with a time limit, and repeats a test that failed while the machine stalled.
+//! Runs each test with a time limit, and repeats a test if a stall of the machine can explain its failure.
 //!
 //! `#[macro_use] extern crate harness;` replaces the attribute `#[test]` in a whole crate, so a test needs no code for
 //! this. The helpers of the tests report to [`observe`] what they start and see.
@@ -6,8 +6,10 @@
 mod attempt;
 mod diagnosis;
 pub mod observe;
+mod repeats;
 #[cfg(test)]
 mod scenarios;
+mod seed;
 mod stall;
 mod verdict;
 
@@ -15,8 +17,6 @@ mod verdict;
 #[cfg(test)]
 extern crate self as harness;
 
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 use std::{env, panic, thread};
 
@@ -24,6 +24,7 @@ pub use dlock_harness_attribute::test;
 
 use self::attempt::{Attempt, End};
 pub use self::diagnosis::{describe_test, mark, timer_of};
+pub use self::seed::seed;
 use self::verdict::Verdict;
 
 /// How often a test is repeated at most.
@@ -52,8 +53,10 @@ pub fn run(body: fn()) {
         let stalls = meter.between(failure.started, failure.at);
         match verdict::judge(&failure.evidence, &stalls) {
             Verdict::Repeat(stall) if repeats < MAX_REPEATS => {
-                add_to_summary(&format!("{name} failed after a stall of {stall:.1?} at {}\n", failure.description));
-                continue;
+                if repeats::take(&format!("{name} failed after a stall of {stall:.1?} at {}", failure.description)) {
+                    continue;
+                }
+                eprintln!("not repeated: this run has had its {} repeats", repeats::MAX_PER_RUN);
             }
             Verdict::Repeat(_) => eprintln!("not repeated: it failed {} times", MAX_REPEATS + 1),
             Verdict::NoStall => eprintln!("not repeated: the machine did not stall"),
@@ -77,19 +80,8 @@ pub fn has_stalled() -> bool {
         .is_some_and(|attempt| stall::meter().between(attempt.started, Instant::now()).longest().is_some())
 }
 
-/// Appends a line to the file in `DLOCK_TEST_REPEATS`, which `tests/run` prints at its end. Without one, prints the line.
-fn add_to_summary(line: &str) {
-    let written = match env::var_os("DLOCK_TEST_REPEATS") {
-        Some(path) => {
-            OpenOptions::new().create(true).append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes()))
-        }
-        // What macros print is hidden if the test passes in the end.
-        None => io::stderr().write_all(format!("repeated: {line}").as_bytes()),
-    };
-    written.expect("the summary can be written");
-}
-
-/// Works like `assert!`, for a condition that is false only if holders overlap, a fence falls, or a job runs twice.
+/// Works like `assert!`, for a condition that is false only if holders overlap, a fence falls, a job runs twice, or an older
+/// build follows a newer one.
 ///
 /// A failure is not repeated, unless the machine stood still beyond the deadline of a holder.
 #[macro_export]
@@ -101,4 +93,19 @@ macro_rules! assert_rule {
 #[macro_export]
 macro_rules! assert_rule_eq {
     ($($arguments:tt)+) => { $crate::observe::lock_rule(|| assert_eq!($($arguments)+)) };
+}
+
+/// Checks that less than a limit has passed since an [`Instant`]. A message may follow, as in `assert!`.
+///
+/// A failure is repeated only if the machine stalled for long enough in that time.
+#[macro_export]
+macro_rules! assert_within {
+    ($start:expr, $limit:expr $(,)?) => { $crate::assert_within!($start, $limit, "a step is late") };
+    ($start:expr, $limit:expr, $($message:tt)+) => {{
+        let (took, limit) = ($start.elapsed(), $limit);
+        if let Some(by) = took.checked_sub(limit) {
+            $crate::observe::delay($start, by);
+            panic!("{}: it took {took:?}, and the limit is {limit:?}", format_args!($($message)+));
+        }
+    }};
 }

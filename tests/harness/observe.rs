@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::attempt::{Attempt, Notes, lock};
 use crate::diagnosis::SHARED_LOGS;
-use crate::verdict::Violation;
+use crate::verdict::{Kind, Violation};
 
 /// The options that say how long a key is busy.
 const SPANS: [&str; 4] = ["--ttl", "--min-hold", "--for", "--once-per"];
@@ -89,7 +89,7 @@ pub fn fences(fences: &[u64]) {
 pub fn expectation((code, expected): (i32, &str), (status, output): (ExitStatus, &str)) {
     let is_unexpected = code == BUSY || expected.is_empty() && !output.is_empty();
     if status.success() && is_unexpected {
-        add_violation("a run that had to be refused got the key", true);
+        add_violation("a run that had to be refused got the key", Kind::Grant);
     }
 }
 
@@ -103,11 +103,28 @@ pub fn lock_rule(check: impl FnOnce()) {
 
 /// Notes that holders overlapped, a fence fell, or a job ran twice.
 pub fn violation(what: &'static str) {
-    add_violation(what, false);
+    add_violation(what, Kind::Exclusion);
 }
 
-fn add_violation(what: &'static str, is_grant: bool) {
-    note(|notes| notes.evidence.violations.push(Violation { what, at: Instant::now(), is_grant }));
+/// Notes that a waiter did not get the key in its turn.
+pub fn disorder() {
+    add_violation("a waiter did not get the key in its turn", Kind::Order);
+}
+
+/// Notes that the test has given up waiting for a condition.
+pub fn hang() {
+    add_violation("the test waited in vain", Kind::Hang);
+}
+
+/// Notes that a step that began at `start` has exceeded its time limit `by` this much.
+///
+/// [`assert_within`](crate::assert_within) calls this.
+pub fn delay(start: Instant, by: Duration) {
+    add_violation("a step took too long", Kind::Delay { start, by });
+}
+
+fn add_violation(what: &'static str, kind: Kind) {
+    note(|notes| notes.evidence.violations.push(Violation { what, at: Instant::now(), kind }));
 }
 
 fn note(change: impl FnOnce(&mut Notes)) {

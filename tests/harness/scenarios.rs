@@ -2,6 +2,7 @@
 
 use std::process::{self, Command};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use crate::observe;
@@ -17,6 +18,7 @@ fn scenario() {
     static ATTEMPTS: AtomicUsize = AtomicUsize::new(0);
     let is_repeat = ATTEMPTS.fetch_add(1, Ordering::Relaxed) > 0;
     println!("an attempt");
+    let start = Instant::now();
     let shell = |script: &str| {
         let mut shell = Command::new("sh");
         crate::mark(&mut shell);
@@ -35,6 +37,9 @@ fn scenario() {
             "fence" => observe::fences(&[1, 3, 2]),
             "grant" => observe::expectation((75, ""), (shell("true"), "")),
             "rule" => observe::lock_rule(|| panic!("on purpose")),
+            "hang" => observe::hang(),
+            "late" => crate::assert_within!(start, Duration::from_millis(100)),
+            "very-late" => observe::delay(start, Duration::from_secs(3600)),
             "log" => observe::server_log("host", env!("CARGO_MANIFEST_PATH").as_ref()),
             "orphan" => drop(shell("sleep 4321 &")),
             "wait" => drop(shell("sleep 1234; :")),
@@ -56,11 +61,18 @@ struct Played {
 }
 
 fn play(steps: &str, limit: &str) -> Played {
-    let summary = env::temp_dir().join(format!("dlock-repeats-{}-{}", process::id(), steps.replace(' ', "_")));
+    play_after("", steps, limit)
+}
+
+/// Plays the steps in a run that has had these repeats before, one in each line.
+fn play_after(repeats: &str, steps: &str, limit: &str) -> Played {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let number = COUNT.fetch_add(1, Ordering::Relaxed);
+    let summary = env::temp_dir().join(format!("dlock-repeats-{}-{number}", process::id()));
     let mut test = Command::new(env::current_exe().expect("this program has a path"));
     test.args(["--exact", "scenarios::scenario", "--ignored", "--nocapture"]);
     test.env(STEPS, steps).env("DLOCK_TEST_LIMIT", limit).env("DLOCK_TEST_REPEATS", &summary);
-    fs::write(&summary, "").expect("a temporary file");
+    fs::write(&summary, repeats).expect("a temporary file");
     let done = test.output().expect("the test starts");
     let output = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
     let lines = fs::read_to_string(&summary).expect("the file is there");
@@ -86,6 +98,29 @@ fn a_failure_after_a_stall_is_repeated_and_named_in_the_summary() {
 fn a_test_is_repeated_twice_at_most() {
     let played = play("stall fail", "1m");
     assert!(!played.passed && played.attempts == 3, "{played:#?}");
+}
+
+#[crate::test]
+fn a_run_has_three_repeats_for_all_its_tests() {
+    let third = play_after("one\ntwo\n", "once stall fail", "1m");
+    assert!(third.passed && third.summary.lines().count() == 3, "{third:#?}");
+    let fourth = play_after(&third.summary, "once stall fail", "1m");
+    assert!(!fourth.passed && fourth.attempts == 1, "{fourth:#?}");
+    assert!(fourth.output.contains("this run has had its 3 repeats"), "{fourth:#?}");
+}
+
+#[crate::test]
+fn a_wait_that_times_out_is_not_repeated() {
+    let played = play("once short-lease stall hang fail", "1m");
+    assert!(!played.passed && played.attempts == 1, "{played:#?}");
+}
+
+#[crate::test]
+fn a_late_step_is_repeated_only_if_the_stall_was_long_enough() {
+    let played = play("once stall late", "1m");
+    assert!(played.passed && played.attempts == 2, "{played:#?}");
+    let played = play("once stall very-late fail", "1m");
+    assert!(!played.passed && played.attempts == 1, "{played:#?}");
 }
 
 #[crate::test]

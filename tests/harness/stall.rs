@@ -90,6 +90,20 @@ impl Stalls {
         self.0.iter().flatten().map(|stall| stall.end - stall.start).max()
     }
 
+    /// Returns for how much of `span` at least one processor stood still.
+    pub(crate) fn time_within(&self, span: &Range<Instant>) -> Duration {
+        let mut stalls: Vec<&Stall> = self.0.iter().flatten().collect();
+        stalls.sort_by_key(|stall| stall.start);
+        let mut total = Duration::ZERO;
+        let mut counted_until = span.start;
+        for stall in stalls {
+            let end = stall.end.min(span.end);
+            total += end.saturating_duration_since(stall.start.max(counted_until));
+            counted_until = counted_until.max(end);
+        }
+        total
+    }
+
     /// Returns the times in which all processors stood still.
     pub(crate) fn standstills(&self) -> Vec<Stall> {
         let common = |ones: Vec<Stall>, others: Vec<Stall>| {

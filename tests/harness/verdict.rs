@@ -6,6 +6,12 @@ use std::time::{Duration, Instant};
 
 use crate::stall::{Stall, Stalls};
 
+/// The part of its TTL after which a holder gives up a lease that it was about to renew.
+const GIVING_UP: f64 = 4.0 / 9.0;
+
+/// The shortest stall that can cost a waiter its turn. It has a second to take the key, and needs a part of it.
+const MISSED_TURN: Duration = Duration::from_millis(500);
+
 /// What a failed attempt has seen of the lock rules.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
@@ -18,14 +24,28 @@ pub(crate) struct Evidence {
     pub(crate) busy_times: Vec<Range<Instant>>,
 }
 
-/// A result that the lock rules forbid.
+/// A result that is wrong unless the machine has stalled in a certain way.
 #[derive(Clone, Debug)]
 pub(crate) struct Violation {
     pub(crate) what: &'static str,
     /// When the test saw it.
     pub(crate) at: Instant,
-    /// Whether a run got a key that the test expected to be busy. That breaks no rule if the key had become free.
-    pub(crate) is_grant: bool,
+    pub(crate) kind: Kind,
+}
+
+/// The kind of a violation. It decides which stalls can explain it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    /// Holders overlapped, a fence or a build number fell, or a job ran twice.
+    Exclusion,
+    /// A run got a key that the test expected to be busy. That breaks no rule if the key had become free.
+    Grant,
+    /// A waiter did not get the key in its turn.
+    Order,
+    /// A step that began at `start` exceeded its time limit `by` this much.
+    Delay { start: Instant, by: Duration },
+    /// A condition never came true.
+    Hang,
 }
 
 /// What happens to a failed test.
@@ -38,32 +58,44 @@ pub(crate) enum Verdict {
 }
 
 /// Decides about an attempt that failed after these stalls.
-///
-/// No lock prevents a violation if all processes stand still beyond the deadline of a holder, see `man/fencing.md`.
 pub(crate) fn judge(evidence: &Evidence, stalls: &Stalls) -> Verdict {
     let Some(longest) = stalls.longest() else { return Verdict::NoStall };
-    let standstills = stalls.standstills();
-    let is_explained =
-        |violation: &Violation| standstills.iter().any(|standstill| evidence.explains(standstill, violation));
-    let unexplained = evidence.violations.iter().find(|violation| !is_explained(violation));
-    unexplained.map_or(Verdict::Repeat(longest), |violation| Verdict::Violation(violation.what))
+    match evidence.violations.iter().find(|violation| !evidence.explains(stalls, violation)) {
+        Some(violation) => Verdict::Violation(violation.what),
+        None => Verdict::Repeat(longest),
+    }
 }
 
 impl Evidence {
-    /// Returns whether a standstill can have caused a violation although dlock kept the rules.
-    fn explains(&self, standstill: &Stall, violation: &Violation) -> bool {
+    /// Returns whether the stalls can have caused a violation although dlock kept the rules.
+    fn explains(&self, stalls: &Stalls, violation: &Violation) -> bool {
+        let mut standstills = stalls.standstills();
+        standstills.retain(|standstill| standstill.start < violation.at);
+        match violation.kind {
+            // No lock prevents this if all processes stand still beyond the deadline of a holder, see `man/fencing.md`.
+            Kind::Exclusion => standstills.iter().any(|standstill| self.outlasts_lease(standstill, 1.0)),
+            Kind::Grant => standstills.iter().any(|standstill| {
+                self.outlasts_lease(standstill, GIVING_UP) || self.uses_up_busy_time(standstill, violation.at)
+            }),
+            Kind::Order => stalls.longest() >= Some(MISSED_TURN),
+            // A request that a stall has made time out is sent again, so a stall can cost twice its length.
+            Kind::Delay { start, by } => 2 * stalls.time_within(&(start..violation.at)) >= by,
+            Kind::Hang => false,
+        }
+    }
+
+    /// Returns whether a standstill includes the deadline of a holder, or lasts for this part of a lease.
+    fn outlasts_lease(&self, standstill: &Stall, part: f64) -> bool {
         let ends_lease = |(ttl, since): (&Duration, &Instant)| {
-            // A holder gives up its lease before the deadline: after 4/9 of the TTL, if it was about to renew it.
-            let least = if violation.is_grant { *ttl * 4 / 9 } else { *ttl };
-            standstill.end.saturating_duration_since(standstill.start.max(*since)) >= least
+            let length = standstill.end.saturating_duration_since(standstill.start.max(*since));
+            length.as_secs_f64() >= ttl.as_secs_f64() * part
         };
-        let uses_up = |busy: &Range<Instant>| {
-            busy.start < standstill.end && standstill.start < busy.end && busy.end <= violation.at
-        };
-        standstill.start < violation.at
-            && (self.leases.iter().any(ends_lease)
-                || self.deadlines.iter().any(|deadline| standstill.contains(deadline))
-                || violation.is_grant && self.busy_times.iter().any(uses_up))
+        self.leases.iter().any(ends_lease) || self.deadlines.iter().any(|deadline| standstill.contains(deadline))
+    }
+
+    /// Returns whether a standstill falls into a time for which a key was busy, and that was over at `at`.
+    fn uses_up_busy_time(&self, standstill: &Stall, at: Instant) -> bool {
+        self.busy_times.iter().any(|busy| busy.start < standstill.end && standstill.start < busy.end && busy.end <= at)
     }
 }
 
@@ -72,7 +104,7 @@ mod tests {
     use std::sync::LazyLock;
     use std::time::{Duration, Instant};
 
-    use super::{Evidence, Stalls, Verdict, Violation, judge};
+    use super::{Evidence, Kind, Stalls, Verdict, Violation, judge};
 
     /// Returns the time this many milliseconds after the start of a test.
     fn at(millis: u64) -> Instant {
@@ -85,14 +117,14 @@ mod tests {
     }
 
     /// Returns the evidence of a test with a lease of one second that sees a violation after ten seconds.
-    fn evidence(is_grant: bool) -> Evidence {
-        let violations = vec![Violation { what: "overlap", at: at(10_000), is_grant }];
+    fn evidence(kind: Kind) -> Evidence {
+        let violations = vec![Violation { what: "overlap", at: at(10_000), kind }];
         Evidence { violations, leases: [(Duration::from_secs(1), at(0))].into(), ..Evidence::default() }
     }
 
     fn overlap(processors: [&[(u64, u64)]; 2], deadlines: &[u64]) -> Verdict {
         judge(
-            &Evidence { deadlines: deadlines.iter().copied().map(at).collect(), ..evidence(false) },
+            &Evidence { deadlines: deadlines.iter().copied().map(at).collect(), ..evidence(Kind::Exclusion) },
             &stalls(processors),
         )
     }
@@ -103,19 +135,22 @@ mod tests {
 
     #[test]
     fn a_standstill_before_the_lease_or_after_the_violation_explains_nothing() {
-        let evidence = Evidence { leases: [(Duration::from_secs(1), at(5000))].into(), ..evidence(false) };
+        let evidence = Evidence { leases: [(Duration::from_secs(1), at(5000))].into(), ..evidence(Kind::Exclusion) };
         assert!(is_repeated(&evidence, (6000, 8000)));
         assert!(!is_repeated(&evidence, (3000, 5500)) && !is_repeated(&evidence, (11_000, 13_000)));
     }
 
     #[test]
     fn a_grant_is_repeated_only_if_the_standstill_can_have_freed_the_key() {
-        assert!(is_repeated(&evidence(true), (0, 500)) && !is_repeated(&evidence(true), (0, 400)));
-        let busy = |is_grant, from, to| Evidence { busy_times: vec![at(from)..at(to)], ..evidence(is_grant) };
-        assert!(is_repeated(&busy(true, 8000, 9900), (9000, 9300)));
-        assert!(!is_repeated(&busy(false, 8000, 9900), (9000, 9300)), "the end of a pause explains no overlap");
-        assert!(!is_repeated(&busy(true, 8000, 20_000), (9000, 9300)), "the time was not over");
-        assert!(!is_repeated(&busy(true, 0, 200), (9000, 9300)), "the time was over before");
+        assert!(is_repeated(&evidence(Kind::Grant), (0, 500)) && !is_repeated(&evidence(Kind::Grant), (0, 400)));
+        let busy = |kind, from, to| Evidence { busy_times: vec![at(from)..at(to)], ..evidence(kind) };
+        assert!(is_repeated(&busy(Kind::Grant, 8000, 9900), (9000, 9300)));
+        assert!(
+            !is_repeated(&busy(Kind::Exclusion, 8000, 9900), (9000, 9300)),
+            "the end of a pause explains no overlap"
+        );
+        assert!(!is_repeated(&busy(Kind::Grant, 8000, 20_000), (9000, 9300)), "the time was not over");
+        assert!(!is_repeated(&busy(Kind::Grant, 0, 200), (9000, 9300)), "the time was over before");
     }
 
     #[test]
@@ -133,5 +168,26 @@ mod tests {
         assert_eq!(overlap([&stall, &stall], &[700]), Verdict::Repeat(Duration::from_millis(400)));
         assert_eq!(overlap([&stall, &stall], &[400, 1000]), Verdict::Violation("overlap"));
         assert_eq!(overlap([&stall, &[]], &[700]), Verdict::Violation("overlap"));
+    }
+
+    #[test]
+    fn only_a_stall_in_which_a_waiter_can_miss_its_turn_explains_a_wrong_order() {
+        let is_repeated = |first| matches!(judge(&evidence(Kind::Order), &stalls([first, &[]])), Verdict::Repeat(_));
+        assert!(is_repeated(&[(1000, 1600)]));
+        assert!(!is_repeated(&[(1000, 1300), (3000, 3300), (5000, 5300)]));
+    }
+
+    #[test]
+    fn a_delay_needs_stalls_of_half_its_length_during_the_step() {
+        let late = evidence(Kind::Delay { start: at(5000), by: Duration::from_secs(1) });
+        let is_repeated = |first, second| matches!(judge(&late, &stalls([first, second])), Verdict::Repeat(_));
+        assert!(is_repeated(&[(6000, 6300)], &[(8000, 8300)]));
+        assert!(!is_repeated(&[(6000, 6300)], &[(6000, 6300)]), "one stall of two processors counts once");
+        assert!(!is_repeated(&[(1000, 5300)], &[]), "most of it was before the step");
+    }
+
+    #[test]
+    fn no_stall_explains_a_hang() {
+        assert!(!is_repeated(&evidence(Kind::Hang), (0, 9000)));
     }
 }

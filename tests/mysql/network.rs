@@ -69,5 +69,5 @@ fn check_behind(pooler: &Pooler) {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered(), ["a", "b", "c"]);
+    journal.assert_order(&["a", "b", "c"]);
 }

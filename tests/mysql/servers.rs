@@ -30,7 +30,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     for waiter in waiters.into_iter().chain([newcomer]) {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered(), ["a", "b", "c", "d"]);
+    journal.assert_order(&["a", "b", "c", "d"]);
     assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     assert!(journal.fences().is_sorted_by(|one, next| one < next), "{:?}", journal.fences());
 }
@@ -132,7 +132,7 @@ fn a_client_that_is_frozen_in_a_transaction_blocks_others_for_about_a_second() {
     frozen.read_line().expect("the row is locked");
     let start = Instant::now();
     store.run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
-    assert!(start.elapsed() < Duration::from_millis(2500), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_millis(2500));
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn shared_waiters_start_together_however_many_they_are() {
     for name in &names {
         journal.await_entry(name);
     }
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(5));
     for reader in readers {
         reader.finish().is(0, "", "");
     }

@@ -26,7 +26,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
         for waiter in waiters {
             waiter.finish().is(0, "", "");
         }
-        assert_eq!(journal.entered(), ["a", "b", "c"]);
+        journal.assert_order(&["a", "b", "c"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
         let fences = journal.fences();
         assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
@@ -48,7 +48,7 @@ fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     tree.dlock.finish().says(76, &["lost 'k'", "did not answer in time"]);
     // A new client does not hang on the frozen server.
     store.run(&["run", "--store-timeout", "1", "k", "--", "true"]).says(69, &["did not answer in time"]);
-    assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_secs(8));
     store.nats().thaw();
     waiter.finish().is(0, "in\n", "");
 }

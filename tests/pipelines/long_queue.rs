@@ -1,7 +1,7 @@
 //! The same options behind more waiters than a record has room for.
 
 use super::{all_succeed, join, lease_of, start};
-use crate::support::journal::Journal;
+use crate::support::journal::{Journal, assert_order};
 use crate::support::{Running, Store, on_stores};
 
 mod on_a_calm_machine {
@@ -38,5 +38,5 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     all_succeed(crowd.into_iter().chain([before, newer, after, urgent]));
     let mut order = journal.entered();
     order.dedup();
-    assert_eq!(order, ["fix", "step", "urgent", "crowd", "before", "2", "after"]);
+    assert_order(&order, &["fix", "step", "urgent", "crowd", "before", "2", "after"]);
 }

@@ -29,7 +29,7 @@ fn urgent_runs_go_first_in_their_own_order(store: &Store) {
     let runs = [("a", false), ("b", false), ("c", false), ("fix1", true), ("d", false), ("fix2", true)]
         .map(|(name, is_urgent)| join(store, &journal, name, if is_urgent { &["--first"] } else { &[] }));
     all_succeed([holder].into_iter().chain(runs));
-    assert_eq!(journal.entered(), ["fix1", "fix2", "a", "b", "c", "d"]);
+    journal.assert_order(&["fix1", "fix2", "a", "b", "c", "d"]);
     assert_eq!(store.run(&["history", "k"]).stdout.matches("[first]").count(), 2);
     let history = assert_schema("history", &store.run(&["history", "k", "--json"]).stdout);
     assert_eq!(history["events"][2]["first"], true);
@@ -54,7 +54,7 @@ fn only_the_run_that_ignores_a_pause_passes_it(store: &Store) {
     all_succeed([holder, fix]);
     all_succeed([start(store, &journal, "fix2", &["--ignore-pause", "-n"])]);
     store.run(&["run", "k", "-n", "--", "true"]).says(75, &["'k' is paused"]);
-    assert_eq!(journal.entered(), ["fix1", "fix2"]);
+    journal.assert_order(&["fix1", "fix2"]);
     let history = store.run(&["history", "k"]).stdout;
     assert_eq!(history.lines().filter(|row| row.contains("exit 0") && row.contains("[ignores pauses]")).count(), 2);
     store.run(&["resume", "k"]).is(0, "", "");
@@ -87,7 +87,7 @@ fn a_pause_keeps_out_an_urgent_run(store: &Store) {
     let urgent = join(store, &journal, "urgent", &["--first"]);
     let both = join(store, &journal, "both", &["--first", "--ignore-pause"]);
     all_succeed([holder, both, fix]);
-    assert_eq!(journal.entered(), ["both", "fix"]);
+    journal.assert_order(&["both", "fix"]);
     store.run(&["resume", "k"]).is(0, "", "");
     all_succeed([urgent]);
 }

@@ -123,7 +123,7 @@ fn each_recipe_deploys_only_the_newest_build(store: &Store) {
         });
         assert!(holder.finish().status.success());
         let ends = builds.map(Running::finish).map(|done| (done.status.code(), done.stdout));
-        assert_eq!(
+        assert_rule_eq!(
             ends,
             [(Some(0), String::new()), (Some(0), String::new()), (Some(0), format!("deploy {}\n", first + 4))]
         );

@@ -142,7 +142,7 @@ fn only_the_newest_build_runs_that_waits_for_a_further_key(store: &Store) {
     let [superseded, newest, unrelated] = builds;
     all_succeed([holder, newest, unrelated]);
     superseded.finish().says(75, &["'k': build 2 is superseded by build 3"]);
-    assert_eq!(journal.entered(), ["3", "9"]);
+    assert_rule_eq!(journal.entered(), ["3", "9"]);
 }
 
 #[test]
@@ -174,8 +174,9 @@ fn the_numbers_of_shuffled_builds_never_fall(store: &Store) {
         assert!(is_killed || matches!(code, Some(0 | 75)), "{code:?}");
     }
     let numbers: Vec<u32> = journal.entered().iter().map(|name| name.parse().expect("a number")).collect();
-    assert!(numbers.is_sorted() && numbers.last() == Some(&(BUILDS - 1)), "{numbers:?}");
+    assert_rule!(numbers.is_sorted(), "{numbers:?}");
+    assert_eq!(numbers.last(), Some(&(BUILDS - 1)));
     // A killed build does not write that it leaves. Each other one leaves before the next one enters.
     let lines = journal.lines();
-    assert!(lines.windows(2).all(|pair| pair[1][0] == "enter" || pair[0][1] == pair[1][1]), "{lines:?}");
+    assert_rule!(lines.windows(2).all(|pair| pair[1][0] == "enter" || pair[0][1] == pair[1][1]), "{lines:?}");
 }

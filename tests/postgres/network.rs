@@ -71,7 +71,7 @@ fn a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second() {
     wait_for("a commit", || proxy.fault_occurred());
     let start = Instant::now();
     near.run(&["run", "k", "--", "true"]).is(0, "", "");
-    assert!(start.elapsed() < Duration::from_millis(1300), "{:?}", start.elapsed());
+    assert_within!(start, Duration::from_millis(1300));
     late.finish().is(0, "", "");
 }
 
@@ -147,5 +147,5 @@ fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     for waiter in waiters {
         waiter.finish().is(0, "", "");
     }
-    assert_eq!(journal.entered(), ["a", "b", "c"]);
+    journal.assert_order(&["a", "b", "c"]);
 }

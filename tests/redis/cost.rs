@@ -190,7 +190,7 @@ fn wait_in_order(store: &Store, many: u32) {
     }
     let took = started.elapsed();
     holder.finish().is(0, "", "");
-    assert_eq!(journal.entered(), names, "each waiter gets the key once, and in order");
+    journal.assert_order(&names);
     assert_eq!(journal.most_at_once(), 1);
     // The release by the first holder is not counted.
     let scripts =

@@ -252,7 +252,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
         journal.await_entry("frozen");
         frozen.close_stdin();
         frozen.finish().is(0, "", "");
-        assert_eq!(journal.entered(), ["other", "frozen"]);
+        journal.assert_order(&["other", "frozen"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }

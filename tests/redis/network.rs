@@ -117,7 +117,7 @@ fn a_grant_that_arrives_after_its_lease_starts_no_command() {
         await_beat(near);
         late.close_stdin();
         late.finish().is(0, "", "");
-        assert_eq!(journal.entered(), ["other", "late"]);
+        journal.assert_order(&["other", "late"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }
@@ -232,7 +232,7 @@ fn a_waiter_keeps_its_place_when_its_connection_ends() {
                 waiter.finish().is(0, "", "");
             }
         }
-        assert_eq!(journal.entered(), ["first", "second", "first", "second"]);
+        journal.assert_order(&["first", "second", "first", "second"]);
     });
 }
 
@@ -248,7 +248,7 @@ fn a_waiter_that_misses_its_wake_up_checks_at_the_end_of_the_lease() {
         waiter.finish().is(0, "mine\n", "");
         assert!(proxy.fault_occurred(), "a wake-up was lost");
         // The lease takes two seconds. The server may be one second late, and connections may take another one.
-        assert!(released.elapsed() < Duration::from_secs(4), "{:?}", released.elapsed());
+        assert_within!(released, Duration::from_secs(4));
     });
 }
 
@@ -266,7 +266,7 @@ fn a_waiter_that_misses_a_notification_notices_with_its_next_sign_of_life_that_a
             assert_eq!(dead.finish().status.signal(), Some(SIGKILL as i32));
         }
         waiter.finish().is(0, "mine\n", "");
-        assert!(waiting.elapsed() < Duration::from_secs(18), "{:?}", waiting.elapsed());
+        assert_within!(waiting, Duration::from_secs(18));
     });
 }
 
@@ -293,7 +293,7 @@ fn a_waiter_that_was_frozen_at_its_grant_starts_no_command_after_the_lease() {
         journal.await_entry("frozen");
         frozen.close_stdin();
         frozen.finish().is(0, "", "");
-        assert_eq!(journal.entered(), ["other", "frozen"]);
+        journal.assert_order(&["other", "frozen"]);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }

@@ -75,7 +75,7 @@ fn the_failure_of_a_minority_affects_no_client() {
             wait_for("a holder that listens", || nodes.0[count / 2..].iter().all(listens));
             let start = Instant::now();
             store.run(&["unlock", "k", "--yes"]).is(0, "", "");
-            assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+            assert_within!(start, Duration::from_secs(1));
             holder.finish().says(76, &["'k'", "unlock"]);
         });
     }
@@ -96,7 +96,7 @@ fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases
             let names = [1, 2].map(|index| format!("node {} ({}:{PORT})", index + 1, nodes.0[index].host));
             store.run(&newcomer).says(69, &[&names[0], &names[1], words]);
             wait_for("the end of the tree", || !is_alive(tree));
-            assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+            assert_within!(start, Duration::from_secs(2));
             holder.finish().says(76, &["lost 'k'", &names[0], words]);
         });
     }
@@ -286,7 +286,7 @@ fn a_second_node_list_gets_no_keys_while_leases_of_the_first_may_last() {
         wait_for("the longer list to be accepted", || {
             all.run(&["run", "k", "--ttl", "1s", "--", "true"]).status.success()
         });
-        assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
+        assert_within!(begun, Duration::from_secs(10));
         refused(&first);
     });
 }
@@ -309,7 +309,7 @@ fn a_holder_learns_of_an_unlock_from_any_node() {
         nodes.0[0].freeze();
         let start = Instant::now();
         store.run(&["unlock", "k", "--yes"]).is(0, "", "");
-        assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+        assert_within!(start, Duration::from_secs(1));
         holder.finish().says(76, &["unlocked by"]);
     });
 }
@@ -324,7 +324,7 @@ fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
                 // This node may be the last one to get the request.
                 wait_for("the lease on the last node", || has_lease(&nodes.0[2]));
                 holder.finish().is(0, "", "");
-                assert!(start.elapsed() < Duration::from_millis(1500), "{verb} {fault:?}: {:?}", start.elapsed());
+                assert_within!(start, Duration::from_millis(1500), "{verb} {fault:?}");
                 wait_for("the end of the lease on the last node", || !has_lease(&nodes.0[2]));
                 wait_for("the fault", || proxy.fault_occurred());
             }

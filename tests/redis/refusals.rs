@@ -82,7 +82,7 @@ fn a_wrong_or_missing_password_is_reported() {
             refused(&store_as(who), 77, &[words]);
             refuses_reads(&store_as(who), 77, &[words]);
             check(&store_as(who).run(&["status"]), 77, &[if who.is_empty() { "NOAUTH" } else { words }]);
-            assert!(begun.elapsed() < TIME_LIMIT, "dlock does not retry");
+            assert_within!(begun, TIME_LIMIT, "dlock does not retry");
         }
         store_as(":right@").run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     });
@@ -345,7 +345,7 @@ fn a_server_that_is_not_redis_is_reported() {
     in_parallel(all, |(server, words)| {
         let begun = Instant::now();
         refused(&Store::new().at(&server.url()), 69, &["redis at 127.0.0.1", words]);
-        assert!(begun.elapsed() < TIME_LIMIT, "{words}");
+        assert_within!(begun, TIME_LIMIT, "{words}");
     });
 }
 

@@ -121,7 +121,7 @@ fn waiters_keep_their_order_in_a_restart_of_a_server_with_its_data() {
         for waiter in waiters {
             waiter.finish().is(0, "", "");
         }
-        assert_eq!(journal.entered(), names);
+        journal.assert_order(&names);
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }

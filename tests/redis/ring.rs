@@ -492,7 +492,7 @@ fn a_slow_node_delays_only_its_own_keys() {
     for key in &keys[1..] {
         try_run(&store, key).says(75, &["is held"]);
     }
-    assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
+    assert_within!(begun, Duration::from_millis(500));
     let dead = format!("node 1 ({}): it did not answer in time", nodes.name(0));
     let status = store.run(&["--store-timeout", "300ms", "status"]);
     status.says(69, &[&dead, "missing from the output"]);

@@ -56,7 +56,7 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
             for waiter in waiters {
                 waiter.finish().is(0, "", "");
             }
-            assert!(freed.elapsed() < Duration::from_secs(10), "{how}: {:?}", freed.elapsed());
+            assert_within!(freed, Duration::from_secs(10), "{how}");
             match how {
                 "kill" => group.servers[old].start_again(),
                 "freeze" => group.servers[old].thaw(),
@@ -65,7 +65,7 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
             group.await_replicas();
         }
         let order = ["kill0", "kill1", "kill2", "ask0", "ask1", "ask2", "freeze0", "freeze1", "freeze2"];
-        assert_eq!(journal.entered(), order);
+        journal.assert_order(&order);
     });
 }
 
@@ -156,7 +156,7 @@ fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
     let takes = |store: &Store, at_most: u64| {
         let since = Instant::now();
         store.run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
-        assert!(since.elapsed() < Duration::from_secs(at_most), "{:?}", since.elapsed());
+        assert_within!(since, Duration::from_secs(at_most));
     };
     let all = store(&group, "");
     takes(&all, 2);

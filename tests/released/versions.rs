@@ -11,46 +11,46 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::released;
-use crate::support::{DLOCK, Done, Running, Store, finish, wait_for};
+use crate::support::journal::assert_order;
+use crate::support::{
+    DLOCK, Done, Running, Store, command, finish, on_all_ordered_stores, on_all_stores, on_stores,
+    on_stores_and_quorum, wait_for,
+};
 
-/// Creates tests on one store of each kind that the released version has, and on the further ones that are named.
-macro_rules! on_released_stores {
-    (@[$($more:ident)*] $promise:ident) => {
-        mod $promise {
-            crate::support::on_this_store![file redis postgres mysql nats etcd $($more)*: $promise];
-        }
-    };
-    ($more:tt $($promise:ident),+ $(,)?) => { $(on_released_stores!(@$more $promise);)+ };
-}
-
-on_released_stores![
-    [valkey sentinel cluster ring quorum]
+on_all_stores![
     each_version_shows_the_holder_of_the_other_and_waits_for_it,
     each_version_can_unlock_a_holder_of_the_other,
     each_version_can_reenter_a_lease_of_the_other,
     each_version_can_renew_check_and_release_a_lease_of_the_other,
     each_version_respects_the_minimum_hold_time_of_the_other,
     each_version_respects_and_keeps_a_success_of_the_other,
-    the_released_version_keeps_a_schedule_and_its_success,
+    each_version_respects_and_keeps_a_schedule_of_the_other,
     each_version_respects_a_pause_of_the_other_and_can_end_it,
     each_version_shows_the_refusals_and_unlock_notes_of_the_other,
     a_holder_of_the_released_version_survives_all_commands_of_the_new_one,
     both_versions_show_the_same_fence_and_history,
 ];
 
-on_released_stores![[valkey sentinel cluster ring] both_versions_use_the_same_queue_and_can_share_a_key];
+on_all_ordered_stores![both_versions_use_the_same_queue_and_can_share_a_key];
 
-on_released_stores![
-    []
-    the_released_version_frees_the_lease_of_an_owner_only_after_the_run_inside,
-    the_released_version_keeps_the_terms_of_a_queue_and_a_key,
+on_stores_and_quorum![
+    each_version_enters_the_lease_of_an_owner_of_the_other_in_turn,
+    each_version_frees_the_lease_of_an_owner_only_after_the_run_inside,
+    each_version_can_release_the_lease_of_a_keeper_of_the_other,
 ];
+
+on_stores![each_version_keeps_the_terms_of_a_queue_and_a_key];
 
 // Crowds of clients take all processors.
 mod on_a_calm_machine {
     use super::each_version_keeps_the_order_of_a_long_queue_of_the_other;
 
-    on_released_stores![[] each_version_keeps_the_order_of_a_long_queue_of_the_other];
+    // S3 and Kubernetes keep all waiters in the record.
+    mod each_version_keeps_the_order_of_a_long_queue_of_the_other {
+        crate::support::on_this_store![
+            file redis postgres mysql nats etcd: each_version_keeps_the_order_of_a_long_queue_of_the_other
+        ];
+    }
 }
 
 #[test]
@@ -155,35 +155,67 @@ fn both_ways<'a>(store: &'a Store, test: impl Fn(Version<'a>, Version<'a>, &str)
     test(new, old, "made-by-new");
 }
 
-fn the_released_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
-    let lease = new.run(&["acquire", "k", "--owner", "pr", "--ttl", "1h"]).stdout;
-    old.run(&["renew", "k", lease.trim()]).is(0, "", "");
-    let script = "trap 'echo stopping; read line; exit' TERM; echo ready; sleep 600 & wait";
-    let mut inside = new.start("k", &["--owner", "pr", "--ttl", "60s", "-k", "30s"], script);
-    inside.await_line("ready");
-    let unlock = Running::start(&mut store.dlock_of(binary, &["unlock", "k", "--yes"]));
-    inside.await_line("stopping");
-    old.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
-    inside.finish().says(76, &["was unlocked by"]);
-    unlock.finish().is(0, "", "");
-    old.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
+fn each_version_enters_the_lease_of_an_owner_of_the_other_in_turn(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
+        second.run(&["acquire", key, "--owner", "pr"]).is(0, &lease, "");
+        for (inside, outside) in [(first, second), (second, first)] {
+            let step = inside.hold(key, &["--owner", "pr"]);
+            outside.run(&["run", "-n", key, "--owner", "pr", "--", "true"]).says(75, &[key]);
+            step.finish().is(0, "", "");
+        }
+        second.run(&["run", "-n", key, "--owner", "other", "--", "true"]).says(75, &["is held by"]);
+        second.run(&["release", key, "--owner", "pr"]).is(0, "", "");
+        first.run(&["run", "-n", key, "--", "true"]).is(0, "", "");
+    });
 }
 
-fn the_released_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
-    let holder = new.hold("k", &["--sequence", "5"]);
-    let waiters = [old.wait("k", &[]), new.wait("k", &["--first", "--sequence", "7"]), old.wait("k", &[])];
-    let queue = old.json(&["status", "--json", "k"])["keys"][0]["queue"].clone();
-    assert_eq!(queue[0]["pid"], waiters[1].pid().as_raw(), "{queue}");
-    new.run(&["run", "k", "--sequence", "6", "--", "true"]).says(75, &["superseded by build 7"]);
-    holder.finish().is(0, "", "");
-    for waiter in waiters {
-        waiter.finish().is(0, "in\n", "");
-    }
-    new.run(&["run", "k", "--sequence", "6", "--", "true"]).says(75, &["superseded by build 7, which has held it"]);
+fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
+        second.run(&["renew", key, lease.trim()]).is(0, "", "");
+        let script = "trap 'echo stopping; read line; exit' TERM; echo ready; sleep 600 & wait";
+        let mut inside = first.start(key, &["--owner", "pr", "--ttl", "60s", "-k", "30s"], script);
+        inside.await_line("ready");
+        let unlock = Running::start(&mut store.dlock_of(second.binary, &["unlock", key, "--yes"]));
+        inside.await_line("stopping");
+        second.run(&["run", "-n", key, "--", "true"]).says(75, &["is held by"]);
+        inside.finish().says(76, &["was unlocked by"]);
+        unlock.finish().is(0, "", "");
+        second.run(&["run", "-n", key, "--", "true"]).is(0, "", "");
+    });
+}
+
+fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let steps = [
+            format!("lease=$({} acquire {key} --while $$); echo ready; read line", first.binary),
+            format!("{} release {key} $lease; echo released; read line; echo spared", second.binary),
+        ];
+        let mut script = Running::start(command("sh").args(["-c", &steps.join("; ")]).env("DLOCK_STORE", store.url()));
+        script.await_line("ready");
+        second.run(&["run", "-n", key, "--", "true"]).says(75, &["is held by"]);
+        script.write_line("");
+        script.await_line("released");
+        second.run(&["run", "-w", "20s", key, "--", "true"]).is(0, "", "");
+        script.finish().is(0, "spared\n", "");
+    });
+}
+
+fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let holder = first.hold(key, &["--sequence", "5"]);
+        let waiters = [second.wait(key, &[]), first.wait(key, &["--first", "--sequence", "7"]), second.wait(key, &[])];
+        let queue = second.json(&["status", "--json", key])["keys"][0]["queue"].clone();
+        assert_eq!(queue[0]["pid"], waiters[1].pid().as_raw(), "{queue}");
+        let old_build = || second.run(&["run", key, "--sequence", "6", "--", "true"]);
+        old_build().says(75, &["superseded by build 7"]);
+        holder.finish().is(0, "", "");
+        for waiter in waiters {
+            waiter.finish().is(0, "in\n", "");
+        }
+        old_build().says(75, &["superseded by build 7, which has held it"]);
+    });
 }
 
 fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
@@ -255,23 +287,28 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     });
 }
 
-fn the_released_version_keeps_a_schedule_and_its_success(store: &Store) {
-    let Some(released) = released() else { return };
-    let old = |args: &[&str]| finish(&mut store.dlock_of(released, args));
-    let job = || store.run(&["run", "-q", "k", &crate::schedule::yearly(), "--", "true"]);
-    job().is(0, "", "");
-    let schedule = store.status("k")["schedule"].clone();
-    old(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
-    for _ in 0..17 {
-        old(&["run", "k", "--", "true"]).is(0, "", "");
-    }
-    old(&["pause", "k", "--for", "1h"]).is(0, "", "");
-    old(&["resume", "k"]).is(0, "", "");
-    assert!(schedule["last_success"].is_object() && store.status("k")["schedule"] == schedule, "{schedule}");
-    job().is(75, "", "");
-    store.run(&["forget", "k", "--yes"]).is(0, "", "");
-    old(&["run", "k", "--once-per", "1h", "--", "true"]).is(0, "", "");
-    job().is(0, "", "");
+fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let job =
+            |version: Version, program| version.run(&["run", "-q", key, &crate::schedule::yearly(), "--", program]);
+        job(first, "false").is(1, "", "");
+        assert_eq!(second.json(&["overdue", "--json", key])["jobs"][0]["key"], key);
+        job(first, "true").is(0, "", "");
+        let schedule = || store.status(key)["schedule"].clone();
+        let before = schedule();
+        second.run(&["run", key, "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
+        // These runs push the success out of the events.
+        for _ in 0..17 {
+            second.run(&["run", key, "--", "true"]).is(0, "", "");
+        }
+        second.run(&["pause", key, "--for", "1h"]).is(0, "", "");
+        second.run(&["resume", key]).is(0, "", "");
+        assert!(before["last_success"].is_object() && schedule() == before, "{before}");
+        job(second, "true").is(75, "", "");
+        second.run(&["forget", key, "--yes"]).is(0, "", "");
+        first.run(&["run", key, "--once-per", "1h", "--", "true"]).is(0, "", "");
+        job(first, "true").is(0, "", "");
+    });
 }
 
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
@@ -279,7 +316,11 @@ fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
         let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
         let holder = second.hold(&held, &["--ttl", "2s"]);
         first.run(&["pause", &pattern, &exact, "--for", "1h", "--note", "INC-42"]).says(0, &["is still held"]);
-        let end = || store.status(&held)["holders"][0]["until"].clone();
+        let end = || {
+            let status = store.status(&held);
+            let mut holders = status["holders"].as_array().expect("a list").iter();
+            holders.find(|holder| holder["pause"].is_null()).expect("the key is held")["until"].clone()
+        };
         let before = end();
         if store.beats() {
             wait_for("a renewal", || end() != before);
@@ -314,9 +355,9 @@ fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) 
     });
 }
 
-/// Waiters of the first version fill the record. Behind them, in the tail or the overflow queue, the versions alternate.
+/// Waiters of the first version fill the record. Behind them, in the overflow queue, the versions alternate.
 fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
-    // A record in a database has the most room for waiters. Long notes fill the space before the tail that 0.2.0 writes to a file.
+    // A record in a database has the most room for waiters. Long notes make the record in a file long, too.
     const RECORD: usize = 64;
     const LATE: usize = 6;
     let note = "n".repeat(600);
@@ -339,7 +380,8 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
         for waiter in waiters {
             waiter.finish().is(0, "", "");
         }
-        assert_eq!(fs::read_to_string(order).expect("a file"), "0\n1\n2\n3\n4\n5\n");
+        let entered = fs::read_to_string(order).expect("a file");
+        assert_order(&entered.lines().collect::<Vec<_>>(), &["0", "1", "2", "3", "4", "5"]);
     });
 }
 

@@ -93,7 +93,7 @@ impl<'a> Fleet<'a> {
 /// Lets three hosts try a job around each of its `times`, but not during `outage`. Checks that each has one success.
 fn simulate(store: &Store, options: &str, times: &[Timestamp], outage: &std::ops::Range<Timestamp>) {
     let mut fleet = Fleet::new(store, &format!("dlock run -n -q -E 0 {options} --time-zone Europe/Berlin nightly"));
-    let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
+    let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));
     let mut below = move |limit: u32| random.next_u32() % limit;
     for time in times.iter().filter(|time| !outage.contains(time)) {
         // The first attempts of two hosts come before the scheduled time, by their clocks.

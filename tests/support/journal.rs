@@ -52,6 +52,12 @@ impl Journal {
         self.lines().into_iter().filter(|line| line[0] == "enter").map(|mut line| line.swap_remove(1)).collect()
     }
 
+    /// Checks that exactly these commands have entered, in this order.
+    #[track_caller]
+    pub(crate) fn assert_order(&self, expected: &[impl AsRef<str>]) {
+        assert_order(&self.entered(), expected);
+    }
+
     /// Returns the fencing tokens of the commands that have entered, in order.
     pub(crate) fn fences(&self) -> Vec<u64> {
         let entries = self.lines().into_iter().filter(|line| line[0] == "enter");
@@ -106,6 +112,17 @@ impl Drop for Journal {
             }
         }
     }
+}
+
+/// Checks that the commands with these names have entered in the expected order. Tells the harness if they have not.
+#[track_caller]
+pub(crate) fn assert_order(entered: &[impl AsRef<str>], expected: &[impl AsRef<str>]) {
+    let entered: Vec<&str> = entered.iter().map(AsRef::as_ref).collect();
+    let expected: Vec<&str> = expected.iter().map(AsRef::as_ref).collect();
+    if entered != expected {
+        observe::disorder();
+    }
+    assert_eq!(entered, expected);
 }
 
 impl Store {

@@ -632,11 +632,20 @@ pub(crate) fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     let mut last_check = start;
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {description}\n{}", harness::describe_test());
+        if start.elapsed() >= TIMEOUT {
+            give_up(description);
+        }
         let pause = last_check.elapsed() * 24;
         std::thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(200)));
         last_check = Instant::now();
     }
+}
+
+/// Fails the test as one that hangs: it is not repeated, and shows its processes.
+#[track_caller]
+pub(crate) fn give_up(waiting_for: &str) -> ! {
+    observe::hang();
+    panic!("timed out waiting for {waiting_for}\n{}", harness::describe_test());
 }
 
 /// Returns a pipe without a reader.

@@ -70,12 +70,6 @@ macro_rules! on_this_store {
     (@crowds $store:ident clients_with_and_without_timeouts_leave_no_waiter_behind $promise:ident) => {
         $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
     };
-    (@crowds $store:ident concurrent_runs_lose_no_update_and_fences_rise $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
-    (@crowds $store:ident readers_and_writers_never_overlap $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
     (@crowds $store:ident $name:ident $promise:ident) => { $crate::support::on_this_store!(@http $store $promise); };
     (@http kubernetes $promise:ident $(#[$attribute:meta])?) => {
         #[cfg(feature = "kubernetes")]

@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::pty::{Winsize, openpty};
 use nix::unistd::{Pid, setsid};
 
-use super::{Store, wait_for};
+use super::{Store, give_up, wait_for};
 
 /// How long to wait for output on a terminal, in milliseconds.
 const TIMEOUT_MS: u16 = 20_000;
@@ -70,7 +70,9 @@ impl Terminal {
     #[track_caller]
     pub(crate) fn shows(&mut self, text: &str) {
         while !self.shown.contains(text) {
-            assert!(self.read(TIMEOUT_MS), "{text:?} is not in {:?}", self.shown);
+            if !self.read(TIMEOUT_MS) {
+                give_up(&format!("{text:?} in {:?}", self.shown));
+            }
         }
         let (_, rest) = self.shown.split_once(text).expect("it was found");
         self.shown = rest.to_owned();
@@ -98,7 +100,9 @@ impl Terminal {
             }
             // The time limit also holds while the program redraws again and again.
             let in_time = start.elapsed() < Duration::from_millis(TIMEOUT_MS.into());
-            assert!(in_time && self.read(TIMEOUT_MS), "the screen never met the condition:\n{screen}");
+            if !in_time || !self.read(TIMEOUT_MS) {
+                give_up(&format!("another screen than this:\n{screen}"));
+            }
         }
     }
 

@@ -84,15 +84,13 @@ fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
     (steps, OUTCOME.take())
 }
 
-/// Runs simulations with a million steps in all, or the one of `DLOCK_TEST_SEED`, or `DLOCK_TEST_CASES` from that seed on.
+/// Runs simulations from the seed of the commit on: a million steps in all, or as many as `DLOCK_TEST_CASES` says.
 ///
-/// Returns the sum of their counts, or `None` if a variable has chosen them.
+/// Returns the sum of their counts, or `None` if the variable has chosen their number.
 fn simulate_many(workload: Workload) -> Option<Counts> {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    let first = number("DLOCK_TEST_SEED");
-    let cases = number("DLOCK_TEST_CASES").or(first.map(|_| 1));
+    let cases = std::env::var("DLOCK_TEST_CASES").ok().map(|text| text.parse::<usize>().expect("a number"));
     let (mut steps, mut counts) = (0, Counts::default());
-    for seed in (0..cases.unwrap_or(u64::MAX)).map(|case| first.unwrap_or(0) + case) {
+    for seed in (harness::seed()..).take(cases.unwrap_or(usize::MAX)) {
         let (more, outcome) = simulate(seed, workload, None);
         assert_eq!(outcome.violation, None, "with DLOCK_TEST_SEED={seed}");
         steps += more;
