@@ -314,6 +314,30 @@ fn a_holder_learns_of_an_unlock_from_any_node() {
     });
 }
 
+#[test]
+fn a_node_that_lacks_a_pause_gets_it_although_it_was_slow_when_a_run_read_the_list() {
+    with_a_proxy(|nodes, proxy, store| {
+        let has_pauses =
+            |count| nodes.0[2].record("dlock:pauses").keys().filter(|field| field.starts_with("h:")).count() == count;
+        store.run(&["pause", "known*", "--for", "1h"]).is(0, "", "");
+        wait_for("the first pause on the node", || {
+            store.run(&["status"]);
+            has_pauses(1)
+        });
+        proxy.refuse();
+        store.run(&["pause", "missed*", "--for", "1h"]).is(0, "", "");
+        proxy.admit();
+        // The first run of a key reads the list. Its command ends after the late reply.
+        proxy.inject("look", Fault::Late(Duration::from_millis(150)));
+        store.run(&["run", "free", "--", "sleep", "0.5"]).is(0, "", "");
+        wait_for("the late reply", || proxy.fault_occurred());
+        wait_for("a run that corrects the node", || {
+            store.run(&["run", "free", "--", "true"]).is(0, "", "");
+            has_pauses(2)
+        });
+    });
+}
+
 fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
     with_a_proxy(|nodes, proxy, store| {
         for fault in [Fault::Swallowed, Fault::Late(Duration::from_millis(1500))] {

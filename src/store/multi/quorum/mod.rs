@@ -64,8 +64,8 @@ struct State {
     waiting: HashMap<LevelId, wait::QueueWait>,
     /// The waits for other changes than an offer, kept between two calls of [`Store::await_change`].
     idle_waits: Vec<wait::QueueWait>,
-    /// Whether this process has read the list of pauses, and so has corrected the nodes that lacked one.
-    has_read_pauses: bool,
+    /// The nodes that had all pauses when this process read their list.
+    nodes_with_pauses: Vec<usize>,
 }
 
 impl Quorum {
@@ -297,12 +297,17 @@ impl Store for Quorum {
         let mut round = {
             let mut state = self.state();
             state.ended.insert(level);
-            // A node that has lost its data must go on asking for the list until a client has read it.
-            let ending =
-                ending.map(|exit| CommandExit { pauses_seen: exit.pauses_seen && state.has_read_pauses, ..exit });
+            let complete = state.nodes_with_pauses.clone();
             state.waiting.remove(&level);
             state.idle_waits.retain(|wait| !wait.is_for(key, &WaitFor::Hold(level)));
-            self.ask_all(until, move |node, within| node.release(&asked, level, ending.clone(), within))
+            Round::begin_with_index(&self.nodes, 0..self.nodes.len(), until, move |index, node, within| {
+                let mut ending = ending.clone();
+                // A node that may lack a pause must go on asking clients to read the list, because that corrects it.
+                if let Some(exit) = &mut ending {
+                    exit.pauses_seen &= complete.contains(&index);
+                }
+                node.release(&asked, level, ending, within)
+            })
         };
         let (mut answers, mut errors) = (Vec::new(), Vec::new());
         let mut collect = |(index, answer): Answered<Released>| match answer {
@@ -372,9 +377,7 @@ impl Store for Quorum {
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        let list = self.inspect(&Key::pauses())?;
-        self.state().has_read_pauses = true;
-        Ok(list.inspect(|list| self.correct_exceptions(key, list)))
+        Ok(self.read_pauses()?.inspect(|list| self.correct_exceptions(key, list)))
     }
 
     fn now(&self) -> Timestamp {

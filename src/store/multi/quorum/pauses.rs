@@ -10,7 +10,7 @@ use super::tally::majority;
 use super::{Quorum, SEND_TIMEOUT};
 use crate::clock::BootInstant;
 use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Pause, Record, Timestamp, matches};
-use crate::store::{Scope, Store as _};
+use crate::store::{Scope, Store as _, StoreError};
 
 /// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.
 const MIN_LEFT: Duration = Duration::from_secs(1);
@@ -55,6 +55,20 @@ pub(super) struct Corrections {
 }
 
 impl Quorum {
+    /// Returns the list of pauses, and remembers the nodes that had all of them.
+    ///
+    /// A node that lacked one is corrected, but only the next read shows that this has worked.
+    pub(super) fn read_pauses(&self) -> Result<Option<Record>, StoreError> {
+        let seen = self.read(&Key::pauses(), self.timeout)?;
+        let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
+        let pauses = in_force(self.nodes.len(), &records);
+        let has_all =
+            |own: Option<&Record>| pauses.iter().all(|pause| own.is_some_and(|own| own.hold(pause.lease).is_some()));
+        let complete = seen.iter().filter(|(_, own)| has_all(own.as_ref()));
+        self.state().nodes_with_pauses = complete.map(|(index, _)| *index).collect();
+        Ok(self.merge(&Key::pauses(), seen))
+    }
+
     /// Gives the pauses in force to the nodes that lack them, and ends all others.
     ///
     /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
