@@ -22,17 +22,19 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
         return;
     }
     let store = Store::on_nats(NATS);
-    let run = |url: &str| {
-        let args = ["-S", url, "--store-timeout", "100ms", "run", "k", "--", "echo", "started"];
-        let done = store.run(&args);
+    let run_within = |timeout: &str, url: &str| {
+        let done = store.run(&["-S", url, "--store-timeout", timeout, "run", "k", "--", "echo", "started"]);
         assert_eq!(done.stdout, "");
         done
     };
+    let run = |url: &str| run_within("100ms", url);
+    // dlock does not retry a refusal, and a busy server may need a while for it.
+    let refused = |url: &str| run_within("1m", url);
     let url = store.url();
     run("nats://127.0.0.1:1").says(69, &["nats at 127.0.0.1:1: connection refused", "gave up after 100ms"]);
-    run(&url.replace("nats:", "nats+tls:")).says(77, &["it does not speak TLS"]);
+    refused(&url.replace("nats:", "nats+tls:")).says(77, &["it does not speak TLS"]);
     run(&format!("{url}&replicas=2")).says(78, &["'replicas' must be 1, 3 or 5"]);
-    run(&format!("{url}&replicas=3")).says(78, &["replicas > 1 not supported", "?replicas="]);
+    refused(&format!("{url}&replicas=3")).says(78, &["replicas > 1 not supported", "?replicas="]);
     run(&format!("{url}&creds=/nowhere")).says(78, &["cannot read '/nowhere'"]);
     run(&format!("{url}&domain=nowhere")).says(69, &["JetStream domain 'nowhere' does not answer"]);
     // A server that is not NATS.
