@@ -74,7 +74,8 @@ macro_rules! on_each_store {
     };
 }
 
-mod on_a_calm_machine {
+/// `tests/run --rest` runs only a few tests of a module with this name at once.
+mod crowds {
     use super::{
         clients_of_0_1_0_do_not_leave_others_behind, readers_of_a_very_long_queue_share_the_key, store,
         the_last_living_waiters_of_a_very_long_queue_get_the_key, waiters_of_a_very_long_queue_get_the_key_in_order,
