@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_change_has_the_same_result_whatever_was_parsed() {
-        let mut random = 88_172_645_463_325_252_u64;
+        let mut random = 0x0139_408d_cbbf_7a44 ^ harness::seed();
         let mut below = |limit: u64| {
             random ^= random << 13;
             random ^= random >> 7;

@@ -109,12 +109,24 @@ impl Record {
     ///
     /// Waiters count like holders, so that later requests do not overtake them and a writer does not starve.
     pub(crate) fn admits(&self, mode: Mode, terms: &Terms, ahead: usize) -> bool {
+        if self.may_be_behind_overflow(ahead) {
+            return false;
+        }
         let ahead = &self.queue[..ahead];
         let leases = self.holders.iter().filter(|holder| holder.pause.is_none()).map(|holder| holder.mode);
         let is_excluded = |terms: &Terms| self.holders.iter().any(|holder| holder.excludes(terms));
         mode.fits(leases.chain(ahead.iter().map(|waiter| waiter.mode)))
             && !is_excluded(terms)
             && !ahead.iter().any(|waiter| is_excluded(&waiter.terms()))
+    }
+
+    /// Returns whether waiters of the overflow queue may have come before the waiter at this position.
+    ///
+    /// A waiter with terms joins the record however long the queue is. Its true place shows when the plain waiters ahead of it
+    /// have left, because others then move to the record. Until then it must not share the key with them.
+    fn may_be_behind_overflow(&self, position: usize) -> bool {
+        let (ahead, from_here) = self.queue.split_at(position);
+        self.has_overflow && !ahead.iter().all(Waiter::has_terms) && from_here.iter().all(Waiter::has_terms)
     }
 
     /// Returns whether a client that joins no queue should request the key.

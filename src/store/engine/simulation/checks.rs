@@ -164,7 +164,7 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
         fail("a fence that does not rise");
     }
     let (line, is_paused) = (line(after), after.record.pauses().next().is_some());
-    check_order(before, &line, is_paused, now);
+    check_order(before, &after.record, &line, now);
     check_terms(&before.record, &after.record, &granted);
     if line.iter().any(|it| it.is_in_overflow && it.terms != Terms::default()) {
         fail("a waiter with terms in the overflow queue");
@@ -188,15 +188,22 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
 }
 
 /// Checks that no client has passed a waiter without a right to do so.
-fn check_order(before: &Stored, new: &[InLine], is_paused: bool, now: Timestamp) {
+fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) {
     let old = line(before);
+    let is_paused = after.pauses().next().is_some();
+    // The waiter that has overtaken a client may have moved to the record in this very write.
+    let is_overtaken = |client: &InLine| {
+        let mut others = after.clone();
+        others.queue.retain(|waiter| waiter.lease != client.lease);
+        [&before.record, &others].into_iter().any(|record| overflow::is_overtaken(client.asked_at, record))
+    };
     let place = |line: &[InLine], lease| line.iter().position(|it| it.lease == lease);
     for (was, waiter) in old.iter().enumerate().filter(|(_, it)| it.until.is_some_and(|until| until > now)) {
         let Some(ahead) = place(new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
         let has_passed = |other: &InLine| {
             let may_share = other.until.is_none() && other.mode.fits([waiter.mode].into_iter());
             // A client that was cut off may get its old place again. If it is far too late for that, it joins the record.
-            let is_back = other.asked_at <= waiter.asked_at || overflow::is_overtaken(other.asked_at, &before.record);
+            let is_back = || other.asked_at <= waiter.asked_at || is_overtaken(other);
             let has_right = other.terms.first && !waiter.terms.first
                 || other.terms.ignore_pause && !waiter.terms.ignore_pause && (is_paused || waiter.is_in_overflow);
             // A waiter with terms joins the record at once. It has only passed the overflow queue when it gets the key.
@@ -207,7 +214,7 @@ fn check_order(before: &Stored, new: &[InLine], is_paused: bool, now: Timestamp)
             } else {
                 place(&old, other.lease).is_none_or(|its| its > was)
             };
-            was_behind && !is_back && !may_share && !has_right
+            was_behind && !may_share && !has_right && !is_back()
         };
         if new[..ahead].iter().any(has_passed) {
             fail(&format!("a waiter that is passed by a later one: {waiter:?} in {old:?}, then {new:?}"));

@@ -118,6 +118,13 @@ fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
 }
 
 #[test]
+fn a_reader_with_terms_does_not_pass_a_writer_in_the_overflow_queue() {
+    for seed in [5_000_065, 77_000_021, 160_000_084] {
+        assert_eq!(simulate(seed, Workload::Pipelines, None).1.violation, None, "with DLOCK_TEST_SEED={seed}");
+    }
+}
+
+#[test]
 fn a_seed_repeats_its_run_exactly() {
     assert_eq!(simulate(7, Workload::Pipelines, None), simulate(7, Workload::Pipelines, None));
     assert_eq!(simulate(7, Workload::Plain, None), simulate(7, Workload::Plain, None));
