@@ -83,6 +83,25 @@ fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
 }
 
 #[test]
+fn a_node_of_a_quorum_that_restarts_during_a_run_gets_a_pause_from_the_next_one() {
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    assert_eq!(try_key(&store, "used"), Some(0));
+    store.run(&["pause", "u*", "--for", "1h"]).is(0, "", "");
+    let holder = store.holding("free", &["--ttl", "3s"], "echo ready; cat >/dev/null");
+    let node = &mut nodes.0[2];
+    node.kill();
+    node.start_again();
+    let is_held = |key| node.record(key).keys().any(|field| field.starts_with("h:"));
+    wait_for("the heartbeat to restore the lease", || is_held("free"));
+    holder.finish().is(0, "", "");
+    wait_for("a run that corrects the node", || try_key(&store, "free") == Some(0) && is_held("dlock:pauses"));
+}
+
+#[test]
 fn a_node_of_a_quorum_that_missed_the_end_of_a_pause_does_not_bring_it_back() {
     if !has(REDIS) {
         return;

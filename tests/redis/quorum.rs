@@ -360,7 +360,10 @@ fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
 #[test]
 fn a_run_sends_two_requests_to_each_node() {
     on_nodes(3, |nodes, store| {
-        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+        wait_for("a run that has read the pauses on all nodes", || {
+            store.run(&["run", "k", "--", "true"]).is(0, "", "");
+            nodes.0.iter().all(|server| server.record("k").contains_key("pauses_seen"))
+        });
         let before: Vec<u64> = nodes.0.iter().map(|server| server.calls("evalsha")).collect();
         store.run(&["run", "k", "--", "true"]).is(0, "", "");
         for (server, before) in nodes.0.iter().zip(before) {

@@ -277,6 +277,7 @@ impl Store for Quorum {
             return Err(self.majority_error(errors));
         }
         if !lost.is_empty() {
+            self.state().nodes_with_pauses.retain(|index| !lost.contains(index));
             self.restore(key, level, ttl, &lost);
         }
         Ok(Renewed::Until(renewed.into_iter().min().flatten()))
