@@ -1,4 +1,4 @@
-//! The dependencies stay quick to build.
+//! The dependencies stay quick to build, and no store pays for that.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -25,4 +25,14 @@ fn the_tests_reuse_all_that_a_build_has_compiled() {
 fn no_tables_for_international_host_names_are_built() {
     let has_tables = packages("normal").iter().any(|package| package.starts_with("icu_"));
     assert!(!has_tables, "run 'cargo update idna_adapter --precise 1.0.0'");
+}
+
+#[test]
+fn the_default_build_has_all_stores() {
+    let packages = packages("normal");
+    let dlock = packages.iter().find(|package| package.starts_with("dlock-cli ")).expect("it is the root");
+    let features: Vec<&str> = dlock.rsplit(' ').next().unwrap_or_default().split(',').collect();
+    for store in ["etcd", "kubernetes", "mysql", "nats", "postgres", "redis", "s3"] {
+        assert!(features.contains(&store), "{store} is not among {features:?}");
+    }
 }

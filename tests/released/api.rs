@@ -15,6 +15,15 @@ fn any<T>() -> T {
     unreachable!()
 }
 
+/// Checks the order of the variants of an enum.
+const fn assert_ascending(numbers: &[isize]) {
+    let mut at = 1;
+    while at < numbers.len() {
+        assert!(numbers[at - 1] < numbers[at]);
+        at += 1;
+    }
+}
+
 /// Checks that a type implements traits.
 macro_rules! implements {
     ($type:ty: $($bounds:tt)+) => {{
@@ -63,6 +72,7 @@ fn struct_child_outcome() {
         orphaned: any::<bool>(),
         started: any::<bool>(),
     };
+    let _ = |it: child::Outcome| (it.status, it.verdict, it.failed, it.orphaned, it.started);
     implements!(child::Outcome: Send + Sync + std::fmt::Debug);
 }
 
@@ -73,12 +83,14 @@ fn struct_child_policy() {
         max_run: any::<Option<std::time::Duration>>(),
         wait_for_background: any::<bool>(),
     };
+    let _ = |it: child::Policy| (it.stop_when_lost, it.kill_after, it.max_run, it.wait_for_background);
     implements!(child::Policy: Clone + Copy + Send + Sync + std::fmt::Debug);
 }
 
 fn struct_child_program() {
     let _: child::Program =
         child::Program { name: any::<std::ffi::OsString>(), args: any::<Vec<std::ffi::OsString>>() };
+    let _ = |it: child::Program| (it.name, it.args);
     implements!(child::Program: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
@@ -99,6 +111,7 @@ fn struct_cli_acquire() {
         while_pid: any::<Option<i32>>(),
         json: any::<bool>(),
     };
+    let _ = |it: cli::Acquire| (it.key, it.terms, it.while_pid, it.json);
     implements!(cli::Acquire: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -118,31 +131,53 @@ fn struct_cli_acquire_args() {
         first: any::<bool>(),
         ignore_pause: any::<bool>(),
     };
+    let _ = |it: cli::AcquireArgs| {
+        (
+            it.nonblock,
+            it.wait,
+            it.conflict_exit_code,
+            it.if_fence,
+            it.shared,
+            it.slots,
+            it.ttl,
+            it.min_hold,
+            it.note,
+            it.sequence,
+            it.owner,
+            it.first,
+            it.ignore_pause,
+        )
+    };
     implements!(cli::AcquireArgs: Default + Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_cli() {
     let _: cli::Cli = cli::Cli { global: any::<cli::Global>(), verb: any::<cli::Subcommand>() };
+    let _ = |it: cli::Cli| (it.global, it.verb);
     implements!(cli::Cli: Send + Sync + clap::Args + clap::CommandFactory + clap::FromArgMatches + clap::Parser + std::fmt::Debug);
 }
 
 fn struct_cli_completions() {
     let _: cli::Completions = cli::Completions { shell: any::<clap_complete::Shell>() };
+    let _ = |it: cli::Completions| (it.shell,);
     implements!(cli::Completions: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_doctor() {
     let _: cli::Doctor = cli::Doctor { json: any::<bool>(), accept: any::<Vec<String>>() };
+    let _ = |it: cli::Doctor| (it.json, it.accept);
     implements!(cli::Doctor: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_fence() {
     let _: cli::Fence = cli::Fence { key: any::<std::ffi::OsString>() };
+    let _ = |it: cli::Fence| (it.key,);
     implements!(cli::Fence: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_forget() {
     let _: cli::Forget = cli::Forget { key: any::<std::ffi::OsString>(), yes: any::<bool>() };
+    let _ = |it: cli::Forget| (it.key, it.yes);
     implements!(cli::Forget: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -156,6 +191,8 @@ fn struct_cli_global() {
         verbose: any::<bool>(),
         log_format: any::<Option<cli::LogFormat>>(),
     };
+    let _ =
+        |it: cli::Global| (it.store, it.store_file, it.config, it.store_timeout, it.quiet, it.verbose, it.log_format);
     implements!(cli::Global: Default + Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -165,11 +202,13 @@ fn struct_cli_guard() {
         command: any::<Vec<std::ffi::OsString>>(),
         fence: any::<Option<std::ffi::OsString>>(),
     };
+    let _ = |it: cli::Guard| (it.resource, it.command, it.fence);
     implements!(cli::Guard: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_history() {
     let _: cli::History = cli::History { key: any::<std::ffi::OsString>(), json: any::<bool>() };
+    let _ = |it: cli::History| (it.key, it.json);
     implements!(cli::History: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -179,11 +218,13 @@ fn constant_cli_keys() {
 
 fn struct_cli_key_place() {
     let _: cli::KeyPlace = cli::KeyPlace { verb: any::<String>(), global: any::<cli::Global>() };
+    let _ = |it: cli::KeyPlace| (it.verb, it.global);
     implements!(cli::KeyPlace: Send + Sync);
 }
 
 fn struct_cli_keys() {
     let _: cli::Keys = cli::Keys { bash: any::<Option<String>>(), words: any::<Vec<std::ffi::OsString>>() };
+    let _ = |it: cli::Keys| (it.bash, it.words);
     implements!(cli::Keys: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -193,10 +234,12 @@ fn struct_cli_lease_args() {
         lease: any::<Option<std::ffi::OsString>>(),
         owner: any::<Option<std::ffi::OsString>>(),
     };
+    let _ = |it: cli::LeaseArgs| (it.key, it.lease, it.owner);
     implements!(cli::LeaseArgs: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn enum_cli_log_format() {
+    const _: () = assert_ascending(&[cli::LogFormat::Text as isize, cli::LogFormat::Json as isize]);
     match any::<cli::LogFormat>() {
         cli::LogFormat::Text | cli::LogFormat::Json => {}
     }
@@ -205,15 +248,18 @@ fn enum_cli_log_format() {
 
 fn struct_cli_man() {
     let _: cli::Man = cli::Man { verb: any::<Option<String>>() };
+    let _ = |it: cli::Man| (it.verb,);
     implements!(cli::Man: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_metrics() {
     let _: cli::Metrics = cli::Metrics { prefix: any::<Option<String>>() };
+    let _ = |it: cli::Metrics| (it.prefix,);
     implements!(cli::Metrics: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn enum_cli_on_lost() {
+    const _: () = assert_ascending(&[cli::OnLost::Stop as isize, cli::OnLost::Continue as isize]);
     match any::<cli::OnLost>() {
         cli::OnLost::Stop | cli::OnLost::Continue => {}
     }
@@ -223,6 +269,7 @@ fn enum_cli_on_lost() {
 fn struct_cli_overdue() {
     let _: cli::Overdue =
         cli::Overdue { keys: any::<Vec<std::ffi::OsString>>(), grace: any::<Option<String>>(), json: any::<bool>() };
+    let _ = |it: cli::Overdue| (it.keys, it.grace, it.json);
     implements!(cli::Overdue: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -238,16 +285,19 @@ fn enum_cli_parsed() {
 fn struct_cli_pause() {
     let _: cli::Pause =
         cli::Pause { keys: any::<Vec<std::ffi::OsString>>(), duration: any::<String>(), note: any::<Option<String>>() };
+    let _ = |it: cli::Pause| (it.keys, it.duration, it.note);
     implements!(cli::Pause: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_renew() {
     let _: cli::Renew = cli::Renew { mine: any::<cli::LeaseArgs>(), ttl: any::<Option<String>>() };
+    let _ = |it: cli::Renew| (it.mine, it.ttl);
     implements!(cli::Renew: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_resume() {
     let _: cli::Resume = cli::Resume { keys: any::<Vec<std::ffi::OsString>>(), note: any::<Option<String>>() };
+    let _ = |it: cli::Resume| (it.keys, it.note);
     implements!(cli::Resume: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -269,11 +319,31 @@ fn struct_cli_run() {
         time_zone: any::<Option<String>>(),
         done_exit_code: any::<Option<u8>>(),
     };
+    let _ = |it: cli::Run| {
+        (
+            it.key,
+            it.command,
+            it.terms,
+            it.also,
+            it.or,
+            it.max_reentry,
+            it.kill_after,
+            it.max_run,
+            it.on_lost,
+            it.wait_for_background,
+            it.report,
+            it.schedule,
+            it.once_per,
+            it.time_zone,
+            it.done_exit_code,
+        )
+    };
     implements!(cli::Run: Default + Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_setup() {
     let _: cli::Setup = cli::Setup { wait: any::<Option<String>>(), print: any::<bool>() };
+    let _ = |it: cli::Setup| (it.wait, it.print);
     implements!(cli::Setup: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -285,6 +355,7 @@ fn struct_cli_status() {
         json: any::<bool>(),
         watch: any::<bool>(),
     };
+    let _ = |it: cli::Status| (it.keys, it.prefix, it.all, it.json, it.watch);
     implements!(cli::Status: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -345,11 +416,13 @@ fn struct_cli_unlock() {
         note: any::<Option<String>>(),
         yes: any::<bool>(),
     };
+    let _ = |it: cli::Unlock| (it.key, it.lease, it.wait, it.force, it.note, it.yes);
     implements!(cli::Unlock: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
 fn struct_cli_wait() {
     let _: cli::Wait = cli::Wait { key: any::<std::ffi::OsString>(), wait: any::<Option<String>>() };
+    let _ = |it: cli::Wait| (it.key, it.wait);
     implements!(cli::Wait: Send + Sync + clap::Args + clap::FromArgMatches + std::fmt::Debug);
 }
 
@@ -422,6 +495,9 @@ fn struct_config_acquire_options() {
         min_hold: any::<std::time::Duration>(),
         info: any::<model::OwnerInfo>(),
     };
+    let _ = |it: config::AcquireOptions| {
+        (it.key, it.mode, it.ttl, it.limits, it.conflict, it.if_fence, it.min_hold, it.info)
+    };
     let _: fn(
         model::Key,
         cli::AcquireArgs,
@@ -452,6 +528,7 @@ fn struct_config_guard_plan() {
         directory: any::<std::path::PathBuf>(),
         settings: any::<config::Settings>(),
     };
+    let _ = |it: config::GuardPlan| (it.run, it.fence, it.directory, it.settings);
     let _: fn(cli::Guard, &cli::Global) -> Result<config::GuardPlan, exit::ExitError> = <config::GuardPlan>::read;
     implements!(config::GuardPlan: Send + Sync + std::fmt::Debug);
 }
@@ -478,6 +555,7 @@ fn struct_config_run_plan() {
         max_reentry: any::<u32>(),
         policy: any::<child::Policy>(),
     };
+    let _ = |it: config::RunPlan| (it.terms, it.also, it.program, it.once_per, it.max_reentry, it.policy);
     let _: for<'this> fn(&'this config::RunPlan) -> Vec<&'this model::Key> = <config::RunPlan>::keys;
     let _: fn(cli::Run, &config::Settings) -> Result<config::RunPlan, exit::ExitError> = <config::RunPlan>::read;
     implements!(config::RunPlan: Clone + Send + Sync + std::fmt::Debug);
@@ -489,6 +567,7 @@ fn constant_config_state_home() {
 
 fn struct_config_setting<T>() {
     let _: config::Setting<T> = config::Setting { value: any::<T>(), from: any::<config::Origin>() };
+    let _ = |it: config::Setting<T>| (it.value, it.from);
     {
         fn traits<T>()
         where
@@ -686,6 +765,20 @@ fn enum_event_loop_woken() {
 }
 
 fn enum_exit_code() {
+    const _: () = assert_ascending(&[
+        exit::Code::Usage as isize,
+        exit::Code::Unreachable as isize,
+        exit::Code::Bug as isize,
+        exit::Code::Os as isize,
+        exit::Code::CannotCreate as isize,
+        exit::Code::Busy as isize,
+        exit::Code::Lost as isize,
+        exit::Code::Refused as isize,
+        exit::Code::Config as isize,
+        exit::Code::MaxRun as isize,
+        exit::Code::CannotExecute as isize,
+        exit::Code::NotFound as isize,
+    ]);
     match any::<exit::Code>() {
         exit::Code::Usage
         | exit::Code::Unreachable
@@ -711,6 +804,7 @@ fn enum_exit_code() {
 
 fn struct_exit_exit_error() {
     let _: exit::ExitError = exit::ExitError { code: any::<exit::Code>(), error: any::<anyhow::Error>() };
+    let _ = |it: exit::ExitError| (it.code, it.error);
     fn new(code: exit::Code, message: impl std::fmt::Display) -> exit::ExitError {
         <exit::ExitError>::new(code, message)
     }
@@ -827,6 +921,7 @@ fn constant_holder_request_timeout() {
 fn struct_holder_timeouts() {
     let _: holder::Timeouts =
         holder::Timeouts { wait: any::<Option<std::time::Duration>>(), store: any::<std::time::Duration>() };
+    let _ = |it: holder::Timeouts| (it.wait, it.store);
     implements!(holder::Timeouts: Clone + Copy + Send + Sync + std::fmt::Debug);
 }
 
@@ -881,7 +976,7 @@ fn function_holder_retry() {
         timeout: std::time::Duration,
         operation: impl FnMut() -> Result<T, store::StoreError>,
     ) -> Result<T, store::StoreError> {
-        holder::retry(timeout, operation)
+        holder::retry::<T>(timeout, operation)
     }
 }
 
@@ -907,6 +1002,73 @@ fn struct_joint_deadline_lease_number() {
 }
 
 fn enum_message_code_message_code() {
+    const _: () = assert_ascending(&[
+        message_code::MessageCode::Usage as isize,
+        message_code::MessageCode::Unreachable as isize,
+        message_code::MessageCode::Bug as isize,
+        message_code::MessageCode::SystemError as isize,
+        message_code::MessageCode::CannotCreate as isize,
+        message_code::MessageCode::Busy as isize,
+        message_code::MessageCode::Lost as isize,
+        message_code::MessageCode::Refused as isize,
+        message_code::MessageCode::Config as isize,
+        message_code::MessageCode::MaxRun as isize,
+        message_code::MessageCode::CannotExecute as isize,
+        message_code::MessageCode::NotFound as isize,
+        message_code::MessageCode::Waiting as isize,
+        message_code::MessageCode::Done as isize,
+        message_code::MessageCode::Superseded as isize,
+        message_code::MessageCode::Removed as isize,
+        message_code::MessageCode::Acquired as isize,
+        message_code::MessageCode::Released as isize,
+        message_code::MessageCode::NotReleased as isize,
+        message_code::MessageCode::Revoked as isize,
+        message_code::MessageCode::Killed as isize,
+        message_code::MessageCode::GuardianKilled as isize,
+        message_code::MessageCode::NotStopped as isize,
+        message_code::MessageCode::RenewalFailed as isize,
+        message_code::MessageCode::Retry as isize,
+        message_code::MessageCode::TtlRaised as isize,
+        message_code::MessageCode::ReentryRefused as isize,
+        message_code::MessageCode::FenceChanged as isize,
+        message_code::MessageCode::StaleFence as isize,
+        message_code::MessageCode::ClockOff as isize,
+        message_code::MessageCode::ReportNotWritten as isize,
+        message_code::MessageCode::NothingToShow as isize,
+        message_code::MessageCode::Question as isize,
+        message_code::MessageCode::Holder as isize,
+        message_code::MessageCode::WasFree as isize,
+        message_code::MessageCode::OtherLease as isize,
+        message_code::MessageCode::Unlocked as isize,
+        message_code::MessageCode::Paused as isize,
+        message_code::MessageCode::Resumed as isize,
+        message_code::MessageCode::NotPaused as isize,
+        message_code::MessageCode::ScriptGoesOn as isize,
+        message_code::MessageCode::StillHeld as isize,
+        message_code::MessageCode::Ready as isize,
+        message_code::MessageCode::KeysHeld as isize,
+        message_code::MessageCode::UnknownFinding as isize,
+        message_code::MessageCode::NotAcceptable as isize,
+        message_code::MessageCode::UnknownVariable as isize,
+        message_code::MessageCode::AmbiguousDuration as isize,
+        message_code::MessageCode::NoteCut as isize,
+        message_code::MessageCode::OddDirectory as isize,
+        message_code::MessageCode::OddKey as isize,
+        message_code::MessageCode::UnreadableConfig as isize,
+        message_code::MessageCode::HiddenStore as isize,
+        message_code::MessageCode::ReadableSecret as isize,
+        message_code::MessageCode::UselessSetting as isize,
+        message_code::MessageCode::PassfileIgnored as isize,
+        message_code::MessageCode::NotEncrypted as isize,
+        message_code::MessageCode::CertificateNotChecked as isize,
+        message_code::MessageCode::DamagedRecord as isize,
+        message_code::MessageCode::UnreadableRecord as isize,
+        message_code::MessageCode::ForeignEntry as isize,
+        message_code::MessageCode::NotNotified as isize,
+        message_code::MessageCode::NodeClosed as isize,
+        message_code::MessageCode::OtherSchedule as isize,
+        message_code::MessageCode::Forgotten as isize,
+    ]);
     match any::<message_code::MessageCode>() {
         message_code::MessageCode::Usage
         | message_code::MessageCode::Unreachable
@@ -995,6 +1157,21 @@ fn struct_model_acquire_request() {
         attended: any::<bool>(),
         info: any::<model::OwnerInfo>(),
     };
+    let _ = |it: model::AcquireRequest| {
+        (
+            it.lease,
+            it.level,
+            it.mode,
+            it.ttl,
+            it.patience,
+            it.if_fence,
+            it.proposal,
+            it.min_hold,
+            it.max_reentry,
+            it.attended,
+            it.info,
+        )
+    };
     implements!(model::AcquireRequest: Clone + Send + Sync + std::fmt::Debug);
 }
 
@@ -1041,6 +1218,7 @@ fn struct_model_command_exit() {
         once_per: any::<bool>(),
         unknown: any::<serde_json::map::Map<String, serde_json::value::Value>>(),
     };
+    let _ = |it: model::CommandExit| (it.exit, it.signal, it.stopped, it.also, it.pauses_seen, it.once_per, it.unknown);
     let _: fn(&model::CommandExit) -> bool = <model::CommandExit>::is_success;
     implements!(model::CommandExit: Clone + Default + Eq + PartialEq + Send + Sync + serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug);
 }
@@ -1091,6 +1269,7 @@ fn struct_model_event_log() {
 
 fn struct_model_fence() {
     let _: model::Fence = model::Fence(any::<u64>());
+    let _ = |it: model::Fence| (it.0,);
     let _: fn(&model::Fence) -> bool = <model::Fence>::is_none;
     implements!(model::Fence: Clone + Copy + Default + Eq + Ord + PartialEq + PartialOrd + Send + Sync + serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display + std::hash::Hash);
 }
@@ -1105,6 +1284,7 @@ fn enum_model_fence_check() {
 
 fn struct_model_forgotten() {
     let _: model::Forgotten = model::Forgotten { fence: any::<model::Fence>(), at: any::<model::Timestamp>() };
+    let _ = |it: model::Forgotten| (it.fence, it.at);
     implements!(model::Forgotten: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug);
 }
 
@@ -1115,6 +1295,7 @@ fn struct_model_grant() {
         waited: any::<std::time::Duration>(),
         may_be_paused: any::<bool>(),
     };
+    let _ = |it: model::Grant| (it.fence, it.depth, it.waited, it.may_be_paused);
     implements!(model::Grant: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
@@ -1306,6 +1487,8 @@ fn struct_model_owner_info() {
         process: any::<Option<String>>(),
         unknown: any::<serde_json::map::Map<String, serde_json::value::Value>>(),
     };
+    let _ =
+        |it: model::OwnerInfo| (it.host, it.pid, it.user, it.sudo_user, it.program, it.note, it.process, it.unknown);
     let _: fn(&model::OwnerInfo) -> String = <model::OwnerInfo>::with_note;
     implements!(model::OwnerInfo: Clone + Default + Eq + PartialEq + Send + Sync + serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display);
 }
@@ -1318,11 +1501,13 @@ fn struct_model_pause() {
         left: any::<std::time::Duration>(),
         info: any::<model::OwnerInfo>(),
     };
+    let _ = |it: model::Pause| (it.lease, it.since, it.pattern, it.left, it.info);
     implements!(model::Pause: Clone + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
 fn struct_model_proposal() {
     let _: model::Proposal = model::Proposal { fence: any::<model::Fence>(), again: any::<bool>() };
+    let _ = |it: model::Proposal| (it.fence, it.again);
     implements!(model::Proposal: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
@@ -1425,6 +1610,13 @@ fn struct_model_refused_run() {
 }
 
 fn enum_model_released() {
+    const _: () = assert_ascending(&[
+        model::Released::Freed as isize,
+        model::Released::Cooling as isize,
+        model::Released::Left as isize,
+        model::Released::Unqueued as isize,
+        model::Released::NotYours as isize,
+    ]);
     match any::<model::Released>() {
         model::Released::Freed
         | model::Released::Cooling
@@ -1449,6 +1641,7 @@ fn struct_model_rest() {
 }
 
 fn enum_model_role() {
+    const _: () = assert_ascending(&[model::Role::Waiting as isize, model::Role::Holding as isize]);
     match any::<model::Role>() {
         model::Role::Waiting | model::Role::Holding => {}
     }
@@ -1480,6 +1673,7 @@ fn struct_model_timestamp() {
 
 fn struct_model_unlocked() {
     let _: model::Unlocked = model::Unlocked { ended: any::<usize>(), told: any::<usize>() };
+    let _ = |it: model::Unlocked| (it.ended, it.told);
     implements!(model::Unlocked: Clone + Copy + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
@@ -1513,6 +1707,7 @@ fn function_model_matches() {
 
 fn struct_output_column() {
     let _: output::Column = output::Column { title: any::<&'static str>(), fit: any::<output::Fit>() };
+    let _ = |it: output::Column| (it.title, it.fit);
     const fn fixed(title: &'static str) -> output::Column {
         <output::Column>::fixed(title)
     }
@@ -1523,6 +1718,7 @@ fn struct_output_column() {
 }
 
 fn enum_output_fit() {
+    const _: () = assert_ascending(&[output::Fit::Fixed as isize, output::Fit::Elastic as isize]);
     match any::<output::Fit>() {
         output::Fit::Fixed | output::Fit::Elastic => {}
     }
@@ -1530,6 +1726,7 @@ fn enum_output_fit() {
 }
 
 fn enum_output_format() {
+    const _: () = assert_ascending(&[output::Format::Text as isize, output::Format::Json as isize]);
     match any::<output::Format>() {
         output::Format::Text | output::Format::Json => {}
     }
@@ -1542,6 +1739,7 @@ fn of_another_crate_output_level() {
 
 fn struct_output_line() {
     let _: output::Line = output::Line { text: any::<String>(), bold: any::<bool>() };
+    let _ = |it: output::Line| (it.text, it.bold);
     implements!(output::Line: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug);
     {
         fn traits<T: std::convert::Into<String>>() {
@@ -1552,6 +1750,7 @@ fn struct_output_line() {
 }
 
 fn enum_output_stream() {
+    const _: () = assert_ascending(&[output::Stream::Stdout as isize, output::Stream::Stderr as isize]);
     match any::<output::Stream>() {
         output::Stream::Stdout | output::Stream::Stderr => {}
     }
@@ -1571,12 +1770,18 @@ fn struct_output_table() {
 fn struct_output_terminal() {
     let _: output::Terminal =
         output::Terminal { columns: any::<usize>(), rows: any::<usize>(), colours: any::<bool>() };
+    let _ = |it: output::Terminal| (it.columns, it.rows, it.colours);
     let _: fn(output::Stream) -> Option<output::Terminal> = <output::Terminal>::of;
     let _: fn(&output::Terminal) -> usize = <output::Terminal>::room;
     implements!(output::Terminal: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
 
 fn enum_output_verbosity() {
+    const _: () = assert_ascending(&[
+        output::Verbosity::Quiet as isize,
+        output::Verbosity::Normal as isize,
+        output::Verbosity::Verbose as isize,
+    ]);
     match any::<output::Verbosity>() {
         output::Verbosity::Quiet | output::Verbosity::Normal | output::Verbosity::Verbose => {}
     }
@@ -1768,7 +1973,7 @@ fn function_signal_listen() {
 
 fn function_signal_with_signals_blocked() {
     fn with_signals_blocked<T>(operation: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
-        signal::with_signals_blocked(operation)
+        signal::with_signals_blocked::<T>(operation)
     }
 }
 
@@ -1796,6 +2001,7 @@ fn struct_store_capabilities() {
         beats: any::<bool>(),
         least_ttl: any::<std::time::Duration>(),
     };
+    let _ = |it: store::Capabilities| (it.shared, it.slots, it.fifo, it.beats, it.least_ttl);
     let _: fn(store::Capabilities, model::Mode) -> bool = <store::Capabilities>::allow;
     implements!(store::Capabilities: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug);
 }
@@ -1824,6 +2030,7 @@ fn struct_store_diagnosis() {
         findings: any::<Vec<store::Finding>>(),
         run: any::<Option<String>>(),
     };
+    let _ = |it: store::Diagnosis| (it.facts, it.findings, it.run);
     fn know(this: &mut store::Diagnosis, name: &'static str, value: impl std::convert::Into<String>) {
         <store::Diagnosis>::know(this, name, value)
     }
@@ -1831,6 +2038,17 @@ fn struct_store_diagnosis() {
 }
 
 fn enum_store_error_kind() {
+    const _: () = assert_ascending(&[
+        store::ErrorKind::Unreachable as isize,
+        store::ErrorKind::Contended as isize,
+        store::ErrorKind::Crowded as isize,
+        store::ErrorKind::Stuck as isize,
+        store::ErrorKind::Refused as isize,
+        store::ErrorKind::Unprepared as isize,
+        store::ErrorKind::Unfit as isize,
+        store::ErrorKind::Untrusted as isize,
+        store::ErrorKind::Os as isize,
+    ]);
     match any::<store::ErrorKind>() {
         store::ErrorKind::Unreachable
         | store::ErrorKind::Contended
@@ -1873,6 +2091,7 @@ fn struct_store_finding() {
         why: any::<String>(),
         remedy: any::<String>(),
     };
+    let _ = |it: store::Finding| (it.id, it.severity, it.what, it.why, it.remedy);
     fn warning(
         id: store::FindingId,
         what: impl std::convert::Into<String>,
@@ -1893,6 +2112,95 @@ fn struct_store_finding() {
 }
 
 fn enum_store_finding_id() {
+    const _: () = assert_ascending(&[
+        store::FindingId::Unreachable as isize,
+        store::FindingId::HeldUp as isize,
+        store::FindingId::Refused as isize,
+        store::FindingId::NotSetUp as isize,
+        store::FindingId::Unfit as isize,
+        store::FindingId::Untrusted as isize,
+        store::FindingId::SystemError as isize,
+        store::FindingId::UnreadConfig as isize,
+        store::FindingId::HiddenStore as isize,
+        store::FindingId::StateHome as isize,
+        store::FindingId::ClockOff as isize,
+        store::FindingId::ClockDiffers as isize,
+        store::FindingId::SlowAnswers as isize,
+        store::FindingId::UnreadableRecords as isize,
+        store::FindingId::OldVersion as isize,
+        store::FindingId::UntestedVersion as isize,
+        store::FindingId::NotEncrypted as isize,
+        store::FindingId::AlmostFull as isize,
+        store::FindingId::InMemory as isize,
+        store::FindingId::SilentNode as isize,
+        store::FindingId::Replica as isize,
+        store::FindingId::NoReplica as isize,
+        store::FindingId::UnconfirmedReplicas as isize,
+        store::FindingId::ReadOnly as isize,
+        store::FindingId::NoDirectory as isize,
+        store::FindingId::CannotMakeDirectory as isize,
+        store::FindingId::CannotWriteDirectory as isize,
+        store::FindingId::PrivateDirectory as isize,
+        store::FindingId::SharedByGroup as isize,
+        store::FindingId::ForeignOwner as isize,
+        store::FindingId::UnusableKeyFiles as isize,
+        store::FindingId::NoPassword as isize,
+        store::FindingId::NotTold as isize,
+        store::FindingId::Loading as isize,
+        store::FindingId::ClusterNode as isize,
+        store::FindingId::EvictsKeys as isize,
+        store::FindingId::EvictsFreeKeys as isize,
+        store::FindingId::UnboundScripts as isize,
+        store::FindingId::NotPersistent as isize,
+        store::FindingId::NoSync as isize,
+        store::FindingId::SyncEverySecond as isize,
+        store::FindingId::CannotWriteDisk as isize,
+        store::FindingId::LateFailover as isize,
+        store::FindingId::UnseenReplica as isize,
+        store::FindingId::ReplicaClock as isize,
+        store::FindingId::ReplicaRefuses as isize,
+        store::FindingId::SilentSentinel as isize,
+        store::FindingId::UnknownMaster as isize,
+        store::FindingId::SentinelNotTold as isize,
+        store::FindingId::SentinelsDisagree as isize,
+        store::FindingId::OneSentinelInUrl as isize,
+        store::FindingId::FewSentinels as isize,
+        store::FindingId::QuorumOfOne as isize,
+        store::FindingId::QuorumTooLarge as isize,
+        store::FindingId::FewMasters as isize,
+        store::FindingId::UnservedSlots as isize,
+        store::FindingId::ClusterDown as isize,
+        store::FindingId::FullCoverage as isize,
+        store::FindingId::ClocksApart as isize,
+        store::FindingId::SameServer as isize,
+        store::FindingId::NotInRing as isize,
+        store::FindingId::OtherRing as isize,
+        store::FindingId::LateCommit as isize,
+        store::FindingId::UnsafeWrites as isize,
+        store::FindingId::FewConnections as isize,
+        store::FindingId::NoTable as isize,
+        store::FindingId::NoSchema as isize,
+        store::FindingId::TableRights as isize,
+        store::FindingId::CannotMakeTable as isize,
+        store::FindingId::Pooler as isize,
+        store::FindingId::SeveralPrimaries as isize,
+        store::FindingId::StatementLog as isize,
+        store::FindingId::TableEngine as isize,
+        store::FindingId::SlowCompare as isize,
+        store::FindingId::OneCopy as isize,
+        store::FindingId::LostCopies as isize,
+        store::FindingId::LateSync as isize,
+        store::FindingId::UnknownSync as isize,
+        store::FindingId::NoBucket as isize,
+        store::FindingId::NoUsers as isize,
+        store::FindingId::SeveralClusters as isize,
+        store::FindingId::DatabaseFull as isize,
+        store::FindingId::Alarm as isize,
+        store::FindingId::FaultyVersion as isize,
+        store::FindingId::FewMembers as isize,
+        store::FindingId::OneHostInUrl as isize,
+        store::FindingId::NeverCompacted as isize,
+    ]);
     match any::<store::FindingId>() {
         store::FindingId::Unreachable
         | store::FindingId::HeldUp
@@ -2004,6 +2312,7 @@ fn struct_store_key_history() {
         fields: any::<Vec<String>>(),
         events: any::<Vec<String>>(),
     };
+    let _ = |it: store::KeyHistory| (it.key, it.fence, it.fields, it.events);
     implements!(store::KeyHistory: Clone + Send + Sync + std::fmt::Debug);
 }
 
@@ -2022,12 +2331,14 @@ fn struct_store_kubernetes_backend() {
 
 fn struct_store_listing() {
     let _: store::Listing = store::Listing { keys: any::<Vec<model::Key>>(), unseen: any::<Vec<store::StoreError>>() };
+    let _ = |it: store::Listing| (it.keys, it.unseen);
     let _: fn(&mut store::Listing, store::StoreError) = <store::Listing>::miss;
     implements!(store::Listing: Clone + Default + Send + Sync + std::fmt::Debug);
 }
 
 fn struct_store_membership() {
     let _: store::Membership = store::Membership(any::<std::collections::BTreeMap<String, String>>());
+    let _ = |it: store::Membership| (it.0,);
     let _: fn(&store::Membership) -> bool = <store::Membership>::is_blank;
     let _: for<'this> fn(&'this store::Membership) -> Option<&'this str> = <store::Membership>::open;
     let _: for<'this> fn(&'this store::Membership) -> Option<&'this str> = <store::Membership>::by;
@@ -2124,6 +2435,7 @@ fn struct_store_node_uptime() {
         age: any::<std::time::Duration>(),
         longest: any::<std::time::Duration>(),
     };
+    let _ = |it: store::NodeUptime| (it.life, it.origin, it.age, it.longest);
     let _: fn(&store::NodeUptime) -> bool = <store::NodeUptime>::is_beyond_doubt;
     let _: fn(&store::NodeUptime, std::time::Duration) -> bool = <store::NodeUptime>::is_trusted;
     implements!(store::NodeUptime: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug);
@@ -2154,6 +2466,7 @@ fn trait_store_observer() {
 }
 
 fn enum_store_open_mode() {
+    const _: () = assert_ascending(&[store::OpenMode::Lock as isize, store::OpenMode::Look as isize]);
     match any::<store::OpenMode>() {
         store::OpenMode::Lock | store::OpenMode::Look => {}
     }
@@ -2161,6 +2474,11 @@ fn enum_store_open_mode() {
 }
 
 fn enum_store_origin() {
+    const _: () = assert_ascending(&[
+        store::Origin::New as isize,
+        store::Origin::Restarted as isize,
+        store::Origin::Founder as isize,
+    ]);
     match any::<store::Origin>() {
         store::Origin::New | store::Origin::Restarted | store::Origin::Founder => {}
     }
@@ -2168,6 +2486,11 @@ fn enum_store_origin() {
 }
 
 fn enum_store_outcome() {
+    const _: () = assert_ascending(&[
+        store::Outcome::Done as isize,
+        store::Outcome::Busy as isize,
+        store::Outcome::Taken as isize,
+    ]);
     match any::<store::Outcome>() {
         store::Outcome::Done | store::Outcome::Busy | store::Outcome::Taken => {}
     }
@@ -2270,7 +2593,7 @@ fn trait_store_record_backend() {
         within: Option<std::time::Duration>,
         change: impl FnMut(&mut model::Record, &dyn model::Clock) -> T,
     ) -> Result<T, store::StoreError> {
-        <Any as store::RecordBackend>::transact(this, key, me, within, change)
+        <Any as store::RecordBackend>::transact::<T>(this, key, me, within, change)
     }
     fn transact_for_new_lease<Any: store::RecordBackend, T>(
         this: &Any,
@@ -2279,7 +2602,7 @@ fn trait_store_record_backend() {
         within: std::time::Duration,
         change: impl FnMut(&mut model::Record, &dyn model::Clock) -> T,
     ) -> Result<T, store::StoreError> {
-        <Any as store::RecordBackend>::transact_for_new_lease(this, key, me, within, change)
+        <Any as store::RecordBackend>::transact_for_new_lease::<T>(this, key, me, within, change)
     }
     fn read<Any: store::RecordBackend>(
         this: &Any,
@@ -2443,6 +2766,7 @@ fn struct_store_s3_backend() {
 }
 
 fn enum_store_scope() {
+    const _: () = assert_ascending(&[store::Scope::All as isize, store::Scope::Live as isize]);
     match any::<store::Scope>() {
         store::Scope::All | store::Scope::Live => {}
     }
@@ -2468,6 +2792,11 @@ fn enum_store_setup_outcome() {
 }
 
 fn enum_store_severity() {
+    const _: () = assert_ascending(&[
+        store::Severity::Error as isize,
+        store::Severity::Warning as isize,
+        store::Severity::Note as isize,
+    ]);
     match any::<store::Severity>() {
         store::Severity::Error | store::Severity::Warning | store::Severity::Note => {}
     }
@@ -2498,6 +2827,7 @@ fn struct_store_step_reply() {
         now: any::<model::Timestamp>(),
         roll: any::<store::Membership>(),
     };
+    let _ = |it: store::StepReply| (it.outcome, it.now, it.roll);
     implements!(store::StepReply: Clone + Send + Sync + std::fmt::Debug);
 }
 
@@ -2763,6 +3093,7 @@ fn struct_store_store_error() {
         refused: any::<bool>(),
         words: any::<String>(),
     };
+    let _ = |it: store::StoreError| (it.trouble, it.maybe_done, it.refused, it.words);
     fn new(kind: store::ErrorKind, message: impl std::fmt::Display) -> store::StoreError {
         <store::StoreError>::new(kind, message)
     }
@@ -2813,6 +3144,7 @@ fn enum_store_store_url() {
 
 fn struct_store_vote() {
     let _: store::Vote = store::Vote { answer: any::<model::AcquireResult>(), tenure: any::<store::NodeUptime>() };
+    let _ = |it: store::Vote| (it.answer, it.tenure);
     implements!(store::Vote: Clone + Send + Sync + std::fmt::Debug);
 }
 
