@@ -248,7 +248,8 @@ fn the_limit_of_a_wait_is_that_of_all_keys_together(store: &Store) {
     first.finish().is(0, "", "");
     waiter.finish().says(75, &["'b' is held by", "gave up after 3s"]);
     let total = start.elapsed();
-    assert!(total >= Duration::from_secs(3) && total < Duration::from_millis(4400), "{total:?}");
+    assert!(total >= Duration::from_secs(3), "{total:?}");
+    assert_shorter!(total, Duration::from_millis(4400));
     second.finish().is(0, "", "");
 }
 

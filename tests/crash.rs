@@ -151,7 +151,7 @@ fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_kil
     let survived = is_alive(started);
     let _ = kill(Pid::from_raw(started), SIGKILL);
     next.is(0, "", "");
-    assert!(elapsed < AT_ONCE + store.grain(), "{elapsed:?}");
+    assert_shorter!(elapsed, AT_ONCE + store.grain());
     assert!(survived, "no process was left that could have killed the background process");
     holder.finish().died_of(SIGKILL);
 }
@@ -246,7 +246,8 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let stubborn = ["run", "--max-run", "0.1", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
     store.run(&stubborn).says(124, &["ran for 100ms"]);
     let elapsed = start.elapsed();
-    assert!(elapsed >= Duration::from_millis(800) && elapsed < Duration::from_secs(10), "{elapsed:?}");
+    assert!(elapsed >= Duration::from_millis(800), "{elapsed:?}");
+    assert_shorter!(elapsed, Duration::from_secs(10));
 
     let start = Instant::now();
     let tidy = "exec 2>&-; trap 'echo tidied up; exit 3' TERM; while :; do sleep 0.02; done";

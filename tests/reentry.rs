@@ -116,7 +116,8 @@ fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     assert!(shown + Duration::from_secs(1) > left && shown <= Duration::from_secs(2), "{shown:?}");
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let taken = start.elapsed();
-    assert!(taken >= Duration::from_secs(2) && taken < Duration::from_secs(4), "{taken:?}");
+    assert!(taken >= Duration::from_secs(2), "{taken:?}");
+    assert_shorter!(taken, Duration::from_secs(4));
 }
 
 fn min_hold_applies_if_the_holder_is_killed(store: &Store) {
@@ -131,7 +132,8 @@ fn min_hold_applies_if_the_holder_is_killed(store: &Store) {
     wait_for("the key to cool", || store.status("k")["holders"][0]["cooling"] == true);
     next.finish().is(0, "", "");
     let taken = start.elapsed();
-    assert!(taken >= shortest && taken < shortest + Duration::from_secs(2), "{taken:?}");
+    assert!(taken >= shortest, "{taken:?}");
+    assert_shorter!(taken, shortest + Duration::from_secs(2));
 }
 
 fn if_fence_refuses_an_outdated_fence(store: &Store) {

@@ -60,6 +60,8 @@ fn try_sequences(store: &Store, abilities: Abilities) {
     let attempt = |steps: &[Step]| {
         let mut driver = Driver::new(store, count.replace(count.get() + 1), timeout.get());
         compare(&mut driver, steps).map_err(|difference| {
+            // The leases of a sequence are long. So a stall can only cost a waiter its turn.
+            harness::observe::disorder();
             timeout.set(SHRINK_TIMEOUT);
             format!("{}\n{difference}", driver.transcript())
         })
@@ -67,8 +69,6 @@ fn try_sequences(store: &Store, abilities: Abilities) {
     let sequence = steps::sequence(abilities);
     match TestRunner::new(config).run(&sequence, |steps| attempt(&steps).map_err(TestCaseError::fail)) {
         Err(TestError::Fail(report, steps)) => {
-            // The leases of a sequence are long. So a stall can only cost a waiter its turn.
-            harness::observe::disorder();
             panic!("dlock differs from the reference:\n{}", shorten(steps, report.to_string(), attempt));
         }
         result => result.expect("no sequence is rejected"),

@@ -249,7 +249,7 @@ fn a_killed_waiter_is_skipped(store: &Store) {
     frozen.signal(Signal::SIGKILL);
     journal.await_entry(&names[dead + 2]);
     assert_within!(start, limit);
-    assert_eq!(journal.entered(), [&*names[dead], &*names[dead + 2]]);
+    journal.assert_order(&[&names[dead], &names[dead + 2]]);
 }
 
 fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {

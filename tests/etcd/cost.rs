@@ -64,7 +64,7 @@ fn a_release_notifies_the_next_waiter_without_polling() {
     }
     let elapsed = hand_over(&Store::on_etcd(ETCD), 20);
     eprintln!("mean time of a hand-over: {elapsed:?}");
-    assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
+    assert_shorter!(elapsed, Duration::from_millis(100));
 }
 
 fn a_hand_over_costs_two_writes_and_two_leases() {

@@ -31,7 +31,7 @@ fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
         next.await_start();
         tree.is_gone();
         next.await_all();
-        assert!(revoked.elapsed().is_ok_and(|took| took < Duration::from_secs(11)));
+        assert_shorter!(revoked.elapsed().expect("it has passed"), Duration::from_secs(11));
         tree.dlock.finish().says(76, &["lost 'k'"]);
         next.dlock.signal(SIGKILL);
     });

@@ -177,7 +177,7 @@ fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
     proxy.drop_all();
     let cut = SystemTime::now();
     let gone = tree.await_set_end(&far).duration_since(cut).expect("the time is after 1970");
-    assert!(gone < Duration::from_secs(3), "the command ended only {gone:?} after the cut");
+    assert_shorter!(gone, Duration::from_secs(3), "the command ended late after the cut");
     next.finish().is(0, "in\n", "");
     tree.is_gone();
     tree.dlock.finish().says(76, &["lost 'k'", "did not answer"]);

@@ -57,7 +57,8 @@ fn the_key_of_a_killed_holder_is_free_at_most_a_second_after_its_lease() {
         let took = [kill(), kill(), kill()];
         // Single runs may be slow on a busy machine.
         let late = Duration::from_millis(1300);
-        assert!(took.iter().min() < Some(&(TTL + late)) && took.iter().all(|took| *took < TTL + late * 2), "{took:?}");
+        assert_shorter!(*took.iter().min().expect("a round"), TTL + late);
+        assert_shorter!(*took.iter().max().expect("a round"), TTL + late * 2);
     });
 }
 
@@ -121,7 +122,8 @@ fn the_recorded_end_of_a_lease_counts_unless_the_clock_was_far_off() {
         run(&["-n"]).says(75, &["'k' is held by"]);
         run(&["-w", "30"]).is(0, "in\n", "");
         let waited = start.elapsed();
-        assert!(waited > Duration::from_secs(3) && waited < Duration::from_secs(10), "{waited:?}");
+        assert!(waited > Duration::from_secs(3), "{waited:?}");
+        assert_shorter!(waited, Duration::from_secs(10));
     });
 }
 

@@ -101,11 +101,16 @@ macro_rules! assert_rule_eq {
 #[macro_export]
 macro_rules! assert_within {
     ($start:expr, $limit:expr $(,)?) => { $crate::assert_within!($start, $limit, "a step is late") };
-    ($start:expr, $limit:expr, $($message:tt)+) => {{
-        let (took, limit) = ($start.elapsed(), $limit);
-        if let Some(by) = took.checked_sub(limit) {
-            $crate::observe::delay($start, by);
-            panic!("{}: it took {took:?}, and the limit is {limit:?}", format_args!($($message)+));
-        }
-    }};
+    ($start:expr, $limit:expr, $($message:tt)+) => {
+        $crate::observe::duration(Some($start), $start.elapsed(), $limit, format_args!($($message)+))
+    };
+}
+
+/// Works like [`assert_within`], for a [`Duration`] that the test has measured. All stalls of the test count for it.
+#[macro_export]
+macro_rules! assert_shorter {
+    ($took:expr, $limit:expr $(,)?) => { $crate::assert_shorter!($took, $limit, "a step is late") };
+    ($took:expr, $limit:expr, $($message:tt)+) => {
+        $crate::observe::duration(None, $took, $limit, format_args!($($message)+))
+    };
 }

@@ -1,7 +1,8 @@
 //! Receives from the helpers of the tests what they start and see.
 //!
-//! These calls never fail a test. If the test fails, they decide whether it is repeated and which logs it shows.
+//! If the test fails, these calls decide whether it is repeated and which logs it shows.
 
+use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::process::ExitStatus;
@@ -116,11 +117,19 @@ pub fn hang() {
     add_violation("the test waited in vain", Kind::Hang);
 }
 
-/// Notes that a step that began at `start` has exceeded its time limit `by` this much.
+/// Checks that a step was shorter than its limit, and notes the delay if it was not.
 ///
-/// [`assert_within`](crate::assert_within) calls this.
-pub fn delay(start: Instant, by: Duration) {
-    add_violation("a step took too long", Kind::Delay { start, by });
+/// The step began at `start`, or else at some time of the test. [`assert_within`](crate::assert_within) calls this.
+///
+/// # Panics
+/// If the limit is exceeded.
+#[track_caller]
+pub fn duration(start: Option<Instant>, took: Duration, limit: Duration, message: fmt::Arguments<'_>) {
+    let Some(by) = took.checked_sub(limit) else { return };
+    if let Some(attempt) = Attempt::current() {
+        add_violation("a step took too long", Kind::Delay { start: start.unwrap_or(attempt.started), by });
+    }
+    panic!("{message}: it took {took:?}, and the limit is {limit:?}");
 }
 
 fn add_violation(what: &'static str, kind: Kind) {

@@ -39,7 +39,7 @@ fn scenario() {
             "rule" => observe::lock_rule(|| panic!("on purpose")),
             "hang" => observe::hang(),
             "late" => crate::assert_within!(start, Duration::from_millis(100)),
-            "very-late" => observe::delay(start, Duration::from_secs(3600)),
+            "very-late" => crate::assert_shorter!(Duration::from_secs(35), Duration::from_secs(1)),
             "log" => observe::server_log("host", env!("CARGO_MANIFEST_PATH").as_ref()),
             "orphan" => drop(shell("sleep 4321 &")),
             "wait" => drop(shell("sleep 1234; :")),
@@ -119,7 +119,7 @@ fn a_wait_that_times_out_is_not_repeated() {
 fn a_late_step_is_repeated_only_if_the_stall_was_long_enough() {
     let played = play("once stall late", "1m");
     assert!(played.passed && played.attempts == 2, "{played:#?}");
-    let played = play("once stall very-late fail", "1m");
+    let played = play("once stall very-late", "1m");
     assert!(!played.passed && played.attempts == 1, "{played:#?}");
 }
 

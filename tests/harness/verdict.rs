@@ -77,7 +77,11 @@ impl Evidence {
             Kind::Grant => standstills.iter().any(|standstill| {
                 self.outlasts_lease(standstill, GIVING_UP) || self.uses_up_busy_time(standstill, violation.at)
             }),
-            Kind::Order => stalls.longest() >= Some(MISSED_TURN),
+            Kind::Order => stalls
+                .0
+                .iter()
+                .flatten()
+                .any(|stall| stall.start < violation.at && stall.end - stall.start >= MISSED_TURN),
             // A request that a stall has made time out is sent again, so a stall can cost twice its length.
             Kind::Delay { start, by } => 2 * stalls.time_within(&(start..violation.at)) >= by,
             Kind::Hang => false,
@@ -175,6 +179,7 @@ mod tests {
         let is_repeated = |first| matches!(judge(&evidence(Kind::Order), &stalls([first, &[]])), Verdict::Repeat(_));
         assert!(is_repeated(&[(1000, 1600)]));
         assert!(!is_repeated(&[(1000, 1300), (3000, 3300), (5000, 5300)]));
+        assert!(!is_repeated(&[(11_000, 13_000)]), "it came after the violation");
     }
 
     #[test]

@@ -111,7 +111,7 @@ fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_afte
     let started = SystemTime::UNIX_EPOCH + Duration::from_micros(micros);
     // The server tells the next waiter that the first one is dead. So this waiter watches for the end of the lease.
     let late = started.duration_since(end).expect("the key is not free before the lease ends");
-    assert!(late < Duration::from_secs(12), "{late:?}");
+    assert_shorter!(late, Duration::from_secs(12));
     frozen.signal(SIGCONT);
     assert_eq!(frozen.finish().stdout, "never\n");
     assert_eq!(dead.finish().status.signal(), Some(SIGKILL as i32));

@@ -95,7 +95,8 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
                 }
             };
             let held = asked.elapsed().expect("the clock does not go back");
-            assert!(held >= TTL && held < TTL * 2 + Duration::from_secs(1), "{held:?}");
+            assert!(held >= TTL, "{held:?}");
+            assert_shorter!(held, TTL * 2 + Duration::from_secs(1));
             granted(answer);
             two.release(&key(), second.level, None, WITHIN).expect("the server answers");
         }

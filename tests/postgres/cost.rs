@@ -233,7 +233,7 @@ fn a_release_notifies_the_next_waiter_without_polling() {
     let store = Store::on_postgres();
     let took = hand_over(&store, 20);
     eprintln!("mean time of a hand-over: {took:?}");
-    assert!(took < Duration::from_millis(100), "{took:?}");
+    assert_shorter!(took, Duration::from_millis(100));
 }
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.

@@ -97,7 +97,7 @@ fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_afte
     // Each of the two is offered the key until the offer expires. The next waiter notices that both are unresponsive
     // only with its own next sign of life.
     let late = started.duration_since(end).expect("the key is not free before the lease ends");
-    assert!(late < Duration::from_secs(22), "{late:?}");
+    assert_shorter!(late, Duration::from_secs(22));
     frozen.signal(SIGCONT);
     assert_eq!(frozen.finish().stdout, "never\n");
     assert_eq!(dead.finish().status.signal(), Some(SIGKILL as i32));

@@ -47,7 +47,8 @@ fn an_unreachable_server_is_reported_in_time_and_no_command_starts() {
         assert_eq!(run.read_line(), None, "nothing was started");
         let took = start.elapsed();
         run.finish().says(69, &[&format!("redis at {host}:{PORT}"), cause, "check the store with 'dlock doctor'"]);
-        assert!(took >= PATIENCE && took < PATIENCE * 2, "{took:?}");
+        assert!(took >= PATIENCE, "{took:?}");
+        assert_shorter!(took, PATIENCE * 2);
     }
 }
 

@@ -168,7 +168,8 @@ fn temporary_errors_are_retried_for_the_store_timeout() {
         let begun = Instant::now();
         refused(&Store::new().at(&server.url()), 69, &["redis at 127.0.0.1", words]);
         let took = begun.elapsed();
-        assert!(took > Duration::from_millis(3400) && took < TIME_LIMIT, "{words}: two tries of 2 s took {took:?}");
+        assert!(took > Duration::from_millis(3400), "{words}: two tries of 2 s took {took:?}");
+        assert_shorter!(took, TIME_LIMIT, "{words}");
     });
 }
 
@@ -404,6 +405,7 @@ fn an_endless_reply_takes_little_memory_and_time() {
         let (done, most) = peak(&Store::new().at(&server.url()));
         let took = begun.elapsed();
         check(&done, if name == "a text of no length" { 78 } else { 69 }, &["redis at 127.0.0.1"]);
-        assert!(most < MEMORY_KIB && took < TIME_LIMIT, "{name}: {most} KiB, {took:?}");
+        assert!(most < MEMORY_KIB, "{name}: {most} KiB");
+        assert_shorter!(took, TIME_LIMIT, "{name}");
     });
 }

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use harness::observe;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -224,6 +225,7 @@ impl<'a> Driver<'a> {
         if !is_stopped {
             self.transcript.push(format!("process {} ends", process.pid()));
         } else if !process.has_output_within(self.timeout) {
+            observe::hang();
             return Err(format!("the keeper should stop process {}", process.pid()));
         }
         has_code(&process.finish(), if is_stopped { 128 + 15 } else { 0 })
@@ -285,6 +287,7 @@ impl<'a> Driver<'a> {
         if dlock.has_output_within(self.timeout) {
             Ok(dlock.read_line())
         } else {
+            observe::hang();
             Err(format!("#{client} neither starts its command nor exits"))
         }
     }
@@ -300,7 +303,12 @@ impl<'a> Driver<'a> {
             let is_last = start.elapsed() >= timeout;
             match read(self) {
                 found if found == *expected => return Ok(()),
-                found if is_last => return Err(format!("status shows {found:?}\n  instead of {expected:?}")),
+                found if is_last => {
+                    if !timeout.is_zero() {
+                        observe::hang();
+                    }
+                    return Err(format!("status shows {found:?}\n  instead of {expected:?}"));
+                }
                 _ => thread::sleep((start.elapsed() / 2).min(Duration::from_millis(300))),
             }
         }

@@ -119,7 +119,9 @@ impl Drop for Journal {
 pub(crate) fn assert_order(entered: &[impl AsRef<str>], expected: &[impl AsRef<str>]) {
     let entered: Vec<&str> = entered.iter().map(AsRef::as_ref).collect();
     let expected: Vec<&str> = expected.iter().map(AsRef::as_ref).collect();
-    if entered != expected {
+    if entered.len() > expected.len() {
+        observe::violation("a command ran too often");
+    } else if entered != expected {
         observe::disorder();
     }
     assert_eq!(entered, expected);

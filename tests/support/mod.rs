@@ -82,6 +82,9 @@ pub(crate) use self::stores::{
 /// The timeout of every wait. No condition takes this long unless it never comes true.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A `-w` or `--store-timeout` of this length only keeps a test from hanging, unless the test expects it to run out.
+const LONG_WAIT: Duration = Duration::from_secs(10);
+
 /// The binary under test: the one that Cargo built with the tests, or the one in `DLOCK_UNDER_TEST` at compile time.
 pub(crate) const DLOCK: &str = match option_env!("DLOCK_UNDER_TEST") {
     Some(path) => path,
@@ -518,7 +521,7 @@ impl Done {
     /// Checks the exit code, stdout and stderr.
     #[track_caller]
     pub(crate) fn is(&self, code: i32, stdout: &str, stderr: &str) {
-        observe::expectation((code, stdout), (self.status, &self.stdout));
+        self.observe(code, stdout);
         let output = Output {
             status: self.status,
             stdout: self.stdout.clone().into_bytes(),
@@ -530,11 +533,21 @@ impl Done {
     /// Checks the exit code, and that stderr is one line that begins with `dlock: ` and contains all of `words`.
     #[track_caller]
     pub(crate) fn says(&self, code: i32, words: &[&str]) {
-        observe::expectation((code, &self.stdout), (self.status, &self.stdout));
+        self.observe(code, &self.stdout);
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
         assert!(self.stderr.starts_with("dlock: ") && self.stderr.lines().count() == 1, "{self:#?}");
         for word in words {
             assert!(self.stderr.contains(word), "{word:?} is missing: {self:#?}");
+        }
+    }
+
+    /// Tells the harness what the test expects. If dlock should not have given up after a long time, that is a hang.
+    fn observe(&self, code: i32, stdout: &str) {
+        observe::expectation((code, stdout), (self.status, &self.stdout));
+        let waited = self.stderr.split("gave up after ").nth(1).and_then(|rest| rest.split([';', ' ', '\n']).next());
+        let waited = waited.and_then(|time| humantime::parse_duration(time).ok());
+        if self.status.code() != Some(code) && waited >= Some(LONG_WAIT) {
+            observe::hang();
         }
     }
 
