@@ -1,10 +1,8 @@
 //! Pauses on servers that are down for a time, or lose a part of their data.
 
+use super::failover::DURABLE;
 use crate::support::redis::{REDIS, ServerList, on_both};
 use crate::support::{Store, has, wait_for};
-
-/// The options of servers that keep their data when they are killed.
-const DURABLE: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
 
 /// Returns the exit code of a run that does not wait, once the store can tell.
 fn try_key(store: &Store, key: &str) -> Option<i32> {
