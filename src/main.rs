@@ -1,6 +1,6 @@
 //! The `dlock` program: runs the command line and exits with its result.
 //!
-//! Nothing else in dlock ends this process, by exit or with a signal.
+//! Only `os/forced_exit.rs` ends this process in another way: after a signal that dlock does not react to in time.
 #![no_main]
 #![expect(unsafe_code, reason = "the C library calls `main` and passes pointers")]
 

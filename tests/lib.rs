@@ -14,6 +14,7 @@ mod acquire_while;
 mod also;
 mod architecture;
 mod background;
+mod cancel;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
 mod clock_steps;
@@ -21,6 +22,8 @@ mod completion;
 mod config;
 mod contention;
 mod crash;
+#[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod crowded;
 mod dependencies;
 mod directory;
 mod doctor;
@@ -80,6 +83,8 @@ mod selection;
 mod sequences;
 mod setup;
 mod signals;
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
+mod slow;
 mod snapshots;
 mod status;
 mod support;

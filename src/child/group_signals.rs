@@ -9,6 +9,8 @@ use nix::sys::signal::{SigmaskHow, pthread_sigmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::clock::BootInstant;
+use crate::os::forced_exit::END_REQUESTS;
+use crate::sys;
 
 /// How long the guardian remembers a signal that was sent to the whole process group.
 ///
@@ -61,6 +63,12 @@ impl GroupSignals {
         self.received.retain(|(_, at)| *at > oldest);
         let index = self.received.iter().position(|(received, _)| *received == signal);
         index.map(|index| self.received.remove(index)).is_some()
+    }
+
+    /// Returns a signal that has arrived and asks this process to end. One that dlock ignores, as under `nohup`, does not count.
+    pub(super) fn end_request(&self) -> Option<Signal> {
+        let mut signals = self.received.iter().map(|(signal, _)| *signal);
+        signals.find(|signal| END_REQUESTS.contains(signal) && !sys::is_ignored(*signal))
     }
 
     /// Waits for [`COPY_TIMEOUT`]. Returns whether this process has received the signal by then.

@@ -52,6 +52,8 @@ struct GuardianLoop<'a> {
     /// The command, prepared while dlock waits for the key.
     launch: Result<Launch, NulError>,
     command: Option<Pid>,
+    /// The signal that has cancelled the run before the start of the command.
+    cancel: Option<Signal>,
     /// The work that the command has left behind, once it has exited and the run waits for that work.
     background: Option<Background>,
     deadline: Option<BootInstant>,
@@ -90,6 +92,7 @@ pub(super) fn watch(
         phase: Phase::Idle,
         launch: Launch::new(program),
         command: None,
+        cancel: None,
         background: None,
         deadline: None,
         signs_of_life: Vec::new(),
@@ -133,6 +136,9 @@ impl GuardianLoop<'_> {
             if has_signals && let Err(errno) = self.signals.drain() {
                 self.fail("the guardian cannot read its signals", errno)?;
             }
+            if has_signals && self.phase == Phase::Idle {
+                self.pass_on_cancel();
+            }
             if has_message {
                 match receive(self.socket) {
                     Ok(Some((message, fds))) => self.handle_message(message, fds)?,
@@ -152,6 +158,14 @@ impl GuardianLoop<'_> {
                 self.check_deadlines()?;
             }
             self.set_timer()?;
+        }
+    }
+
+    /// Lets dlock end its wait if a request to end has reached this process. Jenkins and GitLab signal children first.
+    fn pass_on_cancel(&mut self) {
+        if self.cancel.is_none() {
+            self.cancel = self.signals.end_request();
+            self.cancel.inspect(|signal| self.signal_dlock(*signal));
         }
     }
 
@@ -236,6 +250,10 @@ impl GuardianLoop<'_> {
         if self.is_expired() {
             self.report(ChildEvent::Expired);
             return Err(Done);
+        }
+        if let Some(signal) = self.cancel {
+            self.report(ChildEvent::Ended(Status::Killed(signal as i32)));
+            return Err(self.finish(ChildEvent::Gone));
         }
         let launch = self.launch.as_ref().map_err(|_| Errno::EINVAL);
         match launch.and_then(|launch| launch.start(env, self.inherited)) {

@@ -45,6 +45,9 @@ use crate::sys::{self, SignalState};
 #[doc(hidden)]
 pub use self::StopReason as Verdict;
 
+/// How often dlock looks for orphans that have ended, if it is process 1.
+const REAP_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The program to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
@@ -146,6 +149,22 @@ impl Guardian {
                 Ok(None)
             }
         }
+    }
+
+    /// Reaps orphans during the waits of `events`, if dlock is process 1. `kubectl exec` and probes leave some.
+    pub(crate) fn reap_orphans(&self, events: &mut EventLoop) {
+        if Pid::this().as_raw() != 1 {
+            return;
+        }
+        let guardian = self.pid;
+        events.postpone(BootInstant::now(), move || {
+            // If `/proc` cannot be read, the next round may do better.
+            let children = process_tree::children().unwrap_or_default();
+            for orphan in children.into_iter().filter(|pid| *pid != guardian && !process::is_helper(*pid)) {
+                let _ = sys::wait(Some(orphan), WaitPidFlag::WNOHANG);
+            }
+            Some(BootInstant::now().after(REAP_INTERVAL))
+        });
     }
 
     /// Starts the command with the changes `env` to its environment.

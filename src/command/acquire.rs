@@ -10,17 +10,18 @@ use std::time::SystemTime;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::lease::acquire;
 use super::lease::background_process::Forked;
 use super::lease::keeper::Keeper;
-use super::lease::terms::{Answer, Claim, Joining};
+use super::lease::{acquire, enclosing_run, obstacle};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{Acquired, Lease, LeaseSet};
+use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
+use crate::holder::{Lease, LeaseSet};
 use crate::model::Refusal;
+use crate::os::forced_exit;
 use crate::output;
 use crate::store::OpenMode;
 use crate::sys;
@@ -46,6 +47,7 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         Some(Forked::Child(keeper)) => Some(keeper),
         None => None,
     };
+    forced_exit::arm();
     let (mut events, signals) = super::listen_to_signals()?;
     let store = super::open(settings, OpenMode::Lock)?;
     acquire::check_mode(&options, &*store)?;
@@ -58,19 +60,28 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     if let Some(keeper) = &keeper {
         keeper.prepare(&mut request, &mut events);
     }
-    let wait_until = options.limits.wait.map(|wait| BootInstant::now().after(wait));
     let joining = if keeper.is_some() { Joining::Keep } else { Joining::Renew { has_ttl: ttl.is_some() } };
+    let claim = Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
     let mut held = LeaseSet::new(Arc::clone(&store));
-    let mut claim = Claim { settings, options: &options, held: &mut held, events: &mut events, wait_until, joining };
-    let (lease, is_new) = match claim.request(request)? {
-        Answer::Acquired(Acquired::Lease(lease)) => (lease, true),
+    let mut limit = WaitLimit::new(options.limits, BootInstant::now());
+    let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &*store, &options.key, level);
+    let (lease, is_new) = match wait::wait(claim, limit, &mut held, &mut events, &start_wait)?.conclude(&mut limit)? {
+        Answer::Granted(lease) | Answer::Entered(lease, _) => (lease, true),
         Answer::Renewed(lease) => (lease, false),
-        Answer::LeftOut(left_out) => return Ok(left_out.report(&options, &*store).0),
-        Answer::Acquired(Acquired::Busy(holders, waiting)) => {
-            return Ok(acquire::report_busy(&options, settings, &*store, &holders, waiting).0);
+        Answer::Obstructed(_, obstacle) => return Ok(obstacle::report(&obstacle, &options, "--while", &*store)?.0),
+        Answer::Busy(taken) => {
+            return Ok(acquire::report_busy(
+                &options,
+                settings,
+                &*store,
+                &TakenKey::find(&taken, &options.key),
+                &limit,
+            )
+            .0);
         }
-        Answer::Acquired(Acquired::Refused(refusal)) => return Ok(acquire::report_refusal(&options, refusal).0),
-        Answer::Acquired(Acquired::Signal(signal)) => {
+        Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
+        Answer::Free => unreachable!("a claim requests its key"),
+        Answer::Signal(signal) => {
             let early_end = keeper.and_then(|keeper| keeper.report_early_end(&options));
             return Ok(early_end.unwrap_or(ExitStatus::Signal(signal as i32)));
         }
@@ -98,6 +109,7 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
 
 /// Prints the lease id. From then on the lease belongs to the caller.
 fn print_lease(lease: &Lease, json: bool) -> io::Result<()> {
+    forced_exit::disarm();
     let (key, id, fence) = (lease.key().as_str(), lease.id().secret(), lease.fence());
     let until = lease.deadline().map(|deadline| rfc3339(SystemTime::now() + deadline.moment().left()));
     let text = if json {

@@ -19,7 +19,7 @@ pub(super) fn check(check: &cli::LeaseArgs, settings: &Settings) -> Result<ExitS
     let key = &name.key;
     let store = super::open(settings, OpenMode::Look)?;
     let mut sent = BootInstant::now();
-    let record = super::retry(settings, || {
+    let record = super::retry(settings, &*store, || {
         sent = BootInstant::now();
         store.inspect_head(key)
     })?;

@@ -10,7 +10,7 @@ use crate::store::OpenMode;
 pub(super) fn fence(fence: &cli::Fence, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&fence.key)?;
     let store = super::open(settings, OpenMode::Look)?;
-    let record = super::retry(settings, || store.inspect_head(&key))?;
+    let record = super::retry(settings, &*store, || store.inspect_head(&key))?;
     let fence = record.map_or(Fence::default(), |record| record.fence);
     super::print(&format!("{fence}\n"))?;
     Ok(ExitStatus::OK)

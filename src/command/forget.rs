@@ -24,7 +24,8 @@ pub(super) fn forget(forget: &cli::Forget, settings: &Settings) -> Result<ExitSt
     let mut is_confirmed = forget.yes;
     // The key may change while the user answers, or be granted before the request arrives.
     loop {
-        let record = super::retry(settings, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+        let record =
+            super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
         let leases: Vec<Holder> = record.holders.iter().filter(|holder| holder.pause.is_none()).cloned().collect();
         if !leases.is_empty() {
             let taken = messages::taken(&key, &leases, 0, store.now());
@@ -46,7 +47,7 @@ pub(super) fn forget(forget: &cli::Forget, settings: &Settings) -> Result<ExitSt
             return Ok(Code::Busy.into());
         }
         let state = Forgotten { fence: record.fence, at: store.now() };
-        if super::retry(settings, || store.forget(&key, state))? {
+        if super::retry(settings, &*store, || store.forget(&key, state))? {
             messages::report(MessageCode::Forgotten, &format!("'{key}' is forgotten"));
             return Ok(ExitStatus::OK);
         }

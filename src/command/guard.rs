@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::lease::acquire;
 use super::lease::report::RunReport;
-use super::lease::run_command::PreparedRun;
+use super::lease::run_command::{Admission, PreparedRun};
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{EnclosingLeases, GuardPlan};
@@ -30,8 +30,8 @@ pub(super) fn guard(guard: cli::Guard, global: &cli::Global) -> Result<ExitStatu
     }
     let mut report = RunReport::default();
     let leases = match prepared.acquire(&plan.run, None, &plan.settings, &enclosing, &store, &mut report)? {
-        Ok(leases) => leases,
-        Err(status) => return Ok(status),
+        Admission::Leases(leases) => leases,
+        Admission::GaveUp(status) => return Ok(status),
     };
     // The token is checked while the resource is locked, so no newer one is accepted before the command ends.
     match guards.pass(key, leases[key].level(), plan.fence) {

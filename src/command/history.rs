@@ -45,7 +45,7 @@ const NARROWING: [Narrowing; 10] = [
 pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&history.key)?;
     let store = super::open(settings, OpenMode::Look)?;
-    let record = super::retry(settings, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key));
+    let record = super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key));
     if history.json {
         let events: Vec<Value> = record.known_events().into_iter().map(event_json).collect();
         let (key, fence) = (record.key.as_str(), record.fence);

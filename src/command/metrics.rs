@@ -170,7 +170,7 @@ const JOB_FAMILIES: [Family; 3] = [
 pub(super) fn metrics(metrics: &cli::Metrics, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
     let store = super::open(settings, OpenMode::Look)?;
-    let mut records = super::retry(settings, || filter.read(&*store)?.complete())?;
+    let mut records = super::retry(settings, &*store, || filter.read(&*store)?.complete())?;
     records.retain(|record| record.key != Key::pauses());
     super::print(&text(&records, store.now()))?;
     Ok(ExitStatus::OK)

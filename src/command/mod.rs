@@ -33,6 +33,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
 use crate::message_code::MessageCode;
+use crate::os::forced_exit;
 use crate::output::{self, Level, Verbosity};
 use crate::signal::PendingSignal;
 use crate::store::{self, ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
@@ -40,6 +41,7 @@ use crate::store::{self, ErrorKind, OpenMode, RefreshingStore, Store, StoreError
 /// Runs the subcommand in `args` and returns the exit status of dlock.
 #[must_use]
 pub fn main(args: &[OsString]) -> ExitStatus {
+    forced_exit::end_process_1_on_request();
     catch_bugs(|| parse_and_perform(args))
 }
 
@@ -136,8 +138,12 @@ fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, Sto
 }
 
 /// Runs a request to the store. Retries it for `--store-timeout` while the store is unreachable.
-fn retry<T>(settings: &Settings, work: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    holder::retry(settings.store_timeout.value, work)
+fn retry<T>(
+    settings: &Settings,
+    store: &dyn Store,
+    work: impl FnMut() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    holder::retry_on(store, settings.store_timeout.value, work)
 }
 
 impl From<ErrorKind> for Code {

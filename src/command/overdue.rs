@@ -35,7 +35,7 @@ pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<Exi
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
-    let found = super::retry(settings, || filter.read(&*store))?;
+    let found = super::retry(settings, &*store, || filter.read(&*store))?;
     let now = store.now();
     let jobs: Vec<&Record> = found.records.iter().filter(|record| record.schedule.is_some()).collect();
     for pattern in patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, &job.key))) {

@@ -23,8 +23,8 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
     let duration = config::pause_duration(&pause.duration)?;
     let info = config::operator(pause.note);
     let store = super::open(settings, OpenMode::Lock)?;
-    let mut since = super::retry(settings, || store.ask_clock())?;
-    let earlier = super::retry(settings, || pauses::list(&*store))?;
+    let mut since = super::retry(settings, &*store, || store.ask_clock())?;
+    let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result) = (Vec::new(), Ok(()));
     for pattern in patterns {
         // The order of the pauses of a key follows from these times.
@@ -34,9 +34,10 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
         let known = earlier.iter().find(|earlier| earlier.pattern == new.pattern);
         let pause = known.map_or(new.clone(), |known| Pause { lease: known.lease, since: known.since, ..new });
         let end = BootInstant::now().after(duration);
-        let listed =
-            super::retry(settings, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None));
-        let (keys, seen) = super::retry(settings, || select(&*store, &pause.pattern))?;
+        let listed = super::retry(settings, &*store, || {
+            store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None)
+        });
+        let (keys, seen) = super::retry(settings, &*store, || select(&*store, &pause.pattern))?;
         let paused = mark(settings, &*store, &keys, &pause, end);
         result = result.and(listed).and(seen).and(paused);
         let until = messages::local_time(store.now().after(end.left()));
@@ -61,12 +62,12 @@ fn mark(
     pause: &Pause,
     end: BootInstant,
 ) -> Result<(), StoreError> {
-    let records = super::retry(settings, || store.inspect_all(keys))?;
+    let records = super::retry(settings, store, || store.inspect_all(keys))?;
     let is_new =
         |record: &Inspected| record.as_ref().is_ok_and(|record| record.as_ref().is_none_or(Record::may_miss_pauses));
     let new: BTreeSet<&Key> =
         keys.iter().zip(&records).filter(|(_, record)| is_new(record)).map(|(key, _)| key).collect();
-    change_all(settings, keys, |key| {
+    change_all(settings, store, keys, |key| {
         // Once a record has a pause, clients no longer look for others in the list.
         if new.contains(key) {
             pauses::apply(store, key, None)?;
@@ -79,7 +80,7 @@ fn mark(
 fn still_held(settings: &Settings, store: &dyn Store, keys: &[Key]) -> Result<Vec<Key>, StoreError> {
     // A record that cannot be read only causes a warning here.
     let filter = KeyFilter::Every { prefix: String::new(), free: true };
-    let read = super::retry(settings, || filter.read_keys(store, keys))?;
+    let read = super::retry(settings, store, || filter.read_keys(store, keys))?;
     let is_held = |record: &Record| record.holders.iter().any(|holder| !holder.is_cooling());
     Ok(read.records.into_iter().filter(is_held).map(|record| record.key).collect())
 }

@@ -14,9 +14,9 @@ pub(super) fn renew(renew: &cli::Renew, settings: &Settings) -> Result<ExitStatu
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
-    let ttl = acquire::effective_ttl(hold.info.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
-    let timeout = holder::REQUEST_TIMEOUT.min(settings.store_timeout.value);
-    match super::retry(settings, || store.renew(&name.key, hold.lease, ttl, timeout))? {
+    let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
+    let timeout = holder::REQUEST_TIMEOUT.max(holder::first_timeout(ttl)).min(settings.store_timeout.value);
+    match super::retry(settings, &*store, || store.renew(&name.key, hold.lease, ttl, timeout))? {
         Renewed::Until(_) => Ok(ExitStatus::OK),
         Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }

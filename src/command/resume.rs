@@ -21,7 +21,7 @@ pub(super) fn resume(resume: cli::Resume, settings: &Settings) -> Result<ExitSta
     let by = config::operator(resume.note);
     let names = patterns(&resume.keys)?;
     let store = super::open(settings, OpenMode::Look)?;
-    let listed = super::retry(settings, || pauses::list(&*store))?;
+    let listed = super::retry(settings, &*store, || pauses::list(&*store))?;
     let others: Vec<&Pause> = listed.iter().filter(|pause| !names.contains(&pause.pattern)).collect();
     let (mut status, mut result) = (ExitStatus::OK, Ok(()));
     for name in &names {
@@ -58,18 +58,18 @@ fn end(
         [] => Ok(()),
         leases => store.revoke(key, leases, true, by).map(drop),
     };
-    let unlisted = super::retry(settings, || revoke(&Key::pauses(), &named));
+    let unlisted = super::retry(settings, store, || revoke(&Key::pauses(), &named));
     if !is_pattern(name) {
         // A key that no run has used yet needs a record that says which pauses it was taken out of.
-        super::retry(settings, || pauses::apply(store, name, None))?;
+        super::retry(settings, store, || pauses::apply(store, name, None))?;
     }
-    let (keys, seen) = super::retry(settings, || select(store, name.as_str()))?;
-    let records = super::retry(settings, || store.inspect_all(&keys))?;
+    let (keys, seen) = super::retry(settings, store, || select(store, name.as_str()))?;
+    let records = super::retry(settings, store, || store.inspect_all(&keys))?;
     let found = |key: &Key| {
         let record = keys.binary_search(key).ok().and_then(|at| records.get(at)?.as_ref().ok()?.as_ref());
         record.map(|record| pauses_to_end(record, name)).unwrap_or_default()
     };
-    let ended = change_all(settings, &keys, |key| revoke(key, &[&named[..], &found(key)].concat()));
+    let ended = change_all(settings, store, &keys, |key| revoke(key, &[&named[..], &found(key)].concat()));
     let read = all(records.iter().map(|record| record.as_ref().map(drop).map_err(Clone::clone)));
     seen.and(unlisted).and(ended).and(read)?;
     let was_paused = !named.is_empty() || keys.iter().any(|key| !found(key).is_empty());

@@ -2,16 +2,15 @@
 
 use super::lease::acquire;
 use super::lease::job::Job;
-use super::lease::pool::Pool;
+use super::lease::pool::KeyPool;
 use super::lease::report::{self, RunReport};
-use super::lease::run_command::PreparedRun;
+use super::lease::run_command::{Admission, PreparedRun};
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{self, EnclosingLeases, RunPlan, Settings};
-use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::Lease;
+use crate::exit::{ExitError, ExitStatus};
 use crate::model::Mode;
-use crate::store::{OpenMode, Store};
+use crate::store::OpenMode;
 
 /// Runs a command under a key. Writes a report if the user wants one.
 pub(super) fn run(run: cli::Run, global: &cli::Global) -> Result<ExitStatus, ExitError> {
@@ -24,7 +23,7 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
     let settings = Settings::read(global)?;
     let mut job = Job::read(&run, &settings)?;
     let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
-    let pool = Pool::read(&run)?;
+    let pool = KeyPool::read(&run)?;
     let has_pool = pool.is_some();
     [&run.key].into_iter().chain(&run.also).chain(&run.or).for_each(|key| config::warn_of_lock_file(key));
     let mut plan = RunPlan::read(run, &settings)?;
@@ -45,8 +44,8 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         }
     }
     let leases = match prepared.acquire(&plan, job.as_mut(), &settings, &enclosing, &store, report)? {
-        Ok(leases) => leases,
-        Err(status) => return Ok(status),
+        Admission::Leases(leases) => leases,
+        Admission::GaveUp(status) => return Ok(status),
     };
     // Another run may have succeeded while this one waited, and a later scheduled time may have come.
     let done = job.as_mut().map_or(Ok(None), |job| job.check(&plan.terms, &*store, report));
@@ -68,27 +67,10 @@ fn run_with_key(run: cli::Run, global: &cli::Global, report: &mut RunReport) -> 
         env.push(("DLOCK_SCHEDULED".into(), Some(time.into())));
     }
     if let Mode::Slots(_) = plan.terms.mode {
-        match slot(&settings, &*store, lease) {
-            Ok(slot) => env.push(("DLOCK_SLOT".into(), slot.map(|slot| slot.to_string().into()))),
-            Err(error) => {
-                acquire::release_all(leases, &|_| None, true);
-                return Err(error);
-            }
-        }
+        env.push(("DLOCK_SLOT".into(), lease.slot().map(|slot| slot.to_string().into())));
     }
     let held: Vec<_> = leases.iter().map(|lease| (lease.key(), lease.id())).collect();
     env.extend(enclosing.with(store.identity(), &held, plan.terms.info.process.as_deref()));
     env.extend(settings.handed_on.iter().map(|(name, value)| ((*name).into(), value.clone())));
     prepared.run(&plan, job.as_ref(), leases, env, report)
-}
-
-/// Returns the number of the slot of a lease, or `None` if an enclosing run of an older version has taken it.
-fn slot(settings: &Settings, store: &dyn Store, lease: &Lease) -> Result<Option<u32>, ExitError> {
-    let key = lease.key();
-    let record = super::retry(settings, || store.inspect_head(key))?;
-    let Some(holder) = record.as_ref().and_then(|record| record.hold(lease.id())) else {
-        return Err(ExitError::new(Code::Lost, format_args!("lost '{key}' before the command could start")));
-    };
-    // An enclosing run may have the whole key.
-    Ok(holder.slot.or((holder.mode == Mode::Exclusive).then_some(1)))
 }

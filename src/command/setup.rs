@@ -38,7 +38,7 @@ pub(super) fn setup(setup: &cli::Setup, settings: &Settings) -> Result<ExitStatu
         }
         signals.signal().is_none() && !deadline.left().is_zero()
     };
-    let outcome = super::retry(settings, || match signals.signal() {
+    let outcome = super::retry(settings, &*store, || match signals.signal() {
         Some(_) => Ok(None),
         None => store.set_up(&may_continue).map(Some),
     })?;

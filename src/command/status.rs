@@ -76,7 +76,7 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
         return watch(filter, status.json, settings);
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let found = super::retry(settings, || filter.read(&*store))?;
+    let found = super::retry(settings, &*store, || filter.read(&*store))?;
     let records = &found.records;
     for record in records {
         messages::report_ignored_success(record, store.now());

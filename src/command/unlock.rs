@@ -35,7 +35,7 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to unlock without confirmation"));
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let record = super::retry(settings, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+    let record = super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
     let is_wanted = |waiter: &&Waiter| wanted.as_ref().is_some_and(|wanted| waiter.lease.secret().starts_with(wanted));
     if let Some(waiter) = record.queue.iter().find(is_wanted) {
         return remove_waiter(unlock, settings, &*store, &key, waiter);
@@ -84,7 +84,7 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
     };
     let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
-    let unlocked = super::retry(settings, || store.revoke(&key, &leases, unlock.force, &by))?;
+    let unlocked = super::retry(settings, &*store, || store.revoke(&key, &leases, unlock.force, &by))?;
     if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {
         log_info!(Unlocked, "'{key}' was unlocked");
         if by_script && unlock.yes {
@@ -123,7 +123,7 @@ fn remove_waiter(
         }
     }
     let by = config::operator(unlock.note.clone());
-    if super::retry(settings, || store.remove_waiter(key, waiter.lease, &by))? {
+    if super::retry(settings, store, || store.remove_waiter(key, waiter.lease, &by))? {
         log_info!(Unlocked, "{who} was removed from the queue of '{key}'");
         return Ok(ExitStatus::OK);
     }
@@ -143,7 +143,7 @@ fn wait_for_end(
     let condition = WaitFor::Ends(leases.to_vec());
     let is_live = Terminal::of(Stream::Stderr).is_some() && log::max_level() >= LevelFilter::Warn;
     let wait_until_free = || loop {
-        let record = super::retry(settings, || store.inspect(key))?;
+        let record = super::retry(settings, store, || store.inspect(key))?;
         if !record.is_some_and(|record| leases.iter().any(|lease| record.hold(*lease).is_some())) {
             return Ok(true);
         }
@@ -157,7 +157,7 @@ fn wait_for_end(
             live::draw(Stream::Stderr, &[Line::from(line)]);
         }
         let timeout = if is_live { left.min(TICK) } else { left };
-        super::retry(settings, || store.await_change(key, &condition, Some(timeout)))?;
+        super::retry(settings, store, || store.await_change(key, &condition, Some(timeout)))?;
     };
     let is_free = wait_until_free();
     live::wipe();

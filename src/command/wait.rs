@@ -1,10 +1,11 @@
 //! `dlock wait`: returns when a key is free. It only reads, so it takes no place in the queue and leaves no trace.
 
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::lease::enclosing_run;
 use super::lease::report::Reason;
+use super::lease::{enclosing_run, wait_progress};
 use super::view::follow::{Update, follow};
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
@@ -12,66 +13,109 @@ use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::wait::{self, Answer, Attempt, Goal, TakenKey, WaitLimit};
+use crate::holder::{LeaseSet, Timeouts};
 use crate::message_code::{MessageCode, log_error};
-use crate::model::Record;
-use crate::store::OpenMode;
+use crate::model::{Key, LevelId, Record, Timestamp};
+use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// Waits until a key has no holder, no pause and no waiter. Returns code 75 if the time is over before that.
 pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&wait.key)?;
-    let limit = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
-    let deadline = limit.map(|limit| BootInstant::now().after(limit));
+    let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
+    let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());
+    let (mut events, _) = super::listen_to_signals()?;
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Awaited(key.clone());
-    let mut updates = None;
-    loop {
-        let records = super::retry(settings, || filter.read(&*store)?.complete())?;
-        let Some(record) = records.iter().find(|record| !record.is_free()) else { return Ok(ExitStatus::OK) };
-        if enclosing_run::outlasts_this_process(&record.holders) {
-            log_error!(ReentryRefused, "'{key}' is held by the enclosing dlock run, which waits for this command");
-            return Ok(Code::Busy.into());
+    let goal = FreeKey {
+        settings: settings.clone(),
+        store: Arc::clone(&store),
+        filter,
+        updates: None,
+        announced: None,
+        is_polling: false,
+    };
+    let start_wait = |taken: &[TakenKey], _| {
+        let taken = TakenKey::find(taken, &key);
+        if enclosing_run::outlasts_this_process(&taken.holders) {
+            return None;
         }
-        let taken = messages::taken(&key, &record.holders, record.queue.len(), store.now());
-        if deadline.is_some_and(|deadline| deadline.left().is_zero()) {
-            let limit = messages::span(limit.unwrap_or_default());
-            let message = format!("{taken}{}; gave up after {limit}", messages::place(settings, &*store));
-            Reason::of(&record.holders).log(MessageCode::Busy, &message);
-            return Ok(Code::Busy.into());
-        }
-        let updates = match &mut updates {
-            Some(updates) => updates,
-            none => {
-                messages::report(MessageCode::Waiting, &format!("{taken}; waiting"));
-                let (sender, receiver) = mpsc::sync_channel(1);
-                let following = follow(settings, filter.clone(), move |update| sender.send(update).is_ok());
-                following.map_err(|error| ExitError::os("cannot start a thread", &error))?;
-                none.insert(receiver)
-            }
-        };
-        if await_update(updates, deadline)? {
-            return Ok(ExitStatus::OK);
-        }
+        messages::report(
+            MessageCode::Waiting,
+            &format!("{}; waiting", messages::all_taken(std::slice::from_ref(&taken))),
+        );
+        Some(wait_progress::remind(settings, &key))
+    };
+    let ended = wait::wait(goal, limit, &mut LeaseSet::new(Arc::clone(&store)), &mut events, &start_wait)?;
+    let taken = match ended.conclude(&mut limit)? {
+        Answer::Busy(taken) => TakenKey::find(&taken, &key),
+        Answer::Signal(signal) => return Ok(ExitStatus::Signal(signal as i32)),
+        _ => return Ok(ExitStatus::OK),
+    };
+    if enclosing_run::outlasts_this_process(&taken.holders) {
+        log_error!(ReentryRefused, "'{key}' is held by the enclosing dlock run, which waits for this command");
+    } else {
+        let (place, waited) = (messages::place(settings, &*store), messages::span(timeout.unwrap_or_default()));
+        let message = format!("{}{place}; gave up after {waited}", messages::all_taken(std::slice::from_ref(&taken)));
+        Reason::of(&taken.holders).log(MessageCode::Busy, &message);
     }
+    Ok(Code::Busy.into())
 }
 
-/// Waits for an update in which the key is free. Returns `false` if the caller has to read the record itself.
-fn await_update(updates: &Receiver<Update>, deadline: Option<BootInstant>) -> Result<bool, ExitError> {
-    // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
-    let mut is_in_list = None;
-    loop {
-        let left = deadline.map_or(Duration::MAX, BootInstant::left);
-        if left.is_zero() {
-            return Ok(false);
-        }
-        match updates.recv_timeout(left) {
-            Ok(Update::Records { records, .. }) if records.iter().all(Record::is_free) => return Ok(true),
-            Ok(Update::Records { records, .. }) => {
-                is_in_list = Some(records.iter().any(|record| record.may_miss_pauses() && record.pauses().count() > 0));
+/// The goal that a key is free.
+struct FreeKey {
+    settings: Settings,
+    store: Arc<dyn Store>,
+    filter: KeyFilter,
+    updates: Option<Receiver<Update>>,
+    /// The records and the time of the last update, which take the place of the next read.
+    announced: Option<(Vec<Record>, Timestamp)>,
+    is_polling: bool,
+}
+
+impl Goal for FreeKey {
+    const STARTS_QUICKLY: bool = false;
+
+    fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    fn level(&self) -> Option<(&Key, LevelId)> {
+        None
+    }
+
+    fn attempt(&mut self, _: Duration) -> Result<Attempt, StoreError> {
+        let (records, now) = match self.announced.take() {
+            Some(announced) => announced,
+            None => (self.filter.read(&*self.store)?.complete()?, self.store.now()),
+        };
+        let Some(record) = records.iter().find(|record| !record.is_free()) else {
+            return Ok(Attempt::Done(Answer::Free));
+        };
+        // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
+        self.is_polling = record.may_miss_pauses() && record.pauses().next().is_some();
+        Ok(Attempt::Taken(vec![TakenKey::of(record, now)]))
+    }
+
+    fn watch(&mut self) -> Result<(), StoreError> {
+        let updates = if let Some(updates) = self.updates.take() {
+            updates
+        } else {
+            let (sender, updates) = mpsc::sync_channel(1);
+            let following = follow(&self.settings, self.filter.clone(), move |update| sender.send(update).is_ok());
+            following
+                .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
+            updates
+        };
+        loop {
+            match updates.recv().expect("the follower ends only after an error") {
+                Update::Records { records, clock: (now, _), .. } => self.announced = Some((records, now)),
+                Update::Unchanged if self.is_polling => {}
+                Update::Unchanged => continue,
+                Update::Unreachable(error) | Update::Failed(error) => return Err(error),
             }
-            Ok(Update::Unchanged) if is_in_list != Some(false) => return Ok(false),
-            Ok(Update::Unchanged | Update::Unreachable(_)) | Err(RecvTimeoutError::Timeout) => {}
-            Ok(Update::Failed(error)) => return Err(error.into()),
-            Err(RecvTimeoutError::Disconnected) => return Err(ExitError::new(Code::Bug, "a bug in dlock")),
+            self.updates = Some(updates);
+            return Ok(());
         }
     }
 }

@@ -1,30 +1,35 @@
 //! Acquires, renews and releases a lease.
 
-mod acquire;
+mod attempts;
 mod heartbeat;
 mod lease_set;
 mod owner_lease;
 mod pause_watch;
 pub mod pauses;
-mod requester;
+mod release;
+pub(crate) mod renewals;
+pub(crate) mod wait;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use std::{fmt, io, thread};
+use std::{fmt, io};
 
 use nix::sys::signal::Signal;
 
-pub use self::acquire::acquire;
-use self::heartbeat::Heartbeat;
+pub(crate) use self::attempts::first_timeout;
+use self::heartbeat::{Heartbeat, LeaseFlags};
 pub use self::lease_set::LeaseSet;
-use crate::clock::{BootInstant, Deadline, jitter};
-use crate::event_loop::EventSender;
+pub use self::release::release;
+use self::release::{RELEASE_TIMEOUT, ReleaseTimeouts, release_within};
+use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
+use crate::clock::{self, BootInstant, Deadline};
+use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
-use crate::message_code::log_info;
-use crate::model::{CommandExit, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal, Released};
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::model::{AcquireRequest, CommandExit, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal, Released};
+pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
+use crate::store::{self, Store, StoreError};
 
 // The names that earlier versions had.
 #[doc(hidden)]
@@ -32,24 +37,6 @@ pub use self::{
     MAX_BACKOFF as PAUSE, REQUEST_TIMEOUT as REQUEST, Timeouts as Limits, WaitProgress as Meanwhile, backoff as pause,
     retry as patiently, timed_out as gave_up,
 };
-
-/// The timeout of a single request.
-///
-/// It is shorter than the usual total time, so that a lost reply leaves time for another attempt.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The total time for releasing a lease. If the release fails, the lease ends when its TTL expires.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The total time if the store accepts requests but does not answer in time. With hundreds of clients, it is busy.
-const BUSY_RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// The timeout of the first attempt to release a lease. Each further one has twice the time, because a busy store may
-/// handle requests in their order.
-const RELEASE_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
-
-/// The maximum delay before a request to a store that has failed. The minimum is half of it.
-pub const MAX_BACKOFF: Duration = Duration::from_millis(400);
 
 /// The time limits of an acquire request.
 #[derive(Clone, Copy, Debug)]
@@ -94,10 +81,44 @@ pub struct Lease {
     number: LeaseNumber,
     ttl: Duration,
     grant: Grant,
+    slot: Option<u32>,
     deadline: Option<Deadline>,
-    /// Whether this process gives up the lease now.
-    is_ending: Arc<AtomicBool>,
+    flags: Arc<LeaseFlags>,
     owner_renewal: Option<owner_lease::OwnerRenewal>,
+}
+
+/// Requests `key` and waits in its queue until it is granted, a signal arrives or a timeout expires.
+///
+/// If the wait ends without a grant, the request is removed from the queue. `timeouts.wait` applies while the store
+/// answers. An unreachable store is retried for `timeouts.store`. `start_wait` is called once the request is queued, and
+/// returns `None` if the wait would never end.
+///
+/// The caller needs the key together with the leases in `held`. If one of them is lost, the wait ends like one that timed
+/// out, and [`LeaseSet::lost`] returns its key. So it does if one of their keys is paused.
+///
+/// # Errors
+/// [`StoreError`] if the store did not answer.
+pub fn acquire(
+    held: &mut LeaseSet,
+    key: &Key,
+    request: &AcquireRequest,
+    timeouts: Timeouts,
+    events: &mut EventLoop,
+    start_wait: &dyn Fn() -> Option<Box<dyn WaitProgress>>,
+) -> Result<Acquired, StoreError> {
+    let claim = Claim::new(Arc::clone(held.store()), key.clone(), request.clone(), Joining::Never);
+    let mut limit = WaitLimit::new(timeouts, BootInstant::now());
+    Ok(match wait::wait(claim, limit, held, events, &|_, _| start_wait())?.conclude(&mut limit)? {
+        Answer::Granted(lease) | Answer::Entered(lease, _) | Answer::Renewed(lease) => Acquired::Lease(lease),
+        Answer::Busy(keys) => {
+            let taken = TakenKey::find(&keys, key);
+            Acquired::Busy(taken.holders, taken.waiting)
+        }
+        Answer::Refused(_, refusal) => Acquired::Refused(refusal),
+        Answer::Obstructed(..) => Acquired::Refused(Refusal::Lost),
+        Answer::Free => unreachable!("a claim requests its key"),
+        Answer::Signal(signal) => Acquired::Signal(signal),
+    })
 }
 
 /// Returns a new random lease id.
@@ -106,7 +127,7 @@ pub struct Lease {
 /// If the operating system provides no random bytes.
 pub fn new_lease_id() -> io::Result<LeaseId> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
+    clock::fill_random(&mut bytes)?;
     Ok(LeaseId::new(bytes))
 }
 
@@ -116,36 +137,33 @@ pub fn new_lease_id() -> io::Result<LeaseId> {
 ///
 /// # Errors
 /// The last [`StoreError`].
-pub fn retry<T>(timeout: Duration, mut operation: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    let mut until = BootInstant::now().after(timeout);
-    let mut logged = false;
-    loop {
-        match operation() {
-            Err(error) if error.kind() == ErrorKind::Contended => until = BootInstant::now().after(timeout),
-            Err(error) if matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Crowded) => {
-                if until.left().is_zero() {
-                    return Err(timed_out(&error, timeout));
-                }
-                if !std::mem::replace(&mut logged, true) {
-                    log_info!(Retry, "{error}; trying again");
-                }
-                backoff(MAX_BACKOFF.min(until.left()));
-            }
-            result => return result,
-        }
-    }
+pub fn retry<T>(timeout: Duration, operation: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    store::retry::retry(timeout, || Duration::ZERO, operation).map_err(|error| gave_up_on(error, timeout))
+}
+
+/// Does the same as [`retry`], and obeys `store` if it asks for a delay.
+pub(crate) fn retry_on<T>(
+    store: &dyn Store,
+    timeout: Duration,
+    operation: impl FnMut() -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    store::retry::retry(timeout, || store.retry_after(), operation).map_err(|error| gave_up_on(error, timeout))
+}
+
+fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {
+    if error.is_temporary() { timed_out(&error, timeout) } else { error }
 }
 
 /// Returns `error` with a note that dlock gave up after `timeout`.
 #[must_use]
 pub fn timed_out(error: &StoreError, timeout: Duration) -> StoreError {
-    let message = format_args!("{error}; gave up after {}", humantime::format_duration(timeout)).to_string();
+    let message = format!("{error}; gave up after {}", humantime::format_duration(timeout));
     StoreError { words: message, ..error.clone() }
 }
 
 /// Sleeps between half of `max` and all of it. The time is random, so that many clients do not retry at once.
 pub fn backoff(max: Duration) {
-    thread::sleep(max / 2 + jitter(max / 2));
+    clock::sleep(store::retry::backoff_time(max));
 }
 
 /// Returns the maximum delay after a store has refused this many requests in a row. It doubles each time.
@@ -183,6 +201,11 @@ impl Lease {
     #[must_use]
     pub const fn fence(&self) -> Fence {
         self.grant.fence
+    }
+
+    /// Returns the number of its slot, or `None` if an enclosing run of an older version has taken it.
+    pub(crate) const fn slot(&self) -> Option<u32> {
+        self.slot
     }
 
     /// Returns the time after which the lease expires unless it is renewed.
@@ -228,7 +251,7 @@ impl Lease {
             held_since: BootInstant::now(),
             interval,
             kill_after,
-            is_ending: Arc::clone(&self.is_ending),
+            flags: Arc::clone(&self.flags),
             events,
         })
     }
@@ -236,8 +259,8 @@ impl Lease {
     /// Releases the lease, and ends the sessions with its store.
     ///
     /// # Errors
-    /// [`StoreError`] if that fails for 2 seconds, or for 6 seconds if the store is busy. With a success that `--once-per`
-    /// needs, it is tried until the lease ends.
+    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. With a success that
+    /// `--once-per` needs, it is tried until the lease ends.
     pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let released = self.end(ending, false);
         self.store.close();
@@ -246,106 +269,25 @@ impl Lease {
 
     /// Releases the lease, with less patience if the store `has_failed` to release another one.
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
-        self.is_ending.store(true, Ordering::Relaxed);
-        if !has_failed {
+        self.flags.is_ending.store(true, Ordering::Relaxed);
+        let is_lost = self.flags.is_lost.load(Ordering::Relaxed);
+        if !has_failed && !is_lost {
             self.renew_for_owner();
         }
-        // A short lease soon ends by itself.
         let timeouts = if ending.is_some_and(CommandExit::must_be_recorded) {
-            ReleaseTimeouts::fixed(self.ttl.max(RELEASE_TIMEOUT))
+            ReleaseTimeouts::of_success(self.ttl)
         } else if has_failed {
-            ReleaseTimeouts::fixed(RELEASE_ATTEMPT_TIMEOUT)
+            ReleaseTimeouts::fixed(release::MIN_TIMEOUT)
+        } else if is_lost {
+            ReleaseTimeouts::fixed(RELEASE_TIMEOUT)
+        } else if ending.is_some_and(|ending| ending.stopped) {
+            ReleaseTimeouts::of_lease(self.ttl.min(release::STOPPED_TTL))
         } else {
-            let busy_timeout = BUSY_RELEASE_TIMEOUT.min(self.ttl / 5).max(RELEASE_TIMEOUT);
-            ReleaseTimeouts { timeout: RELEASE_TIMEOUT, busy_timeout }
+            ReleaseTimeouts::of_lease(self.ttl)
         };
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
         release_within(&*self.store, &self.key, self.level, ending.as_ref(), timeouts)
-    }
-}
-
-/// Releases a level of a lease, which may have been acquired by another process.
-///
-/// # Errors
-/// [`StoreError`] if that fails for `timeout`.
-pub fn release(
-    store: &dyn Store,
-    key: &Key,
-    level: LevelId,
-    ending: Option<&CommandExit>,
-    timeout: Duration,
-) -> Result<Released, StoreError> {
-    release_within(store, key, level, ending, ReleaseTimeouts::fixed(timeout))
-}
-
-/// The time for which a release is retried.
-#[derive(Clone, Copy)]
-struct ReleaseTimeouts {
-    timeout: Duration,
-    /// The time if the store is slow, or has no connection left.
-    busy_timeout: Duration,
-}
-
-impl ReleaseTimeouts {
-    /// Returns timeouts that give a busy store no extra time.
-    const fn fixed(timeout: Duration) -> Self {
-        Self { timeout, busy_timeout: timeout }
-    }
-}
-
-/// Releases a level, and retries until a timeout ends.
-fn release_within(
-    store: &dyn Store,
-    key: &Key,
-    level: LevelId,
-    ending: Option<&CommandExit>,
-    ReleaseTimeouts { timeout, busy_timeout }: ReleaseTimeouts,
-) -> Result<Released, StoreError> {
-    let started = BootInstant::now();
-    let mut until = started.after(timeout);
-    let mut attempt_timeout = RELEASE_ATTEMPT_TIMEOUT;
-    let mut maybe_released = false;
-    let mut outage = None;
-    let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
-    let mut refusals = 0;
-    loop {
-        let sent = BootInstant::now();
-        let result = store.release(key, level, ending.cloned(), attempt_timeout.min(until.left()));
-        if let Err(error) = &result {
-            let is_slow = BootInstant::now().since(sent) >= attempt_timeout * 9 / 10;
-            if is_slow {
-                attempt_timeout *= 2;
-            }
-            if is_slow || error.kind() == ErrorKind::Crowded {
-                until = until.max(started.after(busy_timeout));
-            }
-        }
-        match result {
-            Err(error) if error.kind() == ErrorKind::Contended => {
-                maybe_released |= error.maybe_done;
-                until = BootInstant::now().after(timeout);
-            }
-            Err(error)
-                if matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Crowded)
-                    && until.left() > MAX_BACKOFF =>
-            {
-                maybe_released |= error.maybe_done;
-                outage = Some(error);
-                backoff(MAX_BACKOFF / 4);
-            }
-            // A renewal is repeated after any error, too.
-            Err(error) if must_be_recorded && store.capabilities().beats && until.left() > MAX_BACKOFF => {
-                outage = Some(error);
-                refusals += 1;
-                backoff(backoff_after_refusals(refusals).min(until.left() / 2));
-            }
-            // An earlier attempt without an answer has released the level. The store itself would know that of a success.
-            Ok(Released::NotYours) if maybe_released && !must_be_recorded => return Ok(Released::Freed),
-            // The lease existed when the store became unreachable, and has ended since.
-            Ok(Released::NotYours) if ending.is_some() => return outage.map_or(Ok(Released::NotYours), Err),
-            result => return result,
-        }
     }
 }
 

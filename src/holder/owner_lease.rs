@@ -5,10 +5,9 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
 
-use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, REQUEST_TIMEOUT, retry};
+use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, first_timeout, retry_on};
 use crate::clock::{BootInstant, Deadline};
 use crate::joint_deadline::LeaseNumber;
 use crate::message_code::{log_info, log_warn};
@@ -24,14 +23,15 @@ pub(super) struct OwnerRenewal {
 
 impl Lease {
     /// Renews the lease of an owner by `ttl`, and returns it as one of this process. Returns `None` if it has ended.
-    pub(crate) fn take_over(
+    pub(super) fn take_over(
         store: &Arc<dyn Store>,
         key: &Key,
         holder: &Holder,
         ttl: Duration,
+        timeout: Duration,
     ) -> Result<Option<Self>, StoreError> {
         let (id, sent) = (holder.lease, BootInstant::now());
-        let Renewed::Until(_) = store.renew(key, id, ttl, REQUEST_TIMEOUT)? else { return Ok(None) };
+        let Renewed::Until(_) = store.renew(key, id, ttl, timeout)? else { return Ok(None) };
         Ok(Some(Self {
             store: Arc::clone(store),
             key: key.clone(),
@@ -40,8 +40,9 @@ impl Lease {
             number: LeaseNumber::unique(),
             ttl,
             grant: Grant { fence: holder.fence, depth: 1, waited: Duration::ZERO, may_be_paused: true },
+            slot: holder.slot,
             deadline: Some(Deadline::of_lease(sent, ttl)),
-            is_ending: Arc::default(),
+            flags: Arc::default(),
             owner_renewal: None,
         }))
     }
@@ -51,20 +52,20 @@ impl Lease {
         let (store, key, id) = (Arc::clone(&self.store), self.key.clone(), self.id);
         let (stop, stopped) = mpsc::channel();
         let renew = move || loop {
-            let pause = match store.renew(&key, id, ttl, REQUEST_TIMEOUT.min(ttl / 3)) {
+            let pause = match store.renew(&key, id, ttl, first_timeout(ttl)) {
                 Ok(Renewed::Until(_)) => ttl / 4,
                 // The owner has released the lease, or the heartbeat of the run reports its loss.
                 Ok(Renewed::Revoked | Renewed::NotYours) => return,
                 Err(error) => {
                     log_info!(Retry, "cannot renew '{key}' for its owner: {error}; trying again");
-                    (ttl / 8).min(MAX_BACKOFF * 10)
+                    (ttl / 8).min(store.retry_after().max(MAX_BACKOFF * 10))
                 }
             };
             if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         };
-        signal::with_signals_blocked(|| thread::Builder::new().name("owner".into()).spawn(renew))?;
+        signal::spawn("owner", renew)?;
         self.owner_renewal = Some(OwnerRenewal { ttl, _stop: stop });
         Ok(())
     }
@@ -72,7 +73,8 @@ impl Lease {
     /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
     pub(super) fn renew_for_owner(&self) {
         let Some(OwnerRenewal { ttl, .. }) = self.owner_renewal else { return };
-        if let Err(error) = retry(RELEASE_TIMEOUT, || self.store.renew(&self.key, self.id, ttl, RELEASE_TIMEOUT)) {
+        let renew = || self.store.renew(&self.key, self.id, ttl, first_timeout(self.ttl).max(RELEASE_TIMEOUT));
+        if let Err(error) = retry_on(&*self.store, RELEASE_TIMEOUT, renew) {
             log_warn!(NotReleased, "cannot renew '{}' for its owner: {error}", self.key);
         }
     }

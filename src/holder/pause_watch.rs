@@ -2,11 +2,11 @@
 //!
 //! Stores tell a holder only about changes of its own lease. So a thread reads the records from time to time.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
-use std::{io, thread};
 
 use crate::event::Event;
 use crate::event_loop::EventSender;
@@ -40,7 +40,7 @@ impl PauseWatch {
                 }
             }
         };
-        signal::with_signals_blocked(|| thread::Builder::new().name("pauses".into()).spawn(run))?;
+        signal::spawn("pauses", run)?;
         Ok(watch)
     }
 

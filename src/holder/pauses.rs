@@ -8,8 +8,7 @@ use std::cmp::Reverse;
 
 use crate::message_code::log_info;
 use crate::model::{
-    AcquireRequest, AcquireResult, Event, EventKind, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Timestamp,
-    matches,
+    AcquireRequest, Event, EventKind, Grant, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Timestamp, matches,
 };
 use crate::store::{Store, StoreError};
 
@@ -38,10 +37,9 @@ pub(super) fn heed(
     store: &dyn Store,
     key: &Key,
     request: &AcquireRequest,
-    result: &mut AcquireResult,
+    grant: &mut Grant,
 ) -> Result<bool, StoreError> {
-    let AcquireResult::Granted(grant) = result else { return Ok(false) };
-    if !grant.may_be_paused || request.level != request.lease || request.info.terms().ignore_pause {
+    if !grant.may_be_paused || request.level != request.lease || request.info.parse_terms().ignore_pause {
         return Ok(false);
     }
     let is_paused = apply(store, key, Some(request.level))?;

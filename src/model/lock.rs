@@ -14,6 +14,7 @@ use super::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     Unlocked, WaitMode,
 };
+use super::terms::{Request, StoredTerms};
 use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
 
 /// The maximum time that a proposed fence may be ahead of the record's clock.
@@ -25,12 +26,12 @@ impl Record {
     /// Requests the key. A repeated request for a level that holds the key returns the same grant.
     pub fn acquire(&mut self, clock: &dyn Clock, request: &AcquireRequest) -> AcquireResult {
         self.prune(clock, Some(request.level));
-        let result = self.decide(clock.now(), request);
+        let result = self.decide(clock.now(), &Request::of(request));
         self.offer(clock.now());
         result
     }
 
-    fn decide(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+    fn decide(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
         if let Some(holder) =
             self.holders.iter().find(|holder| holder.levels.iter().any(|level| level.id == request.level))
         {
@@ -58,11 +59,11 @@ impl Record {
         self.grant_or_enqueue(now, request)
     }
 
-    fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        let terms = request.info.terms();
-        self.pass_pause(&terms);
+    fn grant_or_enqueue(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
+        let terms = &request.terms;
+        self.pass_pause(terms);
         let position = self.position(request);
-        let place = self.place_ahead(&terms).filter(|_| position.is_none());
+        let place = self.place_ahead(terms).filter(|_| position.is_none());
         let ahead = match (request.proposal, position) {
             // Nodes may disagree about the order of the queue, so no waiter has to wait for another one.
             (Some(proposal), position) if proposal.again || position.is_some() => 0,
@@ -71,7 +72,7 @@ impl Record {
         // Waiters that are kept elsewhere came before a new one.
         let is_next = position.or(place).is_some() || !self.has_overflow;
         let may_hold = request.if_fence.is_none() || self.holders.iter().all(|holder| holder.pause.is_some());
-        let admitted = is_next && may_hold && self.admits(request.mode, &terms, ahead);
+        let admitted = is_next && may_hold && self.admits(request.mode, terms, ahead);
         if admitted {
             if let Some(refusal) = request.proposal.and_then(|proposal| self.proposal_refusal(now, proposal)) {
                 return AcquireResult::Refused(refusal);
@@ -107,13 +108,13 @@ impl Record {
         (!proposal.again && proposal.fence <= self.fence).then_some(Refusal::Fence(self.fence))
     }
 
-    fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Grant {
+    fn grant(&mut self, now: Timestamp, request: &Request, waiter: Option<&Waiter>) -> Grant {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
         let next = || Fence((self.fence.0 + 1).max(now.micros())).max(self.least_fence);
         let fence = request.proposal.map_or_else(next, |proposal| proposal.fence);
         self.fence = self.fence.max(fence);
-        let terms = request.info.terms();
+        let terms = &request.terms;
         let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));
         let holder = Holder {
             lease: request.lease,
@@ -131,9 +132,10 @@ impl Record {
             slot: if let Mode::Slots(size) = request.mode { (1..=size.get()).find(is_unused) } else { None },
             sequence_before: terms.sequence.and(self.sequence),
             entered: false,
+            terms: StoredTerms::default(),
             unknown: serde_json::Map::new(),
         };
-        self.apply_terms(&terms);
+        self.apply_terms(terms);
         self.counters.grants += 1;
         self.push_event(holder.event(EventKind::Granted, now, now.since(holder.asked_at), None));
         let grant = holder.grant(self.pauses_seen);
@@ -151,11 +153,12 @@ impl Record {
         AcquireResult::Granted(holder.grant(self.pauses_seen))
     }
 
-    fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+    fn reenter(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
         if self.obstacle(request).is_some() {
             return AcquireResult::Refused(Refusal::Lost);
         }
-        let (ticket, terms) = (self.last_ticket + 1, request.info.terms());
+        let ticket = self.last_ticket + 1;
+        let terms = &request.terms;
         let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == request.lease && !holder.is_cooling())
         else {
             return AcquireResult::Refused(Refusal::Lost);
@@ -180,7 +183,7 @@ impl Record {
         }
         let grant = holder.grant(self.pauses_seen);
         self.last_ticket = ticket;
-        self.apply_terms(&terms);
+        self.apply_terms(terms);
         AcquireResult::Granted(grant)
     }
 

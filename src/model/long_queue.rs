@@ -156,6 +156,7 @@ mod tests {
             offered_at: None,
             info: OwnerInfo { note: Some(r#"]},"queue":[{"é\"#.repeat(9)), ..OwnerInfo::default() }.into(),
             reads_offer: false,
+            terms: crate::model::terms::StoredTerms::default(),
             unknown: serde_json::Map::new(),
         }));
         record

@@ -3,6 +3,7 @@
 //! This module does no I/O. The caller passes the time as a [`Clock`], so every store that keeps a [`Record`] uses the
 //! same rules. The tests compare stores that implement the rules themselves, such as Redis, with this module.
 
+mod decision;
 mod event_log;
 mod forget;
 mod history;
@@ -27,6 +28,7 @@ mod terms;
 mod timestamp;
 mod unknown;
 
+pub(crate) use self::decision::Decision;
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
 pub use self::history::{CommandExit, Event, EventKind};
@@ -38,7 +40,7 @@ pub use self::lock::MAX_CLOCK_SKEW;
 pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::WAITER_START;
 pub use self::mode::Mode;
-pub(crate) use self::obstacle::Obstacle;
+pub(crate) use self::obstacle::{BuildState, Obstacle};
 pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
@@ -51,7 +53,7 @@ pub use self::request::{
 };
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{Attempt, MAX_AHEAD, Occurrence};
-pub(crate) use self::terms::Terms;
+pub(crate) use self::terms::{Request, Terms};
 pub use self::timestamp::Timestamp;
 
 // The names that earlier versions had.

@@ -1,6 +1,4 @@
 //! The reasons why a request may neither get a key nor wait for it, and the waiters that have to leave the queue.
-//!
-//! Such a request is refused with [`Refusal::Lost`](super::Refusal::Lost). Its client finds the reason in the record.
 
 use std::time::Duration;
 
@@ -8,22 +6,30 @@ use serde::{Deserialize, Serialize};
 
 use super::owner::OwnerInfo;
 use super::record::Record;
-use super::terms::Terms;
+use super::terms::{Request, Terms};
 use super::unknown::Unknown;
-use super::{AcquireRequest, Clock, Holder, LeaseId, LevelState, Timestamp};
+use super::{Clock, Holder, LeaseId, LevelState, Timestamp};
 
 /// How long a record remembers a removed waiter that has not noticed it. The waiter may be frozen.
 const REMOVAL_KEPT: Duration = Duration::from_secs(86_400);
 
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Obstacle {
+pub enum Obstacle {
     /// This user has removed the waiter from the queue.
-    Removed(OwnerInfo),
+    Removed(Box<OwnerInfo>),
     /// The owner of the request has this lease already.
     Owned(Box<Holder>),
     /// The build with this higher number waits for the key, or has got it.
-    Superseded(u64),
+    Superseded(u64, BuildState),
+}
+
+/// What a newer build does with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BuildState {
+    Waits,
+    Holds,
+    HasHeld,
 }
 
 /// A waiter that a user has removed, and that has not released its level yet.
@@ -38,24 +44,39 @@ pub(crate) struct Removal {
 
 impl Record {
     /// Returns why a request is refused, whether or not the key is free.
-    pub(crate) fn obstacle(&self, request: &AcquireRequest) -> Option<Obstacle> {
-        let terms = request.info.terms();
-        let higher = |other: Option<u64>| other.filter(|other| terms.sequence.is_some_and(|own| own < *other));
+    pub(crate) fn obstacle(&self, request: &Request) -> Option<Obstacle> {
+        let terms = &request.terms;
         // A build that is inside its lease finishes, whoever waits.
         if request.level != request.lease {
-            return higher(self.sequence).map(Obstacle::Superseded);
+            return self.superseding(terms.sequence?, self.sequence?);
         }
         if let Some(removal) = self.removal(request.lease) {
-            return Some(Obstacle::Removed(removal.by.clone()));
+            return Some(Obstacle::Removed(Box::new(removal.by.clone())));
         }
-        let owned =
-            terms.owner.as_deref().and_then(|owner| self.holders.iter().find(|holder| holder.belongs_to(owner)));
-        if let Some(holder) = owned {
+        if let Some(owner) = &terms.owner
+            && let Some(holder) = self.holders.iter().find(|holder| holder.belongs_to(owner))
+        {
             return Some(Obstacle::Owned(Box::new(holder.clone())));
         }
-        terms.sequence?;
+        let own = terms.sequence?;
         let waiting = self.queue.iter().filter_map(|waiter| waiter.terms().sequence).max();
-        higher(waiting.max(self.sequence)).map(Obstacle::Superseded)
+        self.superseding(own, waiting.max(self.sequence)?)
+    }
+
+    /// Returns the obstacle that the build `newest` is to the build `own`, unless their numbers are in order.
+    fn superseding(&self, own: u64, newest: u64) -> Option<Obstacle> {
+        if own >= newest {
+            return None;
+        }
+        let runs_it = |holder: &Holder| holder.terms().sequence == Some(newest) && !holder.is_cooling();
+        let state = if self.holders.iter().any(runs_it) {
+            BuildState::Holds
+        } else if self.sequence == Some(newest) {
+            BuildState::HasHeld
+        } else {
+            BuildState::Waits
+        };
+        Some(Obstacle::Superseded(newest, state))
     }
 
     /// Removes a waiter on behalf of the user `by`, and refuses its further requests.
@@ -102,7 +123,7 @@ impl Record {
         self.sequence = self.sequence.max(terms.sequence);
         if terms.sequence.is_some() {
             // The number has to stay, even if an earlier grant to the same build is taken back.
-            for holder in self.holders.iter_mut().filter(|holder| holder.info.terms().sequence == terms.sequence) {
+            for holder in self.holders.iter_mut().filter(|holder| holder.terms().sequence == terms.sequence) {
                 holder.sequence_before = terms.sequence;
             }
         }
@@ -114,7 +135,7 @@ impl Record {
 
     /// Restores the build number from before a grant that is taken back.
     pub(super) fn take_back_sequence(&mut self, lease: LeaseId) {
-        let has_raised = |holder: &&Holder| holder.info.terms().sequence.is_some_and(|own| Some(own) == self.sequence);
+        let has_raised = |holder: &&Holder| holder.terms().sequence.is_some_and(|own| Some(own) == self.sequence);
         if let Some(holder) = self.hold(lease).filter(|holder| holder.levels.len() == 1).filter(has_raised) {
             self.sequence = holder.sequence_before;
         }

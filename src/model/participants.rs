@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::history::{CommandExit, Event, EventKind};
 use super::owner::OwnerInfo;
 use super::record::Ticket;
+use super::terms::StoredTerms;
 use super::unknown::Unknown;
 use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
 
@@ -49,6 +50,8 @@ pub struct Holder {
     /// Whether the lease is attended only because a run of its owner is inside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) entered: bool,
+    #[serde(skip)]
+    pub(super) terms: StoredTerms,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -95,6 +98,8 @@ pub struct Waiter {
     /// Other stores do not set it. Both meanings share one field, because released versions read it under this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_offer: bool,
+    #[serde(skip)]
+    pub(super) terms: StoredTerms,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }

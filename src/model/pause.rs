@@ -10,6 +10,7 @@ use super::history::{Event, EventKind};
 use super::owner::OwnerInfo;
 use super::participants::Holder;
 use super::record::Record;
+use super::terms::StoredTerms;
 use super::unknown::Unknown;
 use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
 
@@ -61,6 +62,7 @@ impl Record {
                 slot: None,
                 sequence_before: None,
                 entered: false,
+                terms: StoredTerms::default(),
                 unknown: Unknown::new(),
             };
             // Redis has the holders in the order of their fences.

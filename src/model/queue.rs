@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::participants::Waiter;
 use super::record::Record;
 use super::request::{AcquireRequest, AcquireResult};
-use super::terms::Terms;
+use super::terms::{Request, StoredTerms, Terms};
 use super::unknown::Unknown;
 use super::{Mode, Timestamp};
 
@@ -56,7 +56,7 @@ impl Record {
     pub(super) fn enqueue(
         &mut self,
         now: Timestamp,
-        request: &AcquireRequest,
+        request: &Request,
         place: Option<usize>,
         until: Option<Timestamp>,
     ) -> AcquireResult {
@@ -70,10 +70,11 @@ impl Record {
                 offered_at: None,
                 info: request.info.clone().into(),
                 reads_offer: false,
+                terms: StoredTerms::default(),
                 unknown: Unknown::new(),
             };
             self.queue.insert(place.unwrap_or(self.queue.len()), waiter);
-            self.dismiss_superseded(&request.info.terms());
+            self.dismiss_superseded(&request.terms);
         }
         let position = self.position(request).unwrap_or_default();
         self.queue[position].until = until;
@@ -117,7 +118,7 @@ impl Record {
         let is_excluded = |terms: &Terms| self.holders.iter().any(|holder| holder.excludes(terms));
         mode.fits(leases.chain(ahead.iter().map(|waiter| waiter.mode)))
             && !is_excluded(terms)
-            && !ahead.iter().any(|waiter| is_excluded(&waiter.terms()))
+            && !ahead.iter().any(|waiter| is_excluded(waiter.terms()))
     }
 
     /// Returns whether waiters of the overflow queue may have come before the waiter at this position.
@@ -147,7 +148,7 @@ impl Record {
     pub(super) fn offer(&mut self, now: Timestamp) {
         for index in 0..self.queue.len() {
             let waiter = &self.queue[index];
-            let offered = index < OFFERS && self.admits(waiter.mode, &waiter.terms(), index);
+            let offered = index < OFFERS && self.admits(waiter.mode, waiter.terms(), index);
             let waiter = &mut self.queue[index];
             // If the clock was set back, the offer must not last longer.
             waiter.offered_at = offered.then(|| waiter.offered_at.map_or(now, |since| since.min(now)));

@@ -1,11 +1,16 @@
 //! The terms of a request: its build number, the name of its owner, and its rights in the queue.
 //!
-//! They are a part of [`OwnerInfo`], which older versions store unchanged with each holder, waiter and event.
+//! They are stored as a part of [`OwnerInfo`], which older versions keep unchanged with each holder, waiter and event. A
+//! request, a holder and a waiter each parse them once, and have them as a field.
 
+use std::fmt;
+use std::ops::Deref;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::AcquireRequest;
 use super::owner::OwnerInfo;
 use super::participants::{Holder, Waiter};
 
@@ -43,6 +48,46 @@ pub(crate) struct Terms {
     pub(crate) ignore_pause: bool,
 }
 
+/// The terms of a request without any.
+static NO_TERMS: Terms = Terms { sequence: None, owner: None, ttl_ms: None, first: false, ignore_pause: false };
+
+/// The terms of a holder or a waiter, once they were needed. Most changes of a long queue need few of them.
+#[derive(Clone, Default)]
+pub(super) struct StoredTerms(OnceLock<Option<Box<Terms>>>);
+
+/// All are equal, because they only repeat a part of the [`OwnerInfo`] beside them.
+impl PartialEq for StoredTerms {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for StoredTerms {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
+/// An [`AcquireRequest`] with its terms.
+pub(crate) struct Request<'a> {
+    request: &'a AcquireRequest,
+    pub(super) terms: Terms,
+}
+
+impl<'a> Request<'a> {
+    pub(crate) fn of(request: &'a AcquireRequest) -> Self {
+        Self { request, terms: request.info.parse_terms() }
+    }
+}
+
+impl Deref for Request<'_> {
+    type Target = AcquireRequest;
+
+    fn deref(&self) -> &AcquireRequest {
+        self.request
+    }
+}
+
 /// Writes a number as text, since the script of Redis would round it.
 #[expect(clippy::ref_option, reason = "serde passes a reference")]
 fn write_digits<S: Serializer>(number: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -71,7 +116,7 @@ impl Terms {
 
 impl OwnerInfo {
     /// Returns the terms of the request.
-    pub(crate) fn terms(&self) -> Terms {
+    pub(crate) fn parse_terms(&self) -> Terms {
         self.unknown.get(FIELD).and_then(|terms| Terms::deserialize(terms).ok()).unwrap_or_default()
     }
 
@@ -87,7 +132,7 @@ impl OwnerInfo {
 
     /// Changes the terms of the request.
     pub(crate) fn change_terms(&mut self, change: impl FnOnce(&mut Terms)) {
-        let mut terms = self.terms();
+        let mut terms = self.parse_terms();
         change(&mut terms);
         if terms == Terms::default() {
             self.unknown.remove(FIELD);
@@ -100,16 +145,27 @@ impl OwnerInfo {
 impl Waiter {
     /// Returns whether the waiter has any terms. Such a waiter stays in the record, however long the queue is.
     pub(crate) fn has_terms(&self) -> bool {
-        self.info.may_contain(TERMS_START) && self.info.has_terms()
+        self.stored_terms().is_some()
     }
 
     /// Returns the terms of the waiter.
-    pub(crate) fn terms(&self) -> Terms {
-        if self.has_terms() { self.info.terms() } else { Terms::default() }
+    pub(crate) fn terms(&self) -> &Terms {
+        self.stored_terms().unwrap_or(&NO_TERMS)
+    }
+
+    fn stored_terms(&self) -> Option<&Terms> {
+        let has_any = || self.info.may_contain(TERMS_START) && self.info.has_terms();
+        self.terms.0.get_or_init(|| has_any().then(|| self.info.parse_terms().into())).as_deref()
     }
 }
 
 impl Holder {
+    /// Returns the terms of the holder.
+    pub(crate) fn terms(&self) -> &Terms {
+        let parse = || self.info.has_terms().then(|| self.info.parse_terms().into());
+        self.terms.0.get_or_init(parse).as_deref().unwrap_or(&NO_TERMS)
+    }
+
     /// Returns whether a keeper holds this lease for a script.
     pub(crate) fn has_keeper(&self) -> bool {
         self.info.unknown.contains_key(KEEPER)
@@ -117,7 +173,7 @@ impl Holder {
 
     /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.
     pub(crate) fn belongs_to(&self, owner: &str) -> bool {
-        let terms = self.info.terms();
+        let terms = self.terms();
         terms.owner.as_deref() == Some(owner) && terms.ttl_ms.is_some() && self.has_first_level() && !self.revoked
     }
 
@@ -126,6 +182,6 @@ impl Holder {
         if self.pause.is_some() {
             return !terms.ignore_pause;
         }
-        terms.owner.is_some() && self.info.terms().owner == terms.owner
+        terms.owner.is_some() && self.terms().owner == terms.owner
     }
 }

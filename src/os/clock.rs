@@ -5,8 +5,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub(crate) use super::time_source::sleep;
-use super::time_source::{random_byte, since_boot};
+use super::time_source::since_boot;
+pub(crate) use super::time_source::{fill_random, sleep};
 
 // The names that earlier versions had.
 #[doc(hidden)]
@@ -38,7 +38,9 @@ pub struct Deadline(BootInstant);
 /// Retries use it as jitter, so that clients that collided do not collide again.
 #[must_use]
 pub fn jitter(span: Duration) -> Duration {
-    span * u32::from(random_byte()) / u32::from(u8::MAX)
+    let mut byte = [u8::MAX];
+    let _ = fill_random(&mut byte);
+    span * u32::from(byte[0]) / u32::from(u8::MAX)
 }
 
 impl BootInstant {

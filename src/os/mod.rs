@@ -2,6 +2,7 @@
 
 pub(crate) mod c_library;
 pub mod clock;
+pub(crate) mod forced_exit;
 pub(crate) mod mutex;
 pub mod process;
 pub mod signal;

@@ -4,11 +4,12 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::Read;
 use std::str::FromStr;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 
+use super::mutex::lock;
 use crate::sys;
 
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
@@ -156,6 +157,21 @@ impl FromStr for ProcessIdentity {
         };
         parse().ok_or(())
     }
+}
+
+/// The helper programs that this process has started. The code that has started one needs its exit status.
+static HELPERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// Starts a helper program, such as one that prints credentials.
+#[cfg(feature = "http")]
+pub(crate) fn spawn_helper(command: &mut std::process::Command) -> std::io::Result<std::process::Child> {
+    let mut helpers = lock(&HELPERS);
+    command.spawn().inspect(|child| helpers.push(child.id()))
+}
+
+/// Returns whether a child of this process is a helper program.
+pub(crate) fn is_helper(pid: Pid) -> bool {
+    lock(&HELPERS).contains(&pid.as_raw().unsigned_abs())
 }
 
 /// Returns the name of the program that a process runs, if the process exists.

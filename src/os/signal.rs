@@ -1,11 +1,11 @@
 //! Receives signals for the event loop.
 
-use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{io, thread};
 
 use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGWINCH};
 use nix::sys::signal::{SigSet, SigmaskHow};
@@ -13,6 +13,7 @@ use signal_hook::flag;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
+use super::forced_exit::{self, END_REQUESTS};
 use crate::event::Event;
 use crate::event_loop::EventSender;
 use crate::sys;
@@ -25,7 +26,7 @@ pub use self::{PendingSignal as Asked, with_signals_blocked as unheard};
 const FORWARDED: [Signal; 8] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH, SIGCONT, SIGTSTP];
 
 /// The signals that do not end dlock while it waits for the key.
-const NON_TERMINATING: [Signal; 3] = [SIGWINCH, SIGCONT, SIGTSTP];
+pub(crate) const NON_TERMINATING: [Signal; 3] = [SIGWINCH, SIGCONT, SIGTSTP];
 
 /// The signals that end dlock while it waits for the key, but do not ask a running command to end.
 const USER_DEFINED: [Signal; 2] = [SIGUSR1, SIGUSR2];
@@ -101,7 +102,13 @@ pub fn with_signals_blocked<T>(operation: impl FnOnce() -> io::Result<T>) -> io:
     result
 }
 
+/// Starts a thread that leaves all signals to the current one.
+pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    with_signals_blocked(|| thread::Builder::new().name(name.into()).spawn(work)).map(drop)
+}
+
 fn try_listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, SignalReader)> {
+    forced_exit::hand_over_signals();
     if let Some(events) = events.filter(|_| !sys::is_ignored(SIGINT)) {
         let events = events.clone();
         // The feature `termination` of ctrlc is off, so its handler is only called for SIGINT.
@@ -114,10 +121,12 @@ fn try_listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, Signal
     let reader = SignalReader(ManuallyDrop::new(SignalDelivery::with_pipe(read, write, SignalOnly, handled)?));
     // Install these handlers last, so that every signal that they note is also sent as an event.
     let pending = PendingSignal::default();
-    let terminates = |signal: &Signal| !NON_TERMINATING.contains(signal);
-    for signal in FORWARDED.into_iter().chain([SIGINT]).filter(terminates).filter(is_handled) {
-        let last = if USER_DEFINED.contains(&signal) { &pending.user_defined } else { &pending.end_request };
-        flag::register_usize(signal as i32, Arc::clone(last), signal as usize)?;
+    for signal in USER_DEFINED.into_iter().filter(is_handled) {
+        flag::register_usize(signal as i32, Arc::clone(&pending.user_defined), signal as usize)?;
+    }
+    for signal in END_REQUESTS.into_iter().filter(is_handled) {
+        let last = Arc::clone(&pending.end_request);
+        forced_exit::register(signal, move || last.store(signal as usize, Ordering::SeqCst))?;
     }
     Ok((pending, reader))
 }

@@ -1,5 +1,6 @@
 //! Where [`clock`](super::clock) gets time and chance from: the kernel, or in a simulation its scheduler.
 
+use std::io;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -22,13 +23,12 @@ pub(crate) fn sleep(span: Duration) {
     std::thread::sleep(span);
 }
 
-/// Returns a random byte, or the highest one if the system provides none.
-pub(super) fn random_byte() -> u8 {
+/// Fills `bytes` with random values.
+pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     #[cfg(test)]
     if super::simulated_time::now().is_some() {
-        return super::simulated_time::random().to_le_bytes()[0];
+        bytes.fill_with(|| super::simulated_time::random().to_le_bytes()[0]);
+        return Ok(());
     }
-    let mut byte = [u8::MAX];
-    let _ = getrandom::fill(&mut byte);
-    byte[0]
+    getrandom::fill(bytes).map_err(io::Error::other)
 }

@@ -39,6 +39,7 @@ pub use self::api::listing::{Inspected, Listing, Scope};
 pub use self::api::observer::{Changed, Observer};
 pub use self::api::record_backend::RecordBackend;
 pub use self::api::record_store::RecordStore;
+pub(crate) use self::api::retry;
 pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
 #[cfg(feature = "redis")]
 pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};

@@ -16,6 +16,10 @@ on_both![
     a_server_that_takes_no_write_ends_a_run_in_time,
     a_server_that_throttles_reads_is_asked_ever_less_often,
     a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
+    each_request_of_a_run_obeys_retry_after,
+    a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease,
+    a_holder_obeys_retry_after_only_while_its_lease_has_time,
+    a_passing_error_in_a_long_listing_is_retried_for_its_request,
     waiters_leave_one_write_a_second_to_the_holder_and_time_out,
     #[ignore = "it takes four minutes"]
     twenty_waiters_all_run_at_one_write_a_second,
@@ -98,7 +102,7 @@ fn runs_take_turns_with_a_delay_of_100_ms(store: &Store) {
 
 fn a_server_that_takes_no_write_ends_a_run_in_time(store: &Store) {
     let proxy = faulty(store, Fate::Refuse(429), |_| true);
-    store.run(&["run", "-S", &proxy.url, "--store-timeout", "2s", "k", "--", "true"]).says(69, &[]);
+    store.run(&["run", "-S", &proxy.url, "--store-timeout", "0.2", "k", "--", "true"]).says(69, &[]);
 }
 
 fn a_server_that_throttles_reads_is_asked_ever_less_often(store: &Store) {
@@ -107,10 +111,71 @@ fn a_server_that_throttles_reads_is_asked_ever_less_often(store: &Store) {
         request.send(()).expect("the test counts the requests");
         Fate::Refuse(429)
     });
-    store.run(&["run", "-S", &proxy.url, "--store-timeout", "3s", "k", "--", "true"]).says(69, &[]);
+    store.run(&["run", "-S", &proxy.url, "-w", "3s", "k", "--", "true"]).says(69, &["gave up after 3s"]);
     // At the pace of a throttled write, there would be 60.
     let count = requests.try_iter().count();
     assert!((1..30).contains(&count), "{count}");
+}
+
+fn each_request_of_a_run_obeys_retry_after(store: &Store) {
+    let (write, writes) = mpsc::channel();
+    let mut is_refused = false;
+    let proxy = Proxy::before(store, move |kind| {
+        if kind != Kind::Write {
+            return Fate::Forward;
+        }
+        write.send(Instant::now()).expect("the test notes the writes");
+        is_refused = !is_refused;
+        if is_refused { Fate::RetryAfter(2) } else { Fate::Forward }
+    });
+    let options = ["-S", &proxy.url, "--ttl", "12", "-k", "1", "--store-timeout", "1s"];
+    let holder = store.holding("k", &options, "echo ready; cat");
+    // The grant and a renewal, each twice.
+    let mut times: Vec<Instant> = writes.iter().take(4).collect();
+    holder.finish().is(0, "", "");
+    times.extend(writes.try_iter());
+    assert_eq!(times.len(), 6);
+    assert!(times.chunks(2).all(|pair| pair[1] - pair[0] >= Duration::from_secs(2)), "{times:?}");
+}
+
+fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
+    let mut writes = 0;
+    let proxy = Proxy::before(store, move |kind| {
+        writes += usize::from(kind == Kind::Write);
+        match (kind, writes) {
+            (Kind::Write, 1) => Fate::RetryAfter(1),
+            (Kind::Write, _) => Fate::Delay(Duration::from_secs(3)),
+            _ => Fate::Forward,
+        }
+    });
+    store.run(&["acquire", "-S", &proxy.url, "-w", "2s", "--ttl", "1h", "k"]).says(69, &["gave up after 2s"]);
+    let status = store.status("k");
+    assert_eq!(status["held"], false);
+    assert!(store.run(&["history", "k"]).stdout.contains("released"), "the write has not arrived yet: {status}");
+}
+
+fn a_holder_obeys_retry_after_only_while_its_lease_has_time(store: &Store) {
+    let proxy = faulty(store, Fate::RetryAfter(3600), |write| write == 2);
+    let holder = store.holding("k", &["-S", &proxy.url, "--ttl", "9"], "echo ready; cat");
+    let writes = || proxy.requests().into_iter().filter(|kind| *kind == Kind::Write).count();
+    crate::support::wait_for("two renewals", || writes() >= 4);
+    holder.finish().is(0, "", "");
+}
+
+fn a_passing_error_in_a_long_listing_is_retried_for_its_request(store: &Store) {
+    for key in 0..12 {
+        store.run(&["run", &key.to_string(), "--", "true"]).is(0, "", "");
+    }
+    let mut reads = 0;
+    let proxy = Proxy::before(store, move |_| {
+        reads += 1;
+        if reads % 5 == 0 { Fate::Refuse(500) } else { Fate::Forward }
+    });
+    for verb in [&["metrics"][..], &["overdue"], &["pause", "*", "--for", "1h"]] {
+        let done = store.run(&[verb, &["-S", &proxy.url, "--store-timeout", "3s"]].concat());
+        assert!(done.status.success(), "{done:#?}");
+    }
+    store.run(&["run", "-n", "11", "--", "true"]).says(75, &["is paused"]);
 }
 
 fn a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease(store: &Store) {

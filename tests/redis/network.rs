@@ -298,3 +298,15 @@ fn a_waiter_that_was_frozen_at_its_grant_starts_no_command_after_the_lease() {
         assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }
+
+#[test]
+fn a_grant_brings_its_slot_and_a_refusal_its_reason_without_a_read() {
+    on_a_server(REDIS, |near| {
+        let (proxy, store) = behind(near);
+        store.run(&["run", "--slots", "2", "--sequence", "5", "k", "-c", "echo $DLOCK_SLOT"]).is(0, "1\n", "");
+        store.run(&["run", "--sequence", "4", "k", "--", "true"]).says(75, &["by build 5, which has held it"]);
+        assert_eq!(proxy.seen("look"), 0);
+        store.run(&["fence", "k"]);
+        assert_eq!(proxy.seen("look"), 1);
+    });
+}

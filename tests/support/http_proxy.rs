@@ -28,12 +28,19 @@ pub(crate) enum Fate {
     Delay(Duration),
     /// The proxy answers with this status, and the server does not get the request.
     Refuse(u16),
+    /// The proxy answers with 429, and asks for no request in so many seconds.
+    RetryAfter(u64),
     /// The server gets the request, but the proxy answers with this status.
     Replace(u16),
     /// The server gets the request, but the proxy closes the connection.
     LoseReply,
     /// The server gets the request twice, and the client the second answer.
     SendTwice,
+}
+
+/// Adds the header `Retry-After` to an answer.
+pub(super) fn with_retry_after(answer: &[u8], seconds: u64) -> Vec<u8> {
+    String::from_utf8_lossy(answer).replacen("\r\n", &format!("\r\nretry-after: {seconds}\r\n"), 1).into_bytes()
 }
 
 /// A function that decides about each request.

@@ -45,6 +45,8 @@ pub(crate) mod schema;
 #[cfg(feature = "remote")]
 mod server_log;
 pub(crate) mod shared;
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
+pub(crate) mod slow;
 #[cfg(any(feature = "etcd", feature = "kubernetes"))]
 pub(crate) mod sockets;
 pub(crate) mod stores;
@@ -601,6 +603,18 @@ impl Running {
         let mut stderr = String::new();
         let _ = self.child.stderr.take().map(|mut pipe| pipe.read_to_string(&mut stderr));
         panic!("the process ended without printing {line:?}: {stderr}");
+    }
+
+    /// Reads messages until one contains `words`. Fails if they end before that.
+    #[track_caller]
+    pub(crate) fn await_message(&mut self, words: &str) {
+        let (stderr, mut messages) = (self.child.stderr.as_mut().expect("stderr is piped"), Vec::new());
+        while !String::from_utf8_lossy(&messages).contains(words) {
+            let mut bytes = [0; 1024];
+            let length = stderr.read(&mut bytes).expect("stderr can be read");
+            assert!(length > 0, "the process ended without {words:?}: {}", String::from_utf8_lossy(&messages));
+            messages.extend(&bytes[..length]);
+        }
     }
 
     /// Waits for output or its end. Returns `false` after `timeout`.

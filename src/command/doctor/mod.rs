@@ -142,12 +142,12 @@ impl Report {
         let store = super::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
         // The first request opens the connection and may be retried, so it is not measured.
-        super::retry(settings, || store.ask_clock())?;
+        super::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;
         self.findings.extend(timing.latency_finding(silence / 3));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
-        let Diagnosis { facts, findings, .. } = super::retry(settings, || store.examine(silence))?;
+        let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.examine(silence))?;
         self.facts = facts;
         self.findings.extend(findings);
         // The diagnosis of a directory already reads its files.

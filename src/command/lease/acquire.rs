@@ -7,6 +7,7 @@ use super::report::Reason;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::wait::{TakenKey, WaitLimit};
 use crate::holder::{self, Lease, LeaseSet};
 use crate::message_code::{MessageCode, log_error, log_info, log_warn};
 use crate::model::{
@@ -21,7 +22,7 @@ const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(in crate::command) fn check_mode(options: &AcquireOptions, store: &dyn Store) -> Result<(), ExitError> {
     let missing = if !store.capabilities().allow(options.mode) {
         format!("the lock mode '{}'", options.mode)
-    } else if options.info.terms().first && !store.capabilities().fifo {
+    } else if options.info.parse_terms().first && !store.capabilities().fifo {
         "'--first': it keeps no order of waiters".into()
     } else {
         return Ok(());
@@ -77,13 +78,13 @@ pub(in crate::command) fn new_request(
     })
 }
 
-/// Reports who holds the key. Returns the exit status and the message.
+/// Reports who holds the key, and notes that in the store if `limit` leaves time. Returns the exit status and the message.
 pub(in crate::command) fn report_busy(
     options: &AcquireOptions,
     settings: &Settings,
     store: &dyn Store,
-    holders: &[Holder],
-    waiting: usize,
+    TakenKey { key, holders, waiting, now }: &TakenKey,
+    limit: &WaitLimit,
 ) -> (ExitStatus, String) {
     let gave_up = match options.limits.wait {
         Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
@@ -91,23 +92,22 @@ pub(in crate::command) fn report_busy(
         }
         _ => String::new(),
     };
-    let terms = options.info.terms();
-    let mut taken = messages::taken(&options.key, holders, waiting, store.now());
+    let terms = options.info.parse_terms();
+    let mut taken = messages::taken(key, holders, *waiting, *now);
     if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(&terms)) {
         taken.push_str(", and only one run of an owner has it at a time");
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
     }
-    let (reason, by) = refusal_reason(holders);
-    note_refusal(options, store, reason, by);
+    note_busy(options, store, holders, limit);
     let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
     let message = format!("{taken}{}{end}", messages::place(settings, store));
     Reason::of(holders).log(MessageCode::Busy, &message);
     (ExitStatus::Code(options.conflict), message)
 }
 
-/// Returns why a run did not get the key, and who was in the way.
-pub(super) fn refusal_reason(holders: &[Holder]) -> (&'static str, Option<&OwnerInfo>) {
+/// Notes in the store that these holders have kept the key from this run, if `limit` leaves time for that.
+pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder], limit: &WaitLimit) {
     let pause = holders.iter().find(|holder| holder.pause.is_some());
     let reason = match pause.or(holders.first()) {
         Some(holder) if holder.pause.is_some() => "paused",
@@ -115,7 +115,9 @@ pub(super) fn refusal_reason(holders: &[Holder]) -> (&'static str, Option<&Owner
         Some(_) => "held",
         None => "waiters",
     };
-    (reason, pause.or(holders.first()).map(|holder| &holder.info))
+    if limit.has_time_to_explain() {
+        note_refusal(options, store, reason, pause.or(holders.first()).map(|holder| &holder.info));
+    }
 }
 
 /// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
@@ -148,7 +150,7 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
         }
         Refusal::TooDeep(0) => format!("'{key}' is already held by the enclosing dlock run, and cannot be reentered"),
         Refusal::TooDeep(limit) => format!("'{key}' can be reentered at most {limit} levels deep; see '--max-reentry'"),
-        Refusal::Narrower(mode) if options.info.terms().owner.is_some() => {
+        Refusal::Narrower(mode) if options.info.parse_terms().owner.is_some() => {
             format!(
                 "the owner of '{key}' holds it as {mode}, not as {}; give the same mode as to 'dlock acquire'",
                 options.mode

@@ -6,35 +6,45 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::acquire;
 use super::job::Job;
+use super::obstacle::{self, build_of, set_build_of};
 use super::report::{self, Reason, RunReport};
-use super::terms::{Answer, Claim, Joining, LeftOut, build_of, set_build_of};
-use crate::clock::BootInstant;
+use super::{acquire, enclosing_run};
 use crate::command::retry;
 use crate::command::view::waiting_holders;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
-use crate::holder::{Acquired, LeaseSet, REQUEST_TIMEOUT};
+use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
+use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{AcquireRequest, AcquireResult, Holder, Key, Refusal, Terms};
+use crate::model::{AcquireRequest, AcquireResult, BuildState, Key, Obstacle, Refusal, Terms};
 use crate::store::Store;
 
-/// The keys to acquire, and from where.
+/// The keys to acquire, from where, and how long to wait.
 pub(super) struct Acquisition<'a> {
     pub(super) plan: &'a RunPlan,
     pub(super) settings: &'a Settings,
     pub(super) enclosing: &'a EnclosingLeases,
     pub(super) store: &'a Arc<dyn Store>,
+    pub(super) limit: &'a mut WaitLimit,
+    pub(super) events: &'a mut EventLoop,
+    pub(super) report: &'a mut RunReport,
 }
 
-/// The result of an attempt to acquire keys.
-pub(super) enum Attempt {
+/// Whether a run gets its keys.
+pub(in crate::command) enum Admission {
+    Leases(LeaseSet),
+    /// dlock has reported why it gives up, and exits with this status.
+    GaveUp(ExitStatus),
+}
+
+/// The result of an attempt to acquire all keys.
+enum Round {
     /// The leases were granted.
     Granted,
     /// The time is over, and the key of these options is still taken.
-    Busy { terms: Box<AcquireOptions>, holders: Vec<Holder>, waiting: usize },
+    Busy(Box<AcquireOptions>, TakenKey),
     /// dlock gave up for another reason, and exits with this status.
     GaveUp(ExitStatus),
     /// This key was lost before the others were granted.
@@ -43,116 +53,99 @@ pub(super) enum Attempt {
     Paused,
 }
 
+/// The result of a wait, once the user knows of a refusal.
+pub(super) enum Waited {
+    Lease(Lease),
+    Busy(Vec<TakenKey>),
+    GaveUp(ExitStatus),
+}
+
 impl Acquisition<'_> {
-    /// Waits for all keys. Returns their leases, or the exit status if a key could not be acquired.
+    /// Waits for all keys.
     ///
     /// If a key is lost or paused while dlock waits for another one, it releases all keys and starts again.
-    pub(super) fn acquire_all(
-        &self,
-        job: Option<&mut Job>,
-        events: &mut EventLoop,
-        report: &mut RunReport,
-    ) -> Result<Result<LeaseSet, ExitStatus>, ExitError> {
-        let wait_until = self.plan.terms.limits.wait.map(|wait| BootInstant::now().after(wait));
+    pub(super) fn acquire_all(&mut self, job: Option<&mut Job>) -> Result<Admission, ExitError> {
         let mut leases = LeaseSet::new(Arc::clone(self.store));
-        loop {
-            match self.acquire_each(&mut leases, wait_until, events, report) {
-                Ok(Attempt::Granted) => {
-                    report.set_leases(&self.plan.terms.key, &leases);
-                    return Ok(Ok(leases));
+        let status = loop {
+            match self.acquire_each(&mut leases) {
+                Ok(Round::Granted) => {
+                    self.report.set_leases(&self.plan.terms.key, &leases);
+                    return Ok(Admission::Leases(leases));
                 }
-                Ok(Attempt::Lost(key)) => {
+                Ok(Round::Lost(key)) => {
                     log_warn!(Waiting, "lost '{key}' while waiting for another key; acquiring all keys again");
-                    acquire::release_each(&mut leases, &|_| None, false);
                 }
-                Ok(Attempt::Paused) => {
+                Ok(Round::Paused) => {
                     log_info!(Waiting, "a key was paused while waiting for another one; acquiring all keys again");
-                    acquire::release_each(&mut leases, &|_| None, false);
                 }
-                Ok(Attempt::Busy { terms, holders, waiting }) => {
-                    let status = self.give_up(job, &terms, &holders, waiting, report);
-                    acquire::release_all(leases, &|_| None, status.is_err());
-                    return status.map(Err);
-                }
-                Ok(Attempt::GaveUp(status)) => {
-                    acquire::release_all(leases, &|_| None, false);
-                    return Ok(Err(status));
-                }
-                Err(error) => {
-                    acquire::release_all(leases, &|_| None, true);
-                    return Err(error);
-                }
+                Ok(Round::Busy(options, taken)) => break self.give_up(job, &options, &taken),
+                Ok(Round::GaveUp(status)) => break Ok(status),
+                Err(error) => break Err(error),
             }
-        }
+            acquire::release_each(&mut leases, &|_| None, false);
+        };
+        acquire::release_all(leases, &|_| None, status.is_err());
+        status.map(Admission::GaveUp)
     }
 
     /// Reports that a key is still taken, or that the job does not need it any more. Returns the exit status.
     fn give_up(
-        &self,
+        &mut self,
         job: Option<&mut Job>,
-        terms: &AcquireOptions,
-        holders: &[Holder],
-        waiting: usize,
-        report: &mut RunReport,
+        options: &AcquireOptions,
+        taken: &TakenKey,
     ) -> Result<ExitStatus, ExitError> {
-        let store = &**self.store;
-        if let Some(job) = job
-            && let Some(status) = job.check_when_busy(&self.plan.terms, store, report)?
+        let (store, main) = (&**self.store, &self.plan.terms);
+        if let Some(job) = job.filter(|_| self.limit.has_time_to_explain())
+            && let Some(status) = job.check_when_busy(main, store, self.report)?
         {
             return Ok(status);
         }
-        let (status, message) = acquire::report_busy(terms, self.settings, store, holders, waiting);
-        if terms.key != self.plan.terms.key && self.plan.terms.info.is_scheduled() {
+        let (status, message) = acquire::report_busy(options, self.settings, store, taken, self.limit);
+        if options.key != main.key && main.info.is_scheduled() {
             // The alarm looks for the last attempt at the key of the job.
-            let (reason, by) = acquire::refusal_reason(holders);
-            acquire::note_refusal(&self.plan.terms, store, reason, by);
+            acquire::note_busy(main, store, &taken.holders, self.limit);
         }
-        report.set_holders(holders, store.now());
-        report.set_left_out(Reason::of(holders), message);
+        self.report.set_holders(&taken.holders, taken.now);
+        self.report.set_left_out(Reason::of(&taken.holders), message);
         Ok(status)
     }
 
     /// Acquires one key after the other, and keeps the leases that it has.
-    fn acquire_each(
-        &self,
-        leases: &mut LeaseSet,
-        wait_until: Option<BootInstant>,
-        events: &mut EventLoop,
-        report: &mut RunReport,
-    ) -> Result<Attempt, ExitError> {
+    fn acquire_each(&mut self, leases: &mut LeaseSet) -> Result<Round, ExitError> {
+        let plan = self.plan;
         let keep = |leases: &mut LeaseSet, events: &EventLoop| {
-            let kept = leases.keep(self.plan.policy.kill_after, events);
-            kept.map_err(|error| ExitError::os("cannot renew a lease", &error))
+            leases.keep(plan.policy.kill_after, events).map_err(|error| ExitError::os("cannot renew a lease", &error))
         };
-        let heeds_pauses = !self.plan.terms.info.terms().ignore_pause;
-        for key in self.plan.keys() {
-            keep(leases, events)?;
+        let heeds_pauses = !plan.terms.info.parse_terms().ignore_pause;
+        for key in plan.keys() {
+            keep(leases, self.events)?;
             if heeds_pauses {
-                leases.watch_pauses(events).map_err(|error| ExitError::os("cannot look for pauses", &error))?;
+                leases.watch_pauses(self.events).map_err(|error| ExitError::os("cannot look for pauses", &error))?;
             }
-            let attempt = self.acquire_key(key, leases, wait_until, events, report)?;
-            if !matches!(attempt, Attempt::Granted) {
+            let attempt = self.acquire_key(key, leases)?;
+            if !matches!(attempt, Round::Granted) {
                 return Ok(attempt);
             }
         }
-        retry(self.settings, || leases.check_earlier())?;
+        retry(self.settings, &**self.store, || leases.check_earlier())?;
         if let Some(key) = leases.lost() {
-            return Ok(Attempt::Lost(key.clone()));
+            return Ok(Round::Lost(key.clone()));
         }
         if heeds_pauses && leases.is_paused() {
-            return Ok(Attempt::Paused);
+            return Ok(Round::Paused);
         }
-        if self.plan.also.is_empty() || self.plan.terms.min_hold.is_zero() {
-            return Ok(Attempt::Granted);
+        if plan.also.is_empty() || plan.terms.min_hold.is_zero() {
+            return Ok(Round::Granted);
         }
-        keep(leases, events)?;
+        keep(leases, self.events)?;
         self.set_min_hold(leases)
     }
 
     /// Sets the minimum hold time of the keys for which no request has set it: all but the last one.
     ///
     /// Until now no command was about to run. If dlock had been killed meanwhile, the keys would have become free.
-    fn set_min_hold(&self, leases: &LeaseSet) -> Result<Attempt, ExitError> {
+    fn set_min_hold(&self, leases: &LeaseSet) -> Result<Round, ExitError> {
         let terms = &self.plan.terms;
         let last = self.plan.keys().pop();
         for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
@@ -165,94 +158,127 @@ impl Acquisition<'_> {
                 ..acquire::new_request(terms, &**self.store)?
             };
             entry.info.change_terms(|terms| *terms = Terms::default());
-            let entered = retry(self.settings, || self.store.acquire(lease.key(), &entry, REQUEST_TIMEOUT))?;
+            let entered =
+                retry(self.settings, &**self.store, || self.store.acquire(lease.key(), &entry, REQUEST_TIMEOUT))?;
             if !matches!(entered, AcquireResult::Granted(_)) {
-                return Ok(Attempt::Lost(lease.key().clone()));
+                return Ok(Round::Lost(lease.key().clone()));
             }
-            retry(self.settings, || self.store.release(lease.key(), entry.level, None, REQUEST_TIMEOUT))?;
+            retry(self.settings, &**self.store, || {
+                self.store.release(lease.key(), entry.level, None, REQUEST_TIMEOUT)
+            })?;
         }
-        Ok(Attempt::Granted)
+        Ok(Round::Granted)
     }
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
-    fn check_newer_builds(&self, terms: &AcquireOptions, report: &mut RunReport) -> Result<Attempt, ExitError> {
-        let Some((main, own)) = build_of(&terms.info).filter(|_| terms.key < self.plan.terms.key) else {
-            return Ok(Attempt::Granted);
+    fn check_newer_builds(&mut self, options: &AcquireOptions) -> Result<Round, ExitError> {
+        let Some((main, own)) = build_of(&options.info).filter(|_| options.key < self.plan.terms.key) else {
+            return Ok(Round::Granted);
         };
-        let queue = retry(self.settings, || self.store.inspect(&terms.key))?.map(|record| record.queue);
+        let queue =
+            retry(self.settings, &**self.store, || self.store.inspect(&options.key))?.map(|record| record.queue);
         let builds = queue.iter().flatten().filter_map(|waiter| build_of(&waiter.info));
         let newest = builds.filter(|(key, number)| *key == main && *number > own).map(|(_, number)| number).max();
-        let Some(number) = newest else { return Ok(Attempt::Granted) };
-        Ok(self.leave_out(&LeftOut::Superseded(number, "waits for it"), &self.plan.terms, report))
+        let Some(number) = newest else { return Ok(Round::Granted) };
+        self.leave_out(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms).map(Round::GaveUp)
     }
 
-    fn leave_out(&self, left_out: &LeftOut, terms: &AcquireOptions, report: &mut RunReport) -> Attempt {
-        let (status, message) = left_out.report(terms, &**self.store);
-        report.set_left_out(left_out.reason(), message);
-        Attempt::GaveUp(status)
+    fn leave_out(&mut self, obstacle: &Obstacle, options: &AcquireOptions) -> Result<ExitStatus, ExitError> {
+        let option = if self.plan.once_per.is_some() { "--once-per" } else { "--schedule" };
+        let (status, reason, message) = obstacle::report(obstacle, options, option, &**self.store)?;
+        self.report.set_left_out(reason, message);
+        Ok(status)
     }
 
     /// Waits for a key, and adds its lease to `leases`.
-    pub(super) fn acquire_key(
-        &self,
-        key: &Key,
-        leases: &mut LeaseSet,
-        wait_until: Option<BootInstant>,
-        events: &mut EventLoop,
-        report: &mut RunReport,
-    ) -> Result<Attempt, ExitError> {
-        let (plan, store) = (self.plan, &**self.store);
-        let is_last = plan.keys().last() == Some(&key);
-        let min_hold = if is_last { plan.terms.min_hold } else { Duration::ZERO };
-        let mut terms = AcquireOptions { key: key.clone(), min_hold, ..plan.terms.clone() };
-        if *key != plan.terms.key {
-            terms.info.set_scheduled(false);
-            set_build_of(&mut terms.info, &plan.terms.key);
+    fn acquire_key(&mut self, key: &Key, leases: &mut LeaseSet) -> Result<Round, ExitError> {
+        let (plan, settings, store) = (self.plan, self.settings, self.store);
+        let mut options = self.options_for(key);
+        if plan.keys().last() != Some(&key) {
+            options.min_hold = Duration::ZERO;
         }
-        let enclosing = self.enclosing.lease(store.identity(), key);
-        if enclosing.is_some() {
-            // The enclosing run has entered for the owner.
-            terms.info.change_terms(|terms| terms.owner = None);
+        if *key != plan.terms.key {
+            options.info.set_scheduled(false);
+            set_build_of(&mut options.info, &plan.terms.key);
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.
         let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
         if let Some(next) = plan.keys().into_iter().find(is_next) {
-            waiting_holders::set_next_key(&mut terms.info, next);
+            waiting_holders::set_next_key(&mut options.info, next);
         }
-        let request =
-            AcquireRequest { max_reentry: plan.max_reentry, attended: true, ..acquire::new_request(&terms, store)? };
-        let request = AcquireRequest { lease: enclosing.unwrap_or(request.lease), ..request };
-        let joining = match plan.once_per {
-            _ if *key != plan.terms.key => Joining::Enter,
-            Some(_) => Joining::Refuse("--once-per"),
-            None if terms.info.is_scheduled() => Joining::Refuse("--schedule"),
-            None => Joining::Enter,
-        };
-        let mut claim = Claim { settings: self.settings, options: &terms, held: leases, events, wait_until, joining };
-        let acquired = match claim.request(request)? {
-            Answer::Acquired(acquired) => acquired,
-            Answer::Renewed(lease) => Acquired::Lease(lease),
-            Answer::LeftOut(left_out) => return Ok(self.leave_out(&left_out, &terms, report)),
-        };
-        Ok(match (acquired, leases.lost()) {
-            (Acquired::Lease(lease), _) => {
-                log_info!(Acquired, "acquired '{key}' with fencing token {}", lease.fence());
+        let is_job = *key == plan.terms.key && (plan.once_per.is_some() || options.info.is_scheduled());
+        let joining = if is_job { Joining::Never } else { Joining::Enter };
+        let claim = Claim::new(Arc::clone(store), key.clone(), self.request(&options)?, joining);
+        let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &**store, key, level);
+        let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
+        if let End::Signal(_) = ended.end {
+            // Little time is left, and a lease blocks others for longer than a waiter does.
+            acquire::release_each(leases, &|_| None, false);
+        }
+        let answer = ended.conclude(self.limit)?;
+        if let (Answer::Busy(_) | Answer::Refused(..), Some(lost)) = (&answer, leases.lost()) {
+            return Ok(Round::Lost(lost.clone()));
+        }
+        Ok(match self.accept(answer, |_| options.clone())? {
+            Waited::Lease(lease) => {
                 leases.add(lease);
-                self.check_newer_builds(&terms, report)?
+                self.check_newer_builds(&options)?
             }
-            (Acquired::Signal(signal), _) => {
-                report.set_outcome(report::Outcome::Signal, None);
-                Attempt::GaveUp(ExitStatus::Signal(signal as i32))
-            }
-            (_, Some(lost)) => Attempt::Lost(lost.clone()),
-            (Acquired::Busy(..), None) if leases.is_paused() => Attempt::Paused,
-            (Acquired::Busy(holders, waiting), None) => Attempt::Busy { terms: Box::new(terms), holders, waiting },
-            (Acquired::Refused(refusal), None) => {
-                let (status, message) = acquire::report_refusal(&terms, refusal);
-                let lost = refusal == Refusal::Lost;
-                report.set_outcome(if lost { report::Outcome::Lost } else { report::Outcome::Busy }, message);
-                Attempt::GaveUp(status)
-            }
+            Waited::Busy(_) if leases.is_paused() => Round::Paused,
+            Waited::Busy(taken) => Round::Busy(Box::new(options), TakenKey::find(&taken, key)),
+            Waited::GaveUp(status) => Round::GaveUp(status),
         })
+    }
+
+    /// Returns the options of the run for one of its keys.
+    pub(super) fn options_for(&self, key: &Key) -> AcquireOptions {
+        let mut options = AcquireOptions { key: key.clone(), ..self.plan.terms.clone() };
+        if self.enclosing.lease(self.store.identity(), key).is_some() {
+            // The enclosing run has entered for the owner.
+            options.info.change_terms(|terms| terms.owner = None);
+        }
+        options
+    }
+
+    /// Returns the request of the run for a new lease, or for that of an enclosing run.
+    pub(super) fn request(&self, options: &AcquireOptions) -> Result<AcquireRequest, ExitError> {
+        let request = acquire::new_request(options, &**self.store)?;
+        let lease = self.enclosing.lease(self.store.identity(), &options.key).unwrap_or(request.lease);
+        Ok(AcquireRequest { lease, max_reentry: self.plan.max_reentry, attended: true, ..request })
+    }
+
+    /// Reports the answer of a wait, unless the keys are busy. `options_of` returns the options of the request for a key.
+    pub(super) fn accept(
+        &mut self,
+        answer: Answer,
+        options_of: impl Fn(&Key) -> AcquireOptions,
+    ) -> Result<Waited, ExitError> {
+        let lease = match answer {
+            Answer::Granted(lease) | Answer::Renewed(lease) => lease,
+            Answer::Entered(mut lease, ttl) => {
+                if let Err(error) = lease.keep_owner_alive(ttl) {
+                    acquire::release(lease);
+                    return Err(ExitError::os("cannot renew a lease", &error));
+                }
+                lease
+            }
+            Answer::Busy(taken) => return Ok(Waited::Busy(taken)),
+            Answer::Obstructed(key, obstacle) => {
+                return self.leave_out(&obstacle, &options_of(&key)).map(Waited::GaveUp);
+            }
+            Answer::Refused(key, refusal) => {
+                let (status, message) = acquire::report_refusal(&options_of(&key), refusal);
+                let outcome = if refusal == Refusal::Lost { report::Outcome::Lost } else { report::Outcome::Busy };
+                self.report.set_outcome(outcome, message);
+                return Ok(Waited::GaveUp(status));
+            }
+            Answer::Free => unreachable!("a claim requests its key"),
+            Answer::Signal(signal) => {
+                self.report.set_outcome(report::Outcome::Signal, None);
+                return Ok(Waited::GaveUp(ExitStatus::Signal(signal as i32)));
+            }
+        };
+        log_info!(Acquired, "acquired '{}' with fencing token {}", lease.key(), lease.fence());
+        Ok(Waited::Lease(lease))
     }
 }

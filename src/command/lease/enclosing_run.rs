@@ -15,7 +15,7 @@ pub(in crate::command) fn start_wait(
     settings: &Settings,
     store: &dyn Store,
     key: &Key,
-    lease: LeaseId,
+    lease: Option<LeaseId>,
 ) -> Option<Box<dyn WaitProgress>> {
     // Only a process inside a run needs the request.
     let holders = || store.inspect_head(key).ok().flatten().map(|record| record.holders);
@@ -26,7 +26,7 @@ pub(in crate::command) fn start_wait(
         let pid = run.dlock.pid();
         log_warn!(Waiting, "'{key}' is held by the dlock run that started this job (pid {pid}); waiting for its end");
     }
-    Some(wait_progress::show(settings, key, lease))
+    Some(wait_progress::show(settings, std::slice::from_ref(key), lease))
 }
 
 /// Returns the enclosing run that holds the key, if it is the only holder.

@@ -65,14 +65,14 @@ impl Job {
     /// This only saves a wait, or gives a better reason. So a problem of the store is left to the next step.
     pub(in crate::command) fn check_early(
         &mut self,
-        terms: &AcquireOptions,
+        options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        match self.verdict(terms, store) {
-            Ok(verdict) => self.conclude(verdict, terms, store, report),
+        match self.verdict(options, store) {
+            Ok(verdict) => self.conclude(verdict, options, store, report),
             Err(error) => {
-                log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", terms.key);
+                log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", options.key);
                 Ok(None)
             }
         }
@@ -83,30 +83,30 @@ impl Job {
     /// The job may have succeeded during the wait, although the key is still taken.
     pub(super) fn check_when_busy(
         &mut self,
-        terms: &AcquireOptions,
+        options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        let has_waited = terms.limits.wait != Some(Duration::ZERO);
-        if has_waited || !self.is_checked { self.check_early(terms, store, report) } else { Ok(None) }
+        let has_waited = options.limits.wait != Some(Duration::ZERO);
+        if has_waited || !self.is_checked { self.check_early(options, store, report) } else { Ok(None) }
     }
 
     /// Returns the exit status if the job is done, for the holder of the key. No other run can succeed meanwhile.
     pub(in crate::command) fn check(
         &mut self,
-        terms: &AcquireOptions,
+        options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        let verdict = holder::retry(terms.limits.store, || self.verdict(terms, store))?;
-        self.conclude(verdict, terms, store, report)
+        let verdict = holder::retry_on(store, options.limits.store, || self.verdict(options, store))?;
+        self.conclude(verdict, options, store, report)
     }
 
-    fn verdict(&mut self, terms: &AcquireOptions, store: &dyn Store) -> Result<Verdict, StoreError> {
-        let record = store.inspect_head(&terms.key)?;
+    fn verdict(&mut self, options: &AcquireOptions, store: &dyn Store) -> Result<Verdict, StoreError> {
+        let record = store.inspect_head(&options.key)?;
         let verdict = match &mut self.rule {
             Rule::Within(period) => record.map_or(Verdict::Due, |record| verdict_within(*period, &record, store)),
-            Rule::Scheduled(job) => job.verdict(terms, record, store)?,
+            Rule::Scheduled(job) => job.verdict(options, record, store)?,
         };
         self.is_checked = true;
         Ok(verdict)
@@ -116,7 +116,7 @@ impl Job {
     fn conclude(
         &self,
         verdict: Verdict,
-        terms: &AcquireOptions,
+        options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
@@ -125,9 +125,9 @@ impl Job {
             Verdict::Due => Ok(None),
             Verdict::Done { success, message } => {
                 Reason::Done.log(MessageCode::Done, &message);
-                acquire::note_refusal(terms, store, "done", Some(&success.info));
+                acquire::note_refusal(options, store, "done", Some(&success.info));
                 report.set_left_out(Reason::Done, message);
-                Ok(Some(ExitStatus::Code(self.done_code.unwrap_or(terms.conflict))))
+                Ok(Some(ExitStatus::Code(self.done_code.unwrap_or(options.conflict))))
             }
             Verdict::Failed(error) => Err(error),
         }

@@ -7,19 +7,23 @@ use nix::sys::signal::Signal;
 
 use super::acquire;
 use super::acquire_all::Acquisition;
+pub(in crate::command) use super::acquire_all::Admission;
 use super::job::Job;
-use super::pool::Pool;
-use super::report::{self, RunReport};
+use super::pool::KeyPool;
+use super::report::{self, Reason, RunReport};
 use super::start_error;
 use crate::child::{Environment, Guardian, Outcome, Policy, StopReason};
+use crate::clock::BootInstant;
 use crate::command::view::messages;
 use crate::config::{EnclosingLeases, RunPlan, Settings};
 use crate::event::{Event, Status};
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
+use crate::holder::wait::WaitLimit;
 use crate::message_code::{MessageCode, log_error};
 use crate::model::{self, Key};
+use crate::os::forced_exit;
 use crate::signal::{self, PendingSignal};
 use crate::store::Store;
 use crate::sys::{self, SignalState};
@@ -29,17 +33,18 @@ pub(in crate::command) struct PreparedRun {
     guardian: Guardian,
     signals: PendingSignal,
     events: EventLoop,
+    limit: WaitLimit,
     /// The keys of a run with `--or`.
-    pool: Option<Pool>,
+    pool: Option<KeyPool>,
 }
 
 impl PreparedRun {
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
-    pub(in crate::command) fn prepare(plan: &RunPlan, pool: Option<Pool>) -> Result<Self, ExitError> {
+    pub(in crate::command) fn prepare(plan: &RunPlan, pool: Option<KeyPool>) -> Result<Self, ExitError> {
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
         let on_dlock_killed = |all_stopped| {
-            let key = pool.as_ref().and_then(Pool::chosen).unwrap_or_else(|| plan.terms.key.clone());
+            let key = pool.as_ref().and_then(KeyPool::chosen).unwrap_or_else(|| plan.terms.key.clone());
             let end =
                 if all_stopped { "the command and its child processes were stopped" } else { "the command goes on" };
             log_error!(Killed, "'{key}': dlock was killed; {end}");
@@ -51,12 +56,15 @@ impl PreparedRun {
                 sys::end_fork();
             };
             let mut events = EventLoop::new()?;
-            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, pool: None })
+            guardian.reap_orphans(&mut events);
+            forced_exit::arm();
+            let limit = WaitLimit::new(plan.terms.limits, BootInstant::now());
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit, pool: None })
         });
         Ok(Self { pool, ..prepared.map_err(|error| ExitError::os("cannot start the guardian", &error))? })
     }
 
-    /// Waits for all keys, or for one of the pool. Returns their leases, or the exit status if they could not be acquired.
+    /// Waits for all keys, or for one of the pool.
     pub(in crate::command) fn acquire(
         &mut self,
         plan: &RunPlan,
@@ -65,13 +73,27 @@ impl PreparedRun {
         enclosing: &EnclosingLeases,
         store: &Arc<dyn Store>,
         report: &mut RunReport,
-    ) -> Result<Result<LeaseSet, ExitStatus>, ExitError> {
+    ) -> Result<Admission, ExitError> {
         acquire::check_mode(&plan.terms, &**store)?;
-        let acquisition = Acquisition { plan, settings, enclosing, store };
+        let (limit, events) = (&mut self.limit, &mut self.events);
+        let mut acquisition = Acquisition { plan, settings, enclosing, store, limit, events, report };
         match &self.pool {
-            Some(pool) => pool.acquire(&acquisition, &mut self.events, report),
-            None => acquisition.acquire_all(job, &mut self.events, report),
+            Some(pool) => pool.acquire(&mut acquisition),
+            None => acquisition.acquire_all(job),
         }
+    }
+
+    /// Returns the exit status if a signal has arrived, or if the requests after the wait have outlasted `-w`.
+    fn reason_not_to_start(&self, plan: &RunPlan, report: &mut RunReport) -> Option<ExitStatus> {
+        if let Some(signal) = self.signals.signal() {
+            report.set_outcome(report::Outcome::Signal, None);
+            return Some(ExitStatus::Signal(signal as i32));
+        }
+        let wait = plan.terms.limits.wait.filter(|_| self.limit.is_missed(BootInstant::now()))?;
+        let message = format!("'{}' was acquired too late; gave up after {}", plan.terms.key, messages::span(wait));
+        Reason::Timeout.log(MessageCode::Busy, &message);
+        report.set_left_out(Reason::Timeout, message);
+        Some(ExitStatus::Code(plan.terms.conflict))
     }
 
     /// Runs the command with the changes `env` to its environment, then releases the keys.
@@ -83,12 +105,11 @@ impl PreparedRun {
         env: Environment,
         report: &mut RunReport,
     ) -> Result<ExitStatus, ExitError> {
-        // After a signal the command must not start.
-        if let Some(signal) = self.signals.signal() {
+        if let Some(status) = self.reason_not_to_start(plan, report) {
             acquire::release_all(leases, &|_| None, false);
-            report.set_outcome(report::Outcome::Signal, None);
-            return Ok(ExitStatus::Signal(signal as i32));
+            return Ok(status);
         }
+        forced_exit::disarm();
         let started = leases.signs_of_life().map_err(ExitError::from).and_then(|signs| {
             leases.keep_later(plan.policy.kill_after, &mut self.events);
             // With several keys, the first leases may have been renewed since.
@@ -132,6 +153,10 @@ impl PreparedRun {
             }
             Some(exit)
         };
+        // A further signal cuts a slow release short, unless later runs depend on it.
+        if !ending(&plan.terms.key).is_some_and(|exit| exit.must_be_recorded()) {
+            forced_exit::arm();
+        }
         let lost = acquire::release_all(leases, &ending, outcome.verdict.is_some());
         Ok(fault.map_or_else(|| conclude(plan, &outcome, lost.as_ref(), report), ExitStatus::from))
     }

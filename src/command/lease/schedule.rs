@@ -42,7 +42,7 @@ impl ScheduledJob {
     /// Stores the schedule, and decides whether the job has succeeded for the latest scheduled time.
     pub(super) fn verdict(
         &mut self,
-        terms: &AcquireOptions,
+        options: &AcquireOptions,
         record: Option<Record>,
         store: &dyn Store,
     ) -> Result<Verdict, StoreError> {
@@ -50,7 +50,7 @@ impl ScheduledJob {
         let store_time = if record.is_some() { store.now() } else { store.ask_clock()? };
         let host = Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
         let clocks = Clocks { host, store: store_time };
-        let record = record.unwrap_or_else(|| Record::new(terms.key.clone()));
+        let record = record.unwrap_or_else(|| Record::new(options.key.clone()));
         let own = self.calendar.occurrence_at(clocks.host);
         self.occurrence = own.filter(|own| !own.time.is_far_ahead_of(clocks.store));
         if !std::mem::replace(&mut self.has_warned, true) {
@@ -58,15 +58,15 @@ impl ScheduledJob {
         }
         // The alarm has to know the job even if the only host that tries it has a wrong clock.
         if let Some(latest) = self.occurrence.or_else(|| self.calendar.occurrence_at(clocks.store)) {
-            let schedule = self.schedule(&record, latest, &terms.info.host, clocks.store);
+            let schedule = self.schedule(&record, latest, &options.info.host, clocks.store);
             if self.stored.as_ref() != Some(&schedule) || record.schedule.as_deref() != self.stored.as_ref() {
-                store.set_schedule(&terms.key, &schedule)?;
+                store.set_schedule(&options.key, &schedule)?;
                 self.stored = Some(schedule);
             }
         }
-        let key = &terms.key;
+        let key = &options.key;
         let Some(occurrence) = self.occurrence else {
-            acquire::note_refusal(terms, store, "clock", None);
+            acquire::note_refusal(options, store, "clock", None);
             let message = format!("cannot run '{key}' by its schedule: {}", self.describe(clocks));
             return Ok(Verdict::Failed(ExitError::new(Code::Config, message)));
         };

@@ -9,7 +9,7 @@ use crate::store::Store;
 /// Returns the lease with this name, if it holds the key.
 pub(in crate::command) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holder> {
     let is_meant = |hold: &&Holder| {
-        let terms = hold.info.terms();
+        let terms = hold.terms();
         // The name of an owner never means the lease of a run.
         name.id.map_or(terms.ttl_ms.is_some(), |id| id == hold.lease)
             && (name.owner.is_none() || terms.owner == name.owner)
@@ -28,7 +28,7 @@ pub(in crate::command) fn read(
     store: &dyn Store,
     name: &LeaseName,
 ) -> Result<Option<Holder>, ExitError> {
-    let record = crate::command::retry(settings, || store.inspect_head(&name.key))?;
+    let record = crate::command::retry(settings, store, || store.inspect_head(&name.key))?;
     let hold = record.as_ref().and_then(|record| find(record, name));
     if let Some(hold) = hold.filter(|hold| is_of_run(hold)) {
         let (lease, key) = (hold.lease.short(), &name.key);

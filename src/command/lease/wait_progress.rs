@@ -4,8 +4,7 @@
 //! nothing without.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use log::LevelFilter;
@@ -15,11 +14,13 @@ use crate::clock::BootInstant;
 use crate::command::open_store;
 use crate::command::view::follow::{Update, follow};
 use crate::command::view::key_filter::KeyFilter;
-use crate::command::view::messages::Wait;
+use crate::command::view::messages::{self, Wait};
 use crate::config::Settings;
 use crate::holder::WaitProgress;
+use crate::holder::wait::TakenKey;
 use crate::message_code::log_info;
 use crate::model::{Key, LeaseId, Record, Timestamp};
+use crate::os::mutex::lock;
 use crate::output::{Line, Stream, Terminal, live};
 use crate::signal;
 use crate::store::OpenMode;
@@ -30,21 +31,38 @@ const SHOW_DELAY: Duration = Duration::from_millis(300);
 /// How often the live line is redrawn.
 const TICK: Duration = Duration::from_secs(1);
 
+/// How often the live line of a pool reads the records.
+const POOL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How often to log a message if there is no live line.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The start of each message.
 const PREFIX: &str = "dlock: ";
 
-/// Starts to show the progress of the wait for `key`. Errors in this do not affect the wait.
-pub(in crate::command) fn show(settings: &Settings, key: &Key, lease: LeaseId) -> Box<dyn WaitProgress> {
+/// Starts to show the progress of the wait for one of `keys`, with the `lease` that is in the queue.
+///
+/// Errors in this do not affect the wait.
+pub(in crate::command) fn show(settings: &Settings, keys: &[Key], lease: Option<LeaseId>) -> Box<dyn WaitProgress> {
     let level = log::max_level();
     let output = match Terminal::of(Stream::Stderr) {
         Some(_) if level >= LevelFilter::Warn => Output::Live,
         _ if level >= LevelFilter::Info => Output::Log,
         _ => return Box::new(()),
     };
-    let view = View { key: key.clone(), lease, since: BootInstant::now(), seen: None, error: None, is_over: false };
+    start(settings, View::new(keys, lease), output, Duration::ZERO)
+}
+
+/// Names the holder of `key` each minute with `-v`, for a caller that has just done so.
+pub(in crate::command) fn remind(settings: &Settings, key: &Key) -> Box<dyn WaitProgress> {
+    if log::max_level() < LevelFilter::Info {
+        return Box::new(());
+    }
+    start(settings, View::new(std::slice::from_ref(key), None), Output::Log, LOG_INTERVAL)
+}
+
+/// Starts the thread that shows a wait. The first message in the log comes after `delay`.
+fn start(settings: &Settings, view: View, output: Output, mut delay: Duration) -> Box<dyn WaitProgress> {
     let view = Arc::new(Mutex::new(view));
     let (stop, stopped) = mpsc::channel();
     let (shown, settings) = (Arc::clone(&view), settings.clone());
@@ -54,30 +72,32 @@ pub(in crate::command) fn show(settings: &Settings, key: &Key, lease: LeaseId) -
             Output::Live if still_waiting(SHOW_DELAY) => {
                 follow_key(&settings, &shown);
                 while still_waiting(TICK) {
+                    if lock(&shown).is_stale_pool() {
+                        refresh(&settings, &shown);
+                    }
                     lock(&shown).print(output);
                 }
             }
             Output::Live => {}
-            Output::Log => loop {
-                refresh(&settings, &shown);
-                lock(&shown).print(output);
-                if !still_waiting(LOG_INTERVAL) {
-                    return;
+            Output::Log => {
+                while still_waiting(std::mem::replace(&mut delay, LOG_INTERVAL)) {
+                    refresh(&settings, &shown);
+                    lock(&shown).print(output);
                 }
-            },
+            }
         }
     };
     // Without the thread, only the progress is missing.
-    let _ = signal::with_signals_blocked(|| thread::Builder::new().name("waiting".into()).spawn(run));
+    let _ = signal::spawn("waiting", run);
     Box::new(ShownProgress { view, output, _stop: stop })
 }
 
-/// Reads the record of the key once. For one message a minute it need not be followed.
+/// Reads the records once. For one message a minute they need not be followed.
 fn refresh(settings: &Settings, view: &Arc<Mutex<View>>) {
-    let key = lock(view).key.clone();
+    let keys = lock(view).keys.clone();
     let result = open_store(settings, OpenMode::Look).and_then(|store| {
-        let record = store.inspect_head(&key)?;
-        Ok(record.map(|record| (record, (store.now(), BootInstant::now()))))
+        let records = keys.iter().filter_map(|key| store.inspect_head(key).transpose()).collect::<Result<_, _>>()?;
+        Ok(Some((records, (store.now(), BootInstant::now()))))
     });
     let mut view = lock(view);
     match result {
@@ -86,15 +106,16 @@ fn refresh(settings: &Settings, view: &Arc<Mutex<View>>) {
     }
 }
 
-/// Follows the key and redraws the line at each change.
+/// Follows the key and redraws the line at each change. A run with a pool keeps no connection for that.
 fn follow_key(settings: &Settings, view: &Arc<Mutex<View>>) {
-    let (shown, filter) = (Arc::clone(view), KeyFilter::Awaited(lock(view).key.clone()));
+    let [key] = &lock(view).keys.clone()[..] else { return };
+    let (shown, filter) = (Arc::clone(view), KeyFilter::Awaited(key.clone()));
     let on_update = move |update| {
         let mut view = lock(&shown);
         match update {
-            Update::Records { mut records, clock, .. } => {
+            Update::Records { records, clock, .. } => {
                 view.error = None;
-                view.seen = records.pop().map(|record| (record, clock));
+                view.seen = Some((records, clock));
             }
             Update::Unreachable(error) | Update::Failed(error) => view.error = Some(error.to_string()),
             Update::Unchanged => return !view.is_over,
@@ -113,18 +134,28 @@ enum Output {
 
 /// The state of the wait.
 struct View {
-    key: Key,
-    lease: LeaseId,
+    keys: Vec<Key>,
+    lease: Option<LeaseId>,
     /// When the wait began.
     since: BootInstant,
-    /// The last record, the time of the store, and when both were read.
-    seen: Option<(Record, (Timestamp, BootInstant))>,
+    /// The last records, the time of the store, and when they were read.
+    seen: Option<(Vec<Record>, (Timestamp, BootInstant))>,
     /// The last error, if the store does not answer now.
     error: Option<String>,
     is_over: bool,
 }
 
 impl View {
+    fn new(keys: &[Key], lease: Option<LeaseId>) -> Self {
+        Self { keys: keys.to_vec(), lease, since: BootInstant::now(), seen: None, error: None, is_over: false }
+    }
+
+    /// Returns whether the keys are a pool, which is not followed, and it is time to read them.
+    fn is_stale_pool(&self) -> bool {
+        let is_recent = |(_, (_, read_at)): &(_, (_, BootInstant))| BootInstant::now().since(*read_at) < POOL_INTERVAL;
+        self.keys.len() > 1 && !self.seen.as_ref().is_some_and(is_recent)
+    }
+
     fn print(&self, output: Output) {
         if self.is_over {
             return;
@@ -141,16 +172,22 @@ impl View {
 
     /// Returns a description of the wait, in at most `room` columns if possible.
     fn describe(&self, room: usize) -> String {
-        let (key, waited) = (&self.key, BootInstant::now().since(self.since));
-        let queue = self.seen.as_ref().map_or(&[][..], |(record, _)| &record.queue);
-        let ahead = queue.iter().position(|waiter| waiter.lease == self.lease).filter(|_| self.error.is_none());
-        let wait = Wait { key, waited, ahead };
-        match (&self.error, &self.seen) {
-            (Some(error), _) => format!("{}: {error}", wait.describe(true)),
-            (None, Some((record, (time, read_at)))) => {
-                wait.describe_with_holders(&record.holders, time.after(BootInstant::now().since(*read_at)), room)
+        let wait = Wait { keys: &self.keys, waited: BootInstant::now().since(self.since), ahead: None };
+        if let Some(error) = &self.error {
+            return format!("{}: {error}", wait.describe(true));
+        }
+        let Some((records, (time, read_at))) = &self.seen else { return wait.describe(true) };
+        let now = time.after(BootInstant::now().since(*read_at));
+        match &records[..] {
+            [] => wait.describe(true),
+            [record] if self.keys.len() == 1 => {
+                let ahead = record.queue.iter().position(|waiter| Some(waiter.lease) == self.lease);
+                Wait { ahead, ..wait }.describe_with_holders(&record.holders, now, room)
             }
-            (None, None) => wait.describe(true),
+            records => {
+                let taken: Vec<_> = records.iter().map(|record| TakenKey::of(record, now)).collect();
+                format!("{}: {}", wait.describe(true), messages::all_taken(&taken))
+            }
         }
     }
 }
@@ -184,9 +221,4 @@ impl Drop for ShownProgress {
             live::wipe();
         }
     }
-}
-
-/// Locks the state. Each change to it is a single step, so it is consistent even after a panic in another thread.
-fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
-    view.lock().unwrap_or_else(PoisonError::into_inner)
 }

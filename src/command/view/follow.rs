@@ -16,6 +16,7 @@ use crate::config::Settings;
 use crate::holder;
 use crate::model::{Key, Record, Timestamp};
 use crate::signal;
+use crate::store::retry::backoff_time;
 use crate::store::{Changed, ErrorKind, OpenMode, Store, StoreError};
 
 /// Changes within this time are reported as one.
@@ -57,10 +58,7 @@ pub(in crate::command) fn follow(
     on_update: impl FnMut(Update) -> bool + Send + 'static,
 ) -> io::Result<()> {
     let follower = Follower { settings: settings.clone(), filter };
-    signal::with_signals_blocked(|| {
-        thread::Builder::new().name("follower".into()).spawn(move || follower.run(on_update))
-    })?;
-    Ok(())
+    signal::spawn("follower", move || follower.run(on_update))
 }
 
 struct Follower {
@@ -102,7 +100,8 @@ impl Follower {
             if !on_update(Update::Unreachable(error)) {
                 return;
             }
-            holder::backoff(holder::MAX_BACKOFF);
+            let retry_after = store.as_ref().map_or(Duration::ZERO, |store| store.retry_after());
+            thread::sleep(backoff_time(holder::MAX_BACKOFF).max(retry_after.min(timeout)));
         }
     }
 

@@ -118,7 +118,7 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
 pub(in crate::command) fn info(info: &OwnerInfo) -> Value {
     let mut object =
         json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note });
-    let Terms { sequence, owner, first, ignore_pause, .. } = info.terms();
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.parse_terms();
     let terms = [
         ("sequence", sequence.map(Value::from)),
         ("owner", owner.map(Value::from)),

@@ -3,11 +3,15 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::config::{Origin, Settings};
+use crate::holder::wait::TakenKey;
 use crate::message_code::{MessageCode, log_error};
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
 use crate::sys;
+
+/// How many keys of a pool a message describes.
+const SHOWN: usize = 5;
 
 /// Formats a duration in seconds, or in milliseconds if it is shorter than a second.
 pub(in crate::command) fn span(span: Duration) -> String {
@@ -62,9 +66,28 @@ pub(in crate::command) fn taken(key: &Key, holders: &[Holder], waiting: usize, n
     format!("'{key}' is held by {}{terms}{others} for {since}", first.info.with_note())
 }
 
+/// Returns who holds the keys of a pool, as part of a sentence.
+pub(in crate::command) fn all_taken(keys: &[TakenKey]) -> String {
+    let mut parts: Vec<String> =
+        keys.iter().take(SHOWN).map(|it| taken(&it.key, &it.holders, it.waiting, it.now)).collect();
+    if keys.len() > SHOWN {
+        parts.push(format!("{} more are taken", keys.len() - SHOWN));
+    }
+    parts.join("; ")
+}
+
+/// Returns the keys of a pool as part of a sentence.
+pub(in crate::command) fn any_of(keys: &[Key]) -> String {
+    let mut names: Vec<String> = keys.iter().take(SHOWN).map(|key| format!("'{key}'")).collect();
+    if keys.len() > SHOWN {
+        names.push(format!("{} more", keys.len() - SHOWN));
+    }
+    names.join(" or ")
+}
+
 /// Returns the terms of a request, say `owner pr-7, build 12, first`. Returns `None` if it has none.
 fn terms(info: &OwnerInfo) -> Option<String> {
-    let Terms { sequence, owner, first, ignore_pause, .. } = info.terms();
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.parse_terms();
     let parts = [
         owner.map(|owner| format!("owner {owner}")),
         sequence.map(|number| format!("build {number}")),
@@ -92,7 +115,8 @@ fn paused(holders: &[Holder], now: Timestamp) -> Option<String> {
 
 /// The state of a wait for a key.
 pub(in crate::command) struct Wait<'a> {
-    pub key: &'a Key,
+    /// The key, or those of a pool.
+    pub keys: &'a [Key],
     pub waited: Duration,
     /// The number of waiters before this one, if it is known.
     pub ahead: Option<usize>,
@@ -103,7 +127,7 @@ impl Wait<'_> {
     pub(in crate::command) fn describe(&self, key: bool) -> String {
         let waited =
             if self.waited < Duration::from_secs(1) { String::new() } else { format!(" {}", span(self.waited)) };
-        let key = if key { format!(" for '{}'", self.key) } else { String::new() };
+        let key = if key { format!(" for {}", any_of(self.keys)) } else { String::new() };
         match self.ahead {
             None => format!("waiting{waited}{key}"),
             Some(0) => format!("waiting{waited}{key}, next in line"),

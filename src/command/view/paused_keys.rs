@@ -43,11 +43,12 @@ pub(in crate::command) fn select(
 /// The first [`StoreError`].
 pub(in crate::command) fn change_all(
     settings: &Settings,
+    store: &dyn Store,
     keys: &[Key],
     change: impl Fn(&Key) -> Result<(), StoreError> + Sync,
 ) -> Result<(), StoreError> {
     let change = &change;
-    let in_turn = |some: &[Key]| all(some.iter().map(|key| retry(settings, || change(key))));
+    let in_turn = |some: &[Key]| all(some.iter().map(|key| retry(settings, store, || change(key))));
     thread::scope(|scope| {
         let parts = keys.chunks(keys.len().div_ceil(PARALLEL).max(PARALLEL));
         let workers: Vec<_> = parts.map(|some| scope.spawn(move || in_turn(some))).collect();

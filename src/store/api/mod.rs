@@ -7,4 +7,5 @@ pub(super) mod listing;
 pub(super) mod observer;
 pub(super) mod record_backend;
 pub(super) mod record_store;
+pub(crate) mod retry;
 pub(super) mod store;

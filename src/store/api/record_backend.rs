@@ -56,6 +56,12 @@ pub trait RecordBackend: Send + Sync {
         self.transact(key, Some(me), Some(within), change)
     }
 
+    /// Returns for how long the server has asked this process to send no request.
+    #[doc(hidden)]
+    fn retry_after(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// See [`Store::inspect`].
     ///
     /// # Errors

@@ -4,8 +4,8 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use crate::model::{
-    AcquireRequest, AcquireResult, Clock, CommandExit, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId, OwnerInfo,
-    Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId,
+    OwnerInfo, Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
 };
 use crate::store::{
     Capabilities, Diagnosis, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError,
@@ -38,6 +38,27 @@ impl<R: RecordBackend> RecordStore<R> {
     /// Returns the backend, like [`Self::backend`].
     pub const fn register(&self) -> &R {
         &self.0
+    }
+
+    /// Requests a key. `conclude` gets the result with the record that has given it.
+    fn request<T>(
+        &self,
+        key: &Key,
+        request: &AcquireRequest,
+        within: Duration,
+        conclude: impl Fn(&Record, AcquireResult) -> T,
+    ) -> Result<T, StoreError> {
+        let request = self.adapt(request);
+        let acquire = |record: &mut Record, clock: &dyn Clock| {
+            let result = record.acquire(clock, &request);
+            conclude(record, result)
+        };
+        // A request that expects a fence never waits.
+        if request.level == request.lease && request.if_fence.is_none() {
+            self.0.transact_for_new_lease(key, request.level, within, acquire)
+        } else {
+            self.0.transact(key, Some(request.level), Some(within), acquire)
+        }
     }
 
     /// Adapts a request to the backend.
@@ -78,14 +99,15 @@ impl<R: RecordBackend> Store for RecordStore<R> {
     }
 
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        let request = self.adapt(request);
-        let acquire = |record: &mut Record, clock: &dyn Clock| record.acquire(clock, &request);
-        // A request that expects a fence never waits.
-        if request.level == request.lease && request.if_fence.is_none() {
-            self.0.transact_for_new_lease(key, request.level, within, acquire)
-        } else {
-            self.0.transact(key, Some(request.level), Some(within), acquire)
-        }
+        self.request(key, request, within, |_, result| result)
+    }
+
+    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        self.request(key, request, within, |record, result| record.explain(request, result))
+    }
+
+    fn retry_after(&self) -> Duration {
+        self.0.retry_after()
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {

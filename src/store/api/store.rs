@@ -8,8 +8,8 @@ use super::error::{ErrorKind, StoreError};
 use super::listing::{Inspected, Listing, Scope, read_each};
 use super::observer::Observer;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause,
+    Record, Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::StoreUrl;
 
@@ -37,6 +37,38 @@ pub trait Store: Send + Sync {
     /// # Errors
     /// [`StoreError`]: it is unknown whether the caller holds the key.
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError>;
+
+    /// Does the same as [`Store::acquire`], but also returns the slot of a grant and the reason of a refusal.
+    ///
+    /// By default this reads the record to learn them. A quorum has to, because its nodes may give different reasons.
+    #[doc(hidden)]
+    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        let result = self.acquire(key, request, within)?;
+        let read = || self.inspect_head(key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
+        match (&result, request.mode) {
+            // The votes may name only the pause, which is not the reason.
+            (AcquireResult::Busy(_, waiting), _) if request.info.parse_terms().ignore_pause => {
+                Ok(Decision::Busy(read()?.holders, *waiting))
+            }
+            (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),
+            (AcquireResult::Refused(Refusal::Lost), _) => match read()?.explain(request, result) {
+                // The obstacle was gone when the record was read, so the caller has to ask again.
+                Decision::Refused(_) if request.level == request.lease && request.info.has_terms() => {
+                    let message =
+                        format!("{}: it refuses the request, but its record shows no reason", self.describe());
+                    Err(StoreError::new(ErrorKind::Unreachable, message))
+                }
+                decision => Ok(decision),
+            },
+            _ => Ok(Decision::new(result, None, None)),
+        }
+    }
+
+    /// Returns for how long the server has asked this process to send no request, with the header `Retry-After`.
+    #[doc(hidden)]
+    fn retry_after(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Extends a level of a lease by `ttl`.
     ///

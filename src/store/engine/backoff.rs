@@ -32,7 +32,7 @@ impl Backoff {
 
 /// The pause before the next attempt.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) enum Pause {
+pub(in crate::store) enum Delay {
     /// This time. A client with [`precedence`](super::precedence) does not back off.
     Exactly(Duration),
     Backoff(Backoff),
@@ -40,7 +40,7 @@ pub(in crate::store) enum Pause {
     BackoffUpTo(Backoff, Duration),
 }
 
-impl Pause {
+impl Delay {
     pub(in crate::store) const NONE: Self = Self::Exactly(Duration::ZERO);
 
     /// The pause after a transaction has collided with another one.

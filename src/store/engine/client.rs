@@ -11,7 +11,8 @@ use super::snapshot::Snapshot;
 use crate::clock::{self, BootInstant};
 use crate::model::{Key, LevelId, Timestamp};
 use crate::store::lock;
-use crate::store::net::pool::{Pool, PooledConnection};
+use crate::store::net::error::{ClassifyError, RequestError};
+use crate::store::net::pool::{ConnectionPool, PooledConnection};
 
 /// How long a process that ends waits for the threads that watch its leases.
 const LAST_WORDS: Duration = Duration::from_millis(50);
@@ -24,7 +25,7 @@ pub(in crate::store) struct Client<C, V> {
     pub(in crate::store) creates_store: bool,
     /// The time limit of an operation, unless the caller sets another one.
     pub(super) timeout: Duration,
-    pub(in crate::store) idle: Pool<C>,
+    pub(in crate::store) idle: ConnectionPool<C>,
     pub(in crate::store) clock: ServerClock,
     pub(in crate::store) entries: OwnEntries,
     pub(in crate::store) watchers: Watchers,
@@ -33,6 +34,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
+    /// The time before which the server wants no request.
+    retry_at: Mutex<Option<BootInstant>>,
 }
 
 /// A record after a write of this process.
@@ -49,14 +52,26 @@ impl<C: PooledConnection, V> Client<C, V> {
             description,
             creates_store,
             timeout,
-            idle: Pool::default(),
+            idle: ConnectionPool::default(),
             clock: ServerClock::default(),
             entries: OwnEntries::default(),
             watchers: Watchers::default(),
             rationing: Rationing::default(),
             written: Mutex::default(),
             was_served: AtomicBool::new(false),
+            retry_at: Mutex::default(),
         }
+    }
+
+    /// Notes for how long the server wants no request, if the failure says so.
+    pub(in crate::store) fn note_retry_after(&self, failure: &RequestError<impl ClassifyError>) {
+        if let Some(delay) = failure.retry_after() {
+            *lock(&self.retry_at) = Some(BootInstant::now().after(delay));
+        }
+    }
+
+    pub(super) fn retry_after(&self) -> Duration {
+        lock(&self.retry_at).map_or(Duration::ZERO, BootInstant::left)
     }
 
     pub(super) fn was_served(&self) -> bool {

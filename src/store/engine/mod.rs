@@ -30,7 +30,7 @@ mod transact;
 mod wait;
 mod wait_plan;
 
-pub(super) use self::backoff::{Backoff, Pause};
+pub(super) use self::backoff::{Backoff, Delay};
 pub(super) use self::client::Client;
 pub(super) use self::coarse_clock::CoarseTime;
 pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};

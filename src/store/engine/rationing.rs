@@ -11,7 +11,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::backoff::{Backoff, Pause};
 use super::plan::Write;
 use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelState, Record};
@@ -28,9 +27,6 @@ const RESERVE: Duration = Duration::from_secs(5);
 
 /// The pause of a client that holds or gets the key, after the server has throttled its write.
 pub(super) const RETRY: Duration = Duration::from_millis(50);
-
-/// The backoff of other clients if the server throttles even their reads.
-const READ_BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_millis(800) };
 
 /// How long a waiter counts as alive, for each waiter of the queue. So the rate of their writes does not rise with their number.
 const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
@@ -72,10 +68,9 @@ impl Rationing {
         self.was_holder.fetch_or(holds, Ordering::Relaxed);
     }
 
-    /// Returns the pause after a throttled attempt. If the record `was_read`, the next read decides who may write.
-    pub(super) fn pause_before_retry(&self, was_read: bool) -> Pause {
-        let is_urgent = was_read || self.was_holder.load(Ordering::Relaxed);
-        if is_urgent { Pause::Exactly(RETRY) } else { Pause::Backoff(READ_BACKOFF) }
+    /// Returns whether the server has ever granted this process a key.
+    pub(super) fn was_holder(&self) -> bool {
+        self.was_holder.load(Ordering::Relaxed)
     }
 
     /// Notes that the server has throttled a request. Returns whether that is likely to pass.

@@ -10,6 +10,7 @@ use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
+use crate::store::retry::retry;
 use crate::store::{
     Capabilities, Changed, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
     WaitFor,
@@ -31,6 +32,9 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
 
     /// The shortest lease that the server grants.
     const LEAST_TTL: Duration = Duration::ZERO;
+
+    /// The most records that one request reads.
+    const READ_BATCH: usize = usize::MAX;
 
     fn client(&self) -> &Client<Self::Connection, Self::Version>;
 
@@ -89,7 +93,7 @@ pub(in crate::store) trait Operations: Remote {
     /// Applies `change` to the record of a key, and writes the result. `change` runs again if that did not take effect.
     fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, Failure<Self>>;
 
-    /// Reads the records of keys. Without `is_whole`, the end of a long queue may be missing.
+    /// Reads the records of at most [`Remote::READ_BATCH`] keys. Without `is_whole`, the end of a long queue may be missing.
     fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<Self>>;
 
     /// Waits until the caller has to act, or until its time is over.
@@ -154,7 +158,18 @@ impl<B: Operations> RecordBackend for B {
     }
 
     fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        self.read_records(keys, true).map_err(|failure| self.error(failure))
+        // The caller could only repeat all requests, and with enough of them one always fails.
+        let timeout = if keys.len() > B::READ_BATCH { self.client().timeout } else { Duration::ZERO };
+        let mut records = Vec::with_capacity(keys.len());
+        for batch in keys.chunks(B::READ_BATCH) {
+            let read = || self.read_records(batch, true).map_err(|failure| self.error(failure));
+            records.extend(retry(timeout, || self.retry_after(), read)?);
+        }
+        Ok(records)
+    }
+
+    fn retry_after(&self) -> Duration {
+        self.client().retry_after()
     }
 
     fn now(&self) -> Timestamp {

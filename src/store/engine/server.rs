@@ -30,9 +30,6 @@ pub(in crate::store) type Read<S> = Result<Option<Snapshot<<S as Remote>::Versio
 
 /// A server that keeps one record for each key.
 pub(in crate::store) trait Server: Remote {
-    /// The most records that one request reads.
-    const READ_BATCH: usize = usize::MAX;
-
     /// Whether [`Remote::error`] turns to another server. Any failed request then fails a read of many keys, so that the
     /// caller repeats it there.
     const FAILS_OVER: bool = false;
@@ -128,26 +125,24 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
 
     fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<S>> {
         let mut records = Vec::with_capacity(keys.len());
-        for batch in keys.chunks(S::READ_BATCH) {
-            let until = self.until();
-            let reads: Result<Vec<_>, _> = self.with_connection(until, |connection| {
-                self.read_many(connection, batch, until)?.into_iter().map(of_one_key::<S>).collect()
-            });
-            for read in reads.map_err(RequestError::unchanged)? {
-                let mut read = read.map(|snapshot| snapshot?.into_record());
-                if let Ok(Some(record)) = &mut read
-                    && record.has_overflow
-                    && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
-                {
-                    let now = self.client().clock.for_rules(self.estimate_time());
-                    match self.with_connection(self.until(), |connection| self.add_overflow(connection, record, now)) {
-                        Ok(()) => {}
-                        Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),
-                        Err(failure) => read = Err(failure),
-                    }
+        let until = self.until();
+        let reads: Result<Vec<_>, _> = self.with_connection(until, |connection| {
+            self.read_many(connection, keys, until)?.into_iter().map(of_one_key::<S>).collect()
+        });
+        for read in reads.map_err(RequestError::unchanged)? {
+            let mut read = read.map(|snapshot| snapshot?.into_record());
+            if let Ok(Some(record)) = &mut read
+                && record.has_overflow
+                && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
+            {
+                let now = self.client().clock.for_rules(self.estimate_time());
+                match self.with_connection(self.until(), |connection| self.add_overflow(connection, record, now)) {
+                    Ok(()) => {}
+                    Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),
+                    Err(failure) => read = Err(failure),
                 }
-                records.push(read.map_err(|failure| self.error(failure)));
             }
+            records.push(read.map_err(|failure| self.error(failure)));
         }
         Ok(records)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::backoff::{Backoff, Pause};
+use super::backoff::{Backoff, Delay};
 use super::client::Written;
 use super::overflow::{self, Overflow, Refill};
 use super::plan::{Queueing, Write, plan};
@@ -42,9 +42,9 @@ impl<'a> Call<'a> {
 pub(in crate::store) enum Attempt<T> {
     Done(T),
     /// Another client has written first.
-    Lost(Pause),
+    Lost(Delay),
     /// The attempt had no effect for another reason.
-    Failed(Pause),
+    Failed(Delay),
 }
 
 /// Makes attempts until one takes effect, one returns an error, or the time of the call is over.
@@ -139,7 +139,7 @@ pub(in crate::store) trait Transactions: Server {
         call: &mut Call<'_>,
         failure: Failure<Self>,
         change: &mut dyn FnMut(&mut Record, &dyn Clock),
-    ) -> Result<Pause, Failure<Self>> {
+    ) -> Result<Delay, Failure<Self>> {
         // The server has answered before, so a timeout only means that the time was too short for another attempt.
         Err(if call.lost_races > 0 { failure.after_lost_writes() } else { failure })
     }
@@ -173,10 +173,14 @@ pub(super) fn change<S: Transactions + Overflow, T>(
         };
         if failure.is_throttling() {
             let is_passing = server.client().rationing.note_throttling();
+            server.client().note_retry_after(&failure);
+            // If the record was read, the next read decides who may write.
+            let is_urgent = !matches!(failure, RequestError::Unchanged(_)) || server.client().rationing.was_holder();
             // An attempt that is cut short would hide the cause.
-            if call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2 {
-                let was_read = !matches!(failure, RequestError::Unchanged(_));
-                return Ok(Attempt::Failed(server.client().rationing.pause_before_retry(was_read)));
+            let has_time = call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2;
+            // After `Retry-After` the caller decides, because only it knows how much time its lease has.
+            if is_urgent && has_time && server.client().retry_after().is_zero() {
+                return Ok(Attempt::Failed(Delay::Exactly(rationing::RETRY)));
             }
             return Err(if is_passing { RequestError::Rationed(failure.into()) } else { failure });
         }
@@ -189,7 +193,7 @@ pub(super) fn change<S: Transactions + Overflow, T>(
         }
         server.create_store(call.until)?;
         has_created = true;
-        Ok(Attempt::Failed(Pause::NONE))
+        Ok(Attempt::Failed(Delay::NONE))
     })?;
     server.finish(&call);
     Ok(result)
@@ -241,7 +245,7 @@ fn attempt<S: Transactions + Overflow, T>(
             }
             Ok(Admission::SessionEnded) => {
                 server.client().idle.clear();
-                return Ok(Attempt::Failed(Pause::NONE));
+                return Ok(Attempt::Failed(Delay::NONE));
             }
             Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
         }
@@ -275,11 +279,11 @@ fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
 }
 
 /// Returns the pause after a write was lost in an attempt that has `started` then.
-fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, started: BootInstant) -> Pause {
+fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, started: BootInstant) -> Delay {
     let (call, took) = (write.call, BootInstant::now().since(started));
     let pause = precedence::pause(call.me, &write.before.current, took, call.lost_races + 1);
-    let backoff = Pause::Backoff(server.backoff(&write.before.version));
-    pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Pause::Exactly)
+    let backoff = Delay::Backoff(server.backoff(&write.before.version));
+    pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Delay::Exactly)
 }
 
 /// Ends an attempt that has `started` then: sends its write with `send`, and remembers what that has done for the caller.
@@ -308,7 +312,7 @@ fn store<S: Transactions, T>(
     let version = match swapped {
         Swapped::Written(version) => version,
         Swapped::Lost => return Ok(Attempt::Lost(pause_after_loss(server, &write, started))),
-        Swapped::Again => return Ok(Attempt::Failed(Pause::NONE)),
+        Swapped::Again => return Ok(Attempt::Failed(Delay::NONE)),
     };
     client.note_served();
     client.rationing.note_write(&write);

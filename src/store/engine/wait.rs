@@ -42,7 +42,12 @@ impl<'a> Wait<'a> {
 
     /// Returns the end of a request that begins now.
     pub(in crate::store) fn deadline(&self) -> BootInstant {
-        BootInstant::now().after(self.limit)
+        let end = BootInstant::now().after(self.limit);
+        match self.until {
+            // A read that begins at the end of the wait needs some time, too.
+            Some(until) if self.is_of_holder() => end.min(until.after(self.limit / 8)),
+            _ => end,
+        }
     }
 
     pub(in crate::store) fn is_over(&self) -> bool {

@@ -318,6 +318,7 @@ fn describe(refusal: &Refusal, address: &Address) -> (ErrorKind, String) {
             ErrorKind::Unreachable,
             format!("its database is full ('{message}'): compact and defragment it, and disarm the alarm"),
         ),
+        code::EXHAUSTED if contains("too many requests") => (ErrorKind::Crowded, format!("it says '{message}'")),
         code::UNIMPLEMENTED => (ErrorKind::Unfit, format!("it is too old: it says '{message}'")),
         code::INVALID | code::PRECONDITION => (ErrorKind::Unfit, format!("it says '{message}'")),
         _ => (ErrorKind::Unreachable, format!("it says '{message}'")),

@@ -250,6 +250,8 @@ impl Remote for EtcdBackend {
 
     const LEAST_TTL: Duration = lease::MIN_TTL;
 
+    const READ_BATCH: usize = BATCH_SIZE as usize;
+
     fn client(&self) -> &Client<Connection, ()> {
         &self.client
     }
@@ -321,20 +323,16 @@ impl Operations for EtcdBackend {
     }
 
     fn read_records(&self, keys: &[Key], _: bool) -> Result<Vec<Inspected>, RequestError> {
-        let mut all = Vec::with_capacity(keys.len());
-        for some in keys.chunks(BATCH_SIZE as usize) {
-            let snapshots = self.run(|connection, until| {
-                let mut snapshots = self.read_snapshots(connection, some, None, until)?;
-                self.add_events(connection, &mut snapshots, until)?;
-                self.add_overflow(connection, &mut snapshots, until)?;
-                Ok(snapshots)
-            })?;
-            let into_record = |snapshot: Result<Snapshot, RequestError>| {
-                snapshot.map(Snapshot::into_record).map_err(|failure| self.error(failure))
-            };
-            all.extend(snapshots.into_iter().map(into_record));
-        }
-        Ok(all)
+        let snapshots = self.run(|connection, until| {
+            let mut snapshots = self.read_snapshots(connection, keys, None, until)?;
+            self.add_events(connection, &mut snapshots, until)?;
+            self.add_overflow(connection, &mut snapshots, until)?;
+            Ok(snapshots)
+        })?;
+        let into_record = |snapshot: Result<Snapshot, RequestError>| {
+            snapshot.map(Snapshot::into_record).map_err(|failure| self.error(failure))
+        };
+        Ok(snapshots.into_iter().map(into_record).collect())
     }
 
     fn wait(&self, wait: Wait<'_>) -> Result<(), RequestError> {

@@ -18,7 +18,7 @@ use super::{events, offer, overflow};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::engine::{Attempt, Backoff, Call, Pause, Remote as _, precedence, repeat};
+use crate::store::engine::{Attempt, Backoff, Call, Delay, Remote as _, precedence, repeat};
 
 /// The number of operations in a transaction. etcd's own limit is 128.
 const MAX_OPERATIONS: usize = 100;
@@ -149,7 +149,7 @@ impl Swaps<'_> {
         }
         if overflow::hides_overflow(&snapshot.current, &record) {
             match backend.refill(connection, key, me, until) {
-                Ok(true) => return Ok(Attempt::Lost(Pause::Exactly(Duration::ZERO))),
+                Ok(true) => return Ok(Attempt::Lost(Delay::Exactly(Duration::ZERO))),
                 // If the server refuses that, the oldest waiter moves itself later.
                 Err(failure) if failure.refusal().is_none() => return Err(after_losses(failure).unchanged()),
                 _ => {}
@@ -189,21 +189,21 @@ impl Swaps<'_> {
         // Without such a read, the write failed because its lease has ended.
         writer.spare_lease = writer.spare_lease.filter(|_| read.is_some());
         let pause = pause(call, &snapshot.current, &record, took);
-        self.reread = read.filter(|_| matches!(pause, Pause::Exactly(Duration::ZERO)));
+        self.reread = read.filter(|_| matches!(pause, Delay::Exactly(Duration::ZERO)));
         Ok(Attempt::Lost(pause))
     }
 }
 
 /// Returns the pause after a change from `before` to `after` was lost, whose write `took` this long.
-fn pause(call: &Call<'_>, before: &Record, after: &Record, took: Duration) -> Pause {
+fn pause(call: &Call<'_>, before: &Record, after: &Record, took: Duration) -> Delay {
     let backoff = Backoff { first: took.clamp(*FIRST_PAUSE.start(), *FIRST_PAUSE.end()), longest: MAX_PAUSE };
     match precedence::pause(call.me, before, took, call.lost_races + 1) {
-        Some(pause) => Pause::Exactly(pause),
+        Some(pause) => Delay::Exactly(pause),
         // A client that has given up must not join the queue after that.
         None if call.me.is_some_and(|me| after.standing(me) != LevelState::Gone) => {
-            Pause::BackoffUpTo(backoff, MAX_QUIET_PAUSE)
+            Delay::BackoffUpTo(backoff, MAX_QUIET_PAUSE)
         }
-        None => Pause::Backoff(backoff),
+        None => Delay::Backoff(backoff),
     }
 }
 

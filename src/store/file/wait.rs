@@ -106,7 +106,7 @@ pub(super) fn plan(record: &Record, now: Timestamp, watch: &WaitFor) -> Option<W
 fn blocks(hold: &Holder, waiter: &Waiter) -> bool {
     // One slot does not block another, but all slots together do.
     let has_other_mode = !waiter.mode.fits(std::iter::once(hold.mode)) || matches!(waiter.mode, Mode::Slots(_));
-    hold.pause.is_none() && has_other_mode || hold.excludes(&waiter.terms())
+    hold.pause.is_none() && has_other_mode || hold.excludes(waiter.terms())
 }
 
 fn plan_for_end<'a>(holds: impl Iterator<Item = &'a Holder>, now: Timestamp) -> WaitPlan {

@@ -1,6 +1,7 @@
 //! Sends single requests to the API server.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -38,6 +39,7 @@ pub(super) struct Answer {
     verb: &'static str,
     /// The server's message, without the token.
     message: String,
+    retry_after: Option<Duration>,
 }
 
 impl PooledConnection for Connection {
@@ -154,7 +156,7 @@ impl Answer {
     fn new<B>(response: &Response<B>, body: &[u8], verb: &'static str, token: &str) -> Self {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let message = shown(&masking::without(body["message"].as_str().unwrap_or_default(), [token], &[]));
-        Self { code: response.status, body, time: response.date(), verb, message }
+        Self { code: response.status, body, time: response.date(), verb, message, retry_after: response.retry_after() }
     }
 
     /// Returns the answer if it reports a success with an object of this kind, and its error otherwise.
@@ -176,7 +178,8 @@ impl Answer {
     }
 
     pub(super) fn into_error(self) -> RequestError {
-        RequestError::Server(ServerError::Status { code: self.code, verb: self.verb, message: self.message })
+        let Self { code, verb, message, retry_after, .. } = self;
+        RequestError::Server(ServerError::Status { code, verb, message, retry_after })
     }
 }
 

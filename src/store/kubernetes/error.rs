@@ -1,5 +1,7 @@
 //! Classifies the errors of the API server.
 
+use std::time::Duration;
+
 use super::url::Address;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
@@ -11,7 +13,7 @@ pub(super) type RequestError = error::RequestError<ServerError>;
 #[derive(Debug)]
 pub(in crate::store) enum ServerError {
     /// The server has answered a request with this `verb` of RBAC with an unexpected status. `message` has no token.
-    Status { code: u16, verb: &'static str, message: String },
+    Status { code: u16, verb: &'static str, message: String, retry_after: Option<Duration> },
     /// The plug-in of the kubeconfig still runs, so no request was sent.
     SlowPlugin,
     /// The Lease has no room for another waiter.
@@ -45,9 +47,13 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Status { code: 429, .. })
     }
 
+    fn retry_after(&self) -> Option<Duration> {
+        if let Self::Status { retry_after, .. } = self { *retry_after } else { None }
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let (code, verb, message) = match self {
-            Self::Status { code, verb, message } => (code, verb, message),
+            Self::Status { code, verb, message, .. } => (code, verb, message),
             Self::SlowPlugin => return (ErrorKind::Unreachable, "the plug-in of the kubeconfig is too slow".into()),
             Self::Full => return (ErrorKind::Crowded, "the Lease of the key has no room for another waiter".into()),
         };
@@ -65,7 +71,8 @@ impl ClassifyError for ServerError {
             404 if verb == "create" => {
                 (ErrorKind::Unfit, format!("it has no namespace '{namespace}'; create it, or name another one"))
             }
-            408 | 409 | 410 | 429 | 499.. => (ErrorKind::Unreachable, format!("it cannot {verb} leases now ({cause})")),
+            429 => (ErrorKind::Crowded, format!("it cannot {verb} leases now ({cause})")),
+            408 | 409 | 410 | 499.. => (ErrorKind::Unreachable, format!("it cannot {verb} leases now ({cause})")),
             _ => (ErrorKind::Unfit, format!("it refuses to {verb} leases ({cause})")),
         }
     }

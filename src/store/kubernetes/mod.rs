@@ -122,6 +122,7 @@ impl Remote for KubernetesBackend {
     }
 
     fn error(&self, failure: RequestError) -> StoreError {
+        self.client.note_retry_after(&failure);
         failure.into_store_error(&self.api.address)
     }
 

@@ -108,7 +108,11 @@ impl Plugin {
             .envs(list("env").map(|entry| (text(&entry["name"]), text(&entry["value"]))));
         // Standard input belongs to the command under the lock.
         command.env("KUBERNETES_EXEC_INFO", self.info.expose()).stdin(Stdio::null()).stdout(Stdio::piped());
-        let run = Running { child: command.spawn()?, printed: Vec::new(), until: BootInstant::now().after(TIMEOUT) };
+        let run = Running {
+            child: crate::process::spawn_helper(&mut command)?,
+            printed: Vec::new(),
+            until: BootInstant::now().after(TIMEOUT),
+        };
         if let Some(stdout) = &run.child.stdout {
             fcntl(stdout.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }

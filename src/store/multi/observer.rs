@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
 
 use crate::clock::BootInstant;
@@ -37,7 +36,7 @@ impl Observers {
         for observer in observers {
             let (sender, wanted) = (sender.clone(), Arc::downgrade(&wanted));
             let listen = move || listen(observer, &sender, &wanted);
-            signal::with_signals_blocked(|| thread::Builder::new().name("listener".into()).spawn(listen))?;
+            signal::spawn("listener", listen)?;
         }
         Ok(Self { changes, tolerated, _wanted: wanted })
     }

@@ -20,7 +20,7 @@ use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
-use crate::store::engine::{Admission, Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 
 impl Transactions for MysqlBackend {
     const HAS_ROW_LOCKS: bool = true;
@@ -92,14 +92,14 @@ impl Transactions for MysqlBackend {
         call: &mut Call<'_>,
         failure: RequestError,
         _: &mut dyn FnMut(&mut Record, &dyn Clock),
-    ) -> Result<Pause, RequestError> {
+    ) -> Result<Delay, RequestError> {
         if failure.is_collision() || failure.is_interrupted() && !failure.is_ambiguous() {
             log::debug!("{}; retrying", self.error(failure));
-            return Ok(Pause::AFTER_COLLISION);
+            return Ok(Delay::AFTER_COLLISION);
         }
         if failure.may_lack_named_locks() && !self.lacks_named_locks.swap(true, Ordering::Relaxed) {
             log::debug!("{}; retrying without GET_LOCK", self.error(failure));
-            return Ok(Pause::NONE);
+            return Ok(Delay::NONE);
         }
         let others_use_row = || {
             let found = self.execute(&[self.statements.version(call.key)], call.until);

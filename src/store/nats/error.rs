@@ -189,6 +189,10 @@ fn protocol_error(text: &str) -> (ErrorKind, String) {
             format!("it says '{text}'; 'dlock setup --print' ends with the permissions that a user needs"),
         );
     }
+    // The limit of the server, or that of the account.
+    if lowercase.contains("maximum") && lowercase.contains("connections exceeded") {
+        return (ErrorKind::Crowded, format!("it says '{text}'"));
+    }
     let refused = ["authorization", "authentication", "user", "account", "tls required", "certificate"];
     if refused.iter().any(|word| lowercase.contains(word)) {
         return (ErrorKind::Refused, format!("it says '{text}'"));

@@ -116,6 +116,8 @@ impl Remote for NatsBackend {
     type Connection = Connection;
     type Version = Version;
 
+    const READ_BATCH: usize = 200;
+
     fn client(&self) -> &Client<Connection, Self::Version> {
         &self.client
     }
@@ -186,7 +188,6 @@ impl Remote for NatsBackend {
 }
 
 impl Server for NatsBackend {
-    const READ_BATCH: usize = 200;
     const FAILS_OVER: bool = true;
 
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::io;
+use std::time::Duration;
 
 use super::socket::Endpoint;
 use super::{stream, tls};
@@ -94,6 +95,11 @@ pub(in crate::store) trait ClassifyError: Sized {
         false
     }
 
+    /// Returns for how long the server wants no request.
+    fn retry_after(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns whether another server may succeed.
     fn may_be_the_server(&self) -> bool {
         false
@@ -133,6 +139,11 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns whether the server asks for fewer requests.
     pub(in crate::store) fn is_throttling(&self) -> bool {
         matches!(self.cause(), Self::Server(reported) if reported.is_throttling())
+    }
+
+    /// Returns for how long the server wants no request.
+    pub(in crate::store) fn retry_after(&self) -> Option<Duration> {
+        if let Self::Server(reported) = self.cause() { reported.retry_after() } else { None }
     }
 
     /// Returns the result of a read, or `None` if the tables of the store are missing.

@@ -171,9 +171,20 @@ impl<B> Response<B> {
 
     /// Returns the server's time from the `Date` header, or `None` if that is missing or malformed.
     pub(in crate::store) fn date(&self) -> Option<CoarseTime> {
-        let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(self.header("date")?).ok()?;
-        let shown = Timestamp::from_micros(date.as_microsecond().try_into().ok()?);
-        Some(CoarseTime { shown, grain: DATE_GRAIN, sent: self.sent })
+        Some(CoarseTime { shown: self.time("date")?, grain: DATE_GRAIN, sent: self.sent })
+    }
+
+    /// Returns the delay in the header `Retry-After`, which has seconds or a date (RFC 9110, 10.2.3).
+    pub(in crate::store) fn retry_after(&self) -> Option<Duration> {
+        match self.header("retry-after")?.parse::<u32>() {
+            Ok(seconds) => Some(Duration::from_secs(seconds.into())),
+            Err(_) => Some(self.time("retry-after")?.since(self.time("date")?)),
+        }
+    }
+
+    fn time(&self, header: &str) -> Option<Timestamp> {
+        let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(self.header(header)?).ok()?;
+        Some(Timestamp::from_micros(time.as_microsecond().try_into().ok()?))
     }
 }
 

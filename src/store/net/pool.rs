@@ -22,15 +22,15 @@ pub(in crate::store) trait PooledConnection {
 }
 
 /// The idle connections of a store.
-pub(in crate::store) struct Pool<C>(Mutex<Vec<C>>);
+pub(in crate::store) struct ConnectionPool<C>(Mutex<Vec<C>>);
 
-impl<C> Default for Pool<C> {
+impl<C> Default for ConnectionPool<C> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<C: PooledConnection> Pool<C> {
+impl<C: PooledConnection> ConnectionPool<C> {
     /// Takes an idle connection, preferably one that is subscribed to `channel`.
     ///
     /// Returns `None` if this would leave fewer than `reserve` connections in the pool.

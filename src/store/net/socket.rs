@@ -8,7 +8,6 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
@@ -139,6 +138,6 @@ fn resolve(host: &str, port: u16, until: BootInstant) -> io::Result<Vec<SocketAd
         // The caller may have given up.
         let _ = sender.send(found);
     };
-    signal::with_signals_blocked(|| thread::Builder::new().name("resolver".into()).spawn(lookup))?;
+    signal::spawn("resolver", lookup)?;
     found.recv_timeout(until.left()).map_err(|_| io::Error::other("the name server does not answer"))?
 }

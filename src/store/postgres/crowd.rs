@@ -106,7 +106,8 @@ struct Usage {
 }
 
 fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
-    if !is_true(&connection.execute(&[plain(IS_BUSY)], until)?, 0) {
+    // A pooler limits its sessions itself, and keeps idle ones. A holder that left its place there might get no other.
+    if !is_true(&connection.execute(&[plain(IS_BUSY)], until)?, 0) || !connection.is_direct(until)? {
         return Ok(Usage::default());
     }
     let results = connection.execute(&[plain(USAGE)], until)?;

@@ -25,6 +25,8 @@ pub(in crate::store) enum ServerError {
     NoSchema,
     /// The waiters have all connections that holders do not need.
     Crowded,
+    /// A pooler has accepted the login, but has not passed on the first statement.
+    NoSession,
 }
 
 /// An error message of a server.
@@ -181,6 +183,7 @@ impl ClassifyError for ServerError {
             Self::Standby => (ErrorKind::Unreachable, STANDBY.into()),
             Self::Unprepared(why) => unprepared(&format!("table '{}'", address.table.prefix()), &why),
             Self::NoSchema => (ErrorKind::Unfit, no_schema(address)),
+            Self::NoSession => (ErrorKind::Crowded, "its pooler has no free session, or the server is silent".into()),
             Self::Crowded => (ErrorKind::Crowded, "too few of its connections are left for waiters".into()),
         }
     }
@@ -198,6 +201,9 @@ fn no_schema(address: &Address) -> String {
     };
     format!("it has no table '{table}', and {why}")
 }
+
+/// What `PgBouncer` says at its limit of clients, and to a client that has waited too long for a session.
+const POOL_IS_FULL: [&str; 3] = ["no more connections allowed", "client connections exceeded", "query_wait_timeout"];
 
 const STANDBY: &str = "it is a standby, which grants no locks";
 
@@ -227,6 +233,9 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         // Poolers use one code for all errors, so only the text tells them apart.
         "08P01" if error.message.contains("unsupported startup parameter") => {
             (ErrorKind::Unfit, format!("it says '{text}'; a pooler does not accept '?options='"))
+        }
+        "08P01" if POOL_IS_FULL.iter().any(|known| error.message.contains(known)) => {
+            (ErrorKind::Crowded, format!("it says '{text}'"))
         }
         "08P01" if error.message.contains("no such database") => (ErrorKind::Unfit, format!("it says '{text}'")),
         "08P01" if error.message.contains("no such user") || error.message.contains("auth") => {

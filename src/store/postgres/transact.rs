@@ -16,7 +16,7 @@ use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
-use crate::store::engine::{Admission, Begun, Call, Pause, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
 
@@ -84,16 +84,16 @@ impl Transactions for PostgresBackend {
         call: &mut Call<'_>,
         failure: RequestError,
         change: &mut dyn FnMut(&mut Record, &dyn Clock),
-    ) -> Result<Pause, RequestError> {
+    ) -> Result<Delay, RequestError> {
         let key = call.key;
         if failure.allows_retry() {
             log::debug!("{}; retrying", self.error(failure));
-            return Ok(Pause::AFTER_COLLISION);
+            return Ok(Delay::AFTER_COLLISION);
         }
         // Clients that get no notification read the record from time to time.
         if failure.is_full_queue() && std::mem::take(&mut call.notifies) {
             log_info!(NotNotified, "cannot notify others of changes to '{key}': {}", self.error(failure));
-            return Ok(Pause::NONE);
+            return Ok(Delay::NONE);
         }
         let may_have_pending = failure.is_timeout() || failure.is_locked_out();
         if call.me.is_some_and(|me| may_have_pending && self.revert_unconfirmed(key, me, change)) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{Cmd, Parser, Value, cmd};
 
 use super::address::{Access, Endpoint};
-use super::error::{RequestError, ServerError};
+use super::error::{RequestError, ServerError, is_full};
 use super::reply;
 use crate::clock::BootInstant;
 use crate::store::net::cancel::CancelToken;
@@ -118,7 +118,12 @@ impl Connection {
     /// Sends all commands at once, and returns a reply for each. A reply may be an error of the server.
     pub(super) fn ask(&mut self, commands: &[Cmd], within: Duration) -> Result<Vec<Value>, RequestError> {
         self.send(commands, within)?;
-        commands.iter().map(|_| self.receive()).collect()
+        let reply = |_| match self.receive()? {
+            // The server closes the connection after this, without further replies.
+            Value::ServerError(error) if is_full(error.details().unwrap_or_default()) => Err(error.into()),
+            reply => Ok(reply),
+        };
+        commands.iter().map(reply).collect()
     }
 
     /// Sends a blocking command that the server answers after `span` at the latest.

@@ -152,7 +152,8 @@ fn classify(error: &redis::ServerError, address: &Address) -> (ErrorKind, String
             return (ErrorKind::Refused, format!("it wants a password; it says '{}'", message_of("NOAUTH", message)));
         }
         "ERR" if is_access_error(message) => ErrorKind::Refused,
-        "ERR" if message.contains("max number of clients") || is_down(message) => ErrorKind::Unreachable,
+        "ERR" if is_full(message) => ErrorKind::Crowded,
+        "ERR" if is_down(message) => ErrorKind::Unreachable,
         "ERR" => ErrorKind::Unfit,
         // The remaining errors are temporary: LOADING, BUSY, READONLY, MASTERDOWN, OOM, MISCONF, NOREPLICAS,
         // CLUSTERDOWN …
@@ -179,6 +180,11 @@ fn script_error(details: &str) -> Option<(Option<&str>, &str, &str)> {
     let coded = error.split_once(' ').filter(|(code, _)| code.bytes().all(|byte| byte.is_ascii_uppercase()));
     let (code, message) = coded.unwrap_or(("ERR", error));
     Some((Some(command), code, message))
+}
+
+/// Returns whether an `ERR …` reply says that the server has no room for this connection.
+pub(super) fn is_full(message: &str) -> bool {
+    message.contains("max number of clients")
 }
 
 /// Returns whether an `ERR …` reply says that the user may not run the command.

@@ -394,20 +394,29 @@ local function belongs_to(hold, owner)
   return terms.owner == owner and terms.ttl_ms and find_level(hold.lease) and not hold.revoked
 end
 
-local function has_obstacle(ask)
-  local terms = ask.terms
-  if is_lower(terms.sequence, fields.sequence) then return true end
-  if ask.level ~= ask.lease then return false end
+local function superseded(own, newest)
+  if not is_lower(own, newest) then return end
+  local state = newest == fields.sequence and 'newer has held' or 'newer waits'
+  for _, hold in ipairs(holds) do
+    if #hold.levels > 0 and terms_of(hold.info).sequence == newest then state = 'newer holds' end
+  end
+  return {'refused', 'lost', state, newest}
+end
+
+-- Returns the refusal of a request that may neither get the key nor wait for it, or nil.
+local function obstacle(ask)
+  local terms, newest = ask.terms, fields.sequence
+  if ask.level ~= ask.lease then return superseded(terms.sequence, newest) end
   for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
-    if removal.lease == ask.lease then return true end
+    if removal.lease == ask.lease then return {'refused', 'lost', 'removed', removal.by} end
   end
   for _, hold in ipairs(terms.owner and holds or {}) do
-    if belongs_to(hold, terms.owner) then return true end
+    if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
   end
   for _, other in pairs(terms.sequence and waiting_terms() or {}) do
-    if is_lower(terms.sequence, other.sequence) then return true end
+    if not newest or is_lower(newest, other.sequence) then newest = other.sequence end
   end
-  return false
+  return superseded(terms.sequence, newest)
 end
 
 local function dismiss(lease)
@@ -530,7 +539,7 @@ end
 
 local function granted(hold)
   return {'granted', hold.fence, #hold.levels, int(math.max(tonumber(hold.granted_at) - tonumber(hold.asked_at), 0)),
-    may_be_paused()}
+    may_be_paused(), hold.slot or hold.mode == 'exclusive' and 1 or 0}
 end
 
 local function next_ticket()
@@ -541,8 +550,9 @@ end
 local function later(span) return int(now + tonumber(span)) end
 
 local function enter_again(ask)
-  local hold = find(ask.lease)
-  if not hold or #hold.levels == 0 or hold.revoked or has_obstacle(ask) then return {'refused', 'lost'} end
+  local hold, refusal = find(ask.lease), obstacle(ask)
+  if refusal then return refusal end
+  if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
   if ask.terms.owner and not belongs_to(hold, ask.terms.owner) then return {'refused', 'lost'} end
   local inner = ask.mode
   if ask.if_fence and ask.if_fence ~= int(fence) then return {'refused', 'fence', int(fence)} end
@@ -661,9 +671,10 @@ local function acquire(ask)
   if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
   -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
   if hold then return {'refused', 'lost'} end
-  if not ask.again and has_obstacle(ask) then
+  local refusal = not ask.again and obstacle(ask)
+  if refusal then
     leave_queue(ask.lease)
-    return {'refused', 'lost'}
+    return refusal
   end
   if contradicts(ask) then return {'refused', 'fence', int(fence)} end
   local place = place_ahead(ask)

@@ -4,6 +4,7 @@
 //! waiter sleeps on a list of its own. The script of the caller that frees the key pushes a message to that list.
 //! Unlike a pub/sub message, it is not lost if the waiter's connection is down.
 
+mod acquire;
 mod address;
 mod arguments;
 mod cluster;
@@ -40,9 +41,9 @@ use self::membership::RingMember;
 pub use self::server_list::ServerList;
 pub use address::Address;
 use address::Endpoint;
-use arguments::{micros, sign_of_life_ttl};
+use arguments::micros;
 use pool::RequestOptions;
-use reply::{AcquireReply, Reply, ScriptReply, StoredRecord};
+use reply::{Reply, ScriptReply, StoredRecord};
 use request::Request;
 use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
@@ -51,8 +52,8 @@ use wait::QueuePosition;
 use super::{Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, lock};
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Schedule, Timestamp, Unlocked, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
+    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 
 /// The characters of a key that are percent-encoded in names.
@@ -203,31 +204,6 @@ impl RedisStore {
         Ok(ScriptReply { reply, server })
     }
 
-    /// Sends a request to acquire a key.
-    fn request_key(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<ScriptReply, RequestError> {
-        let args = arguments::acquire(request, self.voter_stamp.as_deref());
-        self.run_script_for(Some(request.level), self.address.replicas, key, "acquire", &[&args], within)
-    }
-
-    /// Stores the clock and the queue position of an answer that arrived at `heard`, and returns its result.
-    fn record_answer(
-        &self,
-        request: &AcquireRequest,
-        AcquireReply { answer, clock, queued }: AcquireReply,
-        heard: BootInstant,
-    ) -> AcquireResult {
-        self.store_clock(clock);
-        let mut positions = lock(&self.positions);
-        match queued {
-            Some(queued) => positions.insert(
-                request.level,
-                QueuePosition::new(queued, heard, sign_of_life_ttl(request), self.overdue_grace(request.level)),
-            ),
-            None => positions.remove(&request.level),
-        };
-        answer
-    }
-
     /// Converts a failed request to an error of this store.
     fn store_error(&self, failure: RequestError) -> StoreError {
         // The server may repeat the present password.
@@ -327,11 +303,11 @@ impl Store for RedisStore {
     }
 
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        let waits = request.patience != WaitMode::None && self.router.has_failover();
-        let reply = self.request_key(key, request, if waits { within.min(wait::ATTEMPT_TIMEOUT) } else { within });
-        let heard = BootInstant::now();
-        let answer = reply.and_then(|reply| reply.read(Reply::acquire_result));
-        Ok(self.record_answer(request, answer.map_err(|failure| self.store_error(failure))?, heard))
+        self.request_alone(key, request, within, |_, result| Ok(result))
+    }
+
+    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        self.request_alone(key, request, within, Reply::explain)
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {

@@ -21,7 +21,7 @@ const MAX_UNANSWERED: usize = 8;
 const REPLY_GRACE: Duration = Duration::from_millis(200);
 
 /// Connections with the same credentials.
-pub(super) struct Pool {
+pub(super) struct ConnectionPool {
     pub(super) credentials: CurrentCredentials<Access>,
     idle: Mutex<Vec<Connection>>,
     /// Connections on which an acquire request got no answer. The server may still read that request later, and then
@@ -51,7 +51,7 @@ impl RequestOptions {
     }
 }
 
-impl Pool {
+impl ConnectionPool {
     pub(super) fn new(access: &Access) -> Self {
         Self {
             credentials: CurrentCredentials::new(access.clone()),

@@ -10,8 +10,8 @@ use serde_json::{Map, Value as Json, json};
 use super::address::Endpoint;
 use super::error::{RequestError, ServerError};
 use crate::model::{
-    AcquireResult, Fence, Grant, Holder, Key, LAYOUT, Mode, Record, Refusal, Released, Renewed, Timestamp, Unlocked,
-    Waiter,
+    AcquireResult, BuildState, Decision, Fence, Grant, Holder, Key, LAYOUT, Mode, Obstacle, Record, Refusal, Released,
+    Renewed, Timestamp, Unlocked, Waiter,
 };
 use crate::store::Membership;
 
@@ -154,6 +154,24 @@ impl Reply {
             _ => return Err(invalid_record()),
         };
         Ok(AcquireReply { answer, clock, queued: None })
+    }
+
+    /// Completes the `result` of this reply to `acquire` with the values that follow it.
+    pub(super) fn explain(&self, result: AcquireResult) -> Result<Decision, RequestError> {
+        let slot = match result {
+            AcquireResult::Granted(_) => u32::try_from(self.number(5)?).ok().filter(|slot| *slot > 0),
+            _ => None,
+        };
+        let superseded = |state| self.number(3).map(|number| Some(Obstacle::Superseded(number, state)));
+        let obstacle = match self.text(2).unwrap_or_default() {
+            "removed" => Some(Obstacle::Removed(serde_json::from_str(self.text(3)?).map_err(|_| invalid_record())?)),
+            "owned" => Some(Obstacle::Owned(Box::new(parse_holder(self.text(3)?, self.text(4)?)?))),
+            "newer waits" => superseded(BuildState::Waits)?,
+            "newer holds" => superseded(BuildState::Holds)?,
+            "newer has held" => superseded(BuildState::HasHeld)?,
+            _ => None,
+        };
+        Ok(Decision::new(result, slot, obstacle))
     }
 
     /// Returns the reply to `renew`.

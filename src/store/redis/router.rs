@@ -6,14 +6,14 @@ use super::address::{Address, Endpoint, Servers};
 use super::cluster::{self, ClusterMap, MIN_ATTEMPT, Range, Redirection};
 use super::error::RequestError;
 use super::fan_out::fan_out;
-use super::pool::{Pool, RequestOptions, is_refusal};
+use super::pool::{ConnectionPool, RequestOptions, is_refusal};
 use super::request::Request;
 use super::sentinel::MasterResolver;
 use crate::clock::BootInstant;
 
 /// The servers of a store.
 pub(super) struct Router {
-    pub(super) pool: Pool,
+    pub(super) pool: ConnectionPool,
     topology: Topology,
 }
 
@@ -30,7 +30,7 @@ impl Router {
             Servers::Sentinel(sentinels) => Topology::Sentinel(MasterResolver::new(sentinels)),
             Servers::Cluster(seeds) => Topology::Cluster(ClusterMap::new(seeds)),
         };
-        Self { pool: Pool::new(&address.access), topology }
+        Self { pool: ConnectionPool::new(&address.access), topology }
     }
 
     /// Uses the credentials of `address` for new connections.

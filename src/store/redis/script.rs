@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "97ad3969f7bff26b378be8aa2616930b9f0330a7";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "27dbf4151be3ab9696a66798a7469e0320acf011";
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,6 @@
 
 use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
@@ -110,7 +109,7 @@ impl MasterResolver {
                 // The receiver may already have enough replies.
                 let _ = sender.send((sentinel, answer));
             };
-            let spawned = signal::with_signals_blocked(|| thread::Builder::new().name("sentinel".into()).spawn(ask));
+            let spawned = signal::spawn("sentinel", ask);
             spawned.map_err(RequestError::Io)?;
         }
         drop(sender);

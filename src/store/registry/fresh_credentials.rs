@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
+    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::{
     Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
@@ -90,6 +90,14 @@ impl Store for RefreshingStore {
 
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
         self.request_within(within, |store, within| store.acquire(key, request, within))
+    }
+
+    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        self.request_within(within, |store, within| store.decide(key, request, within))
+    }
+
+    fn retry_after(&self) -> Duration {
+        self.store.retry_after()
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {

@@ -3,7 +3,6 @@
 //! A thread asks programs and services, so that a slow one delays no heartbeat while the old credentials are valid.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use reqsign_aws_v4::{
@@ -66,7 +65,7 @@ impl Credentials {
         if !state.is_fetching && state.found.as_ref().is_none_or(|found| expires_soon(found) && may_retry) {
             let (this, file) = (Arc::clone(self), state.file.clone());
             let fetch = move || this.fetch(file);
-            signal::with_signals_blocked(|| thread::Builder::new().name("credentials".into()).spawn(fetch))?;
+            signal::spawn("credentials", fetch)?;
             (state.is_fetching, state.failure) = (true, None);
         }
         let waited = self.fetched.wait_timeout_while(state, until.left(), |it| it.is_fetching && it.found.is_none());

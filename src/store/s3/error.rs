@@ -24,6 +24,7 @@ pub(in crate::store) enum Reported {
         code: String,
         action: &'static str,
         region: Option<String>,
+        retry_after: Option<Duration>,
     },
     /// The server refuses the signature, and its clock is this far from that of this host.
     Skew(Duration),
@@ -45,7 +46,7 @@ impl Reported {
             return Self::Skew(skew);
         }
         let region = response.header("x-amz-bucket-region").or_else(|| elements(&body, "Region").next()).map(word);
-        Self::Status { status: response.status, code, action, region }
+        Self::Status { status: response.status, code, action, region, retry_after: response.retry_after() }
     }
 
     pub(super) fn has_code(&self, wanted: &str) -> bool {
@@ -94,10 +95,15 @@ impl ClassifyError for Reported {
         matches!(self, Self::Status { status: 429, .. }) || self.has_code("SlowDown")
     }
 
+    fn retry_after(&self) -> Option<Duration> {
+        if let Self::Status { retry_after, .. } = self { *retry_after } else { None }
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
+        let is_throttling = self.is_throttling();
         let is_about_credentials = self.is_about_credentials();
         let (status, code, action, region) = match self {
-            Self::Status { status, code, action, region } => (status, code, action, region),
+            Self::Status { status, code, action, region, .. } => (status, code, action, region),
             Self::Skew(skew) => {
                 let minutes = (skew.as_secs() + 30) / 60;
                 let why = "a signature allows 15; set the clock of this host";
@@ -123,7 +129,8 @@ impl ClassifyError for Reported {
                 (ErrorKind::Refused, format!("it refuses {action} in the bucket '{bucket}' ({answer}); {remedy}"))
             }
             (501, _) => (ErrorKind::Unfit, format!("it does not support conditional writes ({answer})")),
-            _ if matches!(status, 408 | 409 | 429 | 500..) || code == "RequestTimeout" => {
+            _ if is_throttling => (ErrorKind::Crowded, format!("it answers {action} with {answer}")),
+            _ if matches!(status, 408 | 409 | 500..) || code == "RequestTimeout" => {
                 (ErrorKind::Unreachable, format!("it answers {action} with {answer}"))
             }
             _ => (ErrorKind::Unfit, format!("it answers {action} with {answer}")),

@@ -82,11 +82,14 @@ impl Remote for S3Backend {
     /// A renewal takes two requests, and the first grant of a day several more.
     const LEAST_TTL: Duration = Duration::from_secs(2);
 
+    const READ_BATCH: usize = 1;
+
     fn client(&self) -> &Client<Connection, Version> {
         &self.client
     }
 
     fn error(&self, failure: RequestError) -> StoreError {
+        self.client.note_retry_after(&failure);
         failure.into_store_error(&self.address)
     }
 

@@ -90,8 +90,8 @@ fn run(program: &str, args: &[&str]) -> io::Result<CommandOutput> {
     ours.set_read_timeout(Some(SOURCE_LIMIT))?;
     let mut command = Command::new(program);
     SignalState::plain().hand_to(&mut command);
-    let mut child =
-        command.args(args).stdin(Stdio::null()).stdout(OwnedFd::from(theirs)).stderr(Stdio::null()).spawn()?;
+    command.args(args).stdin(Stdio::null()).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
+    let mut child = crate::process::spawn_helper(&mut command)?;
     drop(command);
     let mut stdout = Vec::new();
     if ours.take(1 << 20).read_to_end(&mut stdout).is_err() {

@@ -46,9 +46,6 @@ struct Stored<R> {
 }
 
 impl Server for S3Backend {
-    /// Each record takes a request, and so needs a time limit of its own.
-    const READ_BATCH: usize = 1;
-
     fn connect(&self, _: BootInstant) -> Result<Connection, RequestError> {
         Ok(Connection::new(self.address.server.clone(), self.security.clone()))
     }

@@ -63,6 +63,11 @@ impl Shared {
             match fate {
                 Fate::Delay(delay) => thread::sleep(delay),
                 Fate::SendTwice => drop(read_head(&mut BufReader::new(self.api.send(TOKEN, method, path, &body)?))?),
+                Fate::RetryAfter(seconds) => {
+                    client
+                        .write_all(&crate::support::http_proxy::with_retry_after(refusal(429).as_bytes(), seconds))?;
+                    continue;
+                }
                 Fate::Refuse(status) => {
                     client.write_all(refusal(status).as_bytes())?;
                     continue;

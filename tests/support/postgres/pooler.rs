@@ -25,8 +25,8 @@ impl Pooler {
         let path = dir.display();
         let settings = format!(
             "[databases]\n* = host={} port={PORT}\n[pgbouncer]\nlisten_addr = {host}\nlisten_port = {PORT}\n\
-             unix_socket_dir =\nauth_type = trust\nauth_file = {path}/users\n{}\n\
-             max_client_conn = 1000\ndefault_pool_size = 20\npidfile = {path}/server.pid\n",
+             unix_socket_dir =\nauth_type = trust\nauth_file = {path}/users\nmax_client_conn = 1000\n\
+             default_pool_size = 20\npidfile = {path}/server.pid\n{}\n",
             server.host,
             settings.join("\n")
         );

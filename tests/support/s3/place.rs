@@ -59,6 +59,9 @@ impl HttpPlace for Place {
             match fate {
                 Fate::Delay(delay) => thread::sleep(delay),
                 Fate::SendTwice => drop(request.forward(&host)),
+                Fate::RetryAfter(seconds) => {
+                    return crate::support::http_proxy::with_retry_after(&refusal(429), seconds);
+                }
                 Fate::Refuse(status) => return refusal(status),
                 _ => {}
             }

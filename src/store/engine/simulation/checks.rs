@@ -22,6 +22,8 @@ pub(super) struct Outcome {
     deployed: Option<u64>,
     /// The waiters whose removal the store has confirmed.
     removed: Vec<LeaseId>,
+    /// The clients that have left the line, and may have come back.
+    left: BTreeSet<LeaseId>,
 }
 
 /// How often the situations have occurred that the rules are about.
@@ -38,6 +40,11 @@ pub(super) struct Counts {
     pub(super) unlocked_keepers: u64,
     /// The number of runs that have got the second key of their pool.
     pub(super) grants_of_spare: u64,
+    /// The number of waits that `-w` has ended on a busy key, and on a crowded server.
+    pub(super) timeouts: u64,
+    pub(super) crowded_timeouts: u64,
+    /// The number of waits that a signal has ended.
+    pub(super) signals: u64,
 }
 
 impl Counts {
@@ -49,6 +56,9 @@ impl Counts {
         self.grants_in_pause += other.grants_in_pause;
         self.unlocked_keepers += other.unlocked_keepers;
         self.grants_of_spare += other.grants_of_spare;
+        self.timeouts += other.timeouts;
+        self.crowded_timeouts += other.crowded_timeouts;
+        self.signals += other.signals;
     }
 }
 
@@ -76,6 +86,10 @@ pub(super) fn fail(rule: &str) {
     });
 }
 
+pub(super) fn count(counts: &Counts) {
+    OUTCOME.with_borrow_mut(|outcome| outcome.counts.add(counts));
+}
+
 pub(super) fn has_failed() -> bool {
     OUTCOME.with_borrow(|outcome| outcome.violation.is_some())
 }
@@ -83,7 +97,7 @@ pub(super) fn has_failed() -> bool {
 /// Notes that a client relies on a level until `deadline`. No incompatible client may do so at the same time.
 pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) {
     let &AcquireRequest { lease, level, mode, attended, .. } = request;
-    let Terms { sequence, owner, ttl_ms, .. } = request.info.terms();
+    let Terms { sequence, owner, ttl_ms, .. } = request.info.parse_terms();
     let run_of = owner.filter(|_| attended && ttl_ms.is_none());
     give_up(level);
     let (mut others, deployed) = OUTCOME.with_borrow(|outcome| (outcome.claims.clone(), outcome.deployed));
@@ -138,7 +152,7 @@ fn line(stored: &Stored) -> Vec<InLine> {
     let holders = leases(&stored.record).map(|it| InLine {
         lease: it.lease,
         mode: it.mode,
-        terms: it.info.terms(),
+        terms: it.terms().clone(),
         asked_at: it.asked_at,
         until: None,
         is_in_overflow: false,
@@ -149,7 +163,7 @@ fn line(stored: &Stored) -> Vec<InLine> {
     let waiters = waiters.map(|(it, entry_until)| InLine {
         lease: it.lease,
         mode: it.mode,
-        terms: it.terms(),
+        terms: it.terms().clone(),
         asked_at: it.asked_at,
         until: entry_until.or(it.until),
         is_in_overflow: entry_until.is_some(),
@@ -183,6 +197,7 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
             grants_in_pause: if is_paused { granted.len() as u64 } else { 0 },
             unlocked_keepers: leases(&after.record).filter(is_told).count() as u64,
             grants_of_spare: if after.record.key.as_str() == "spare" { granted.len() as u64 } else { 0 },
+            ..Counts::default()
         });
     });
 }
@@ -198,6 +213,9 @@ fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) 
         [&before.record, &others].into_iter().any(|record| overflow::is_overtaken(client.asked_at, record))
     };
     let place = |line: &[InLine], lease| line.iter().position(|it| it.lease == lease);
+    let has_left = |client: &InLine| OUTCOME.with_borrow(|outcome| outcome.left.contains(&client.lease));
+    let leaving = old.iter().map(|it| it.lease).filter(|lease| place(new, *lease).is_none());
+    OUTCOME.with_borrow_mut(|outcome| outcome.left.extend(leaving));
     for (was, waiter) in old.iter().enumerate().filter(|(_, it)| it.until.is_some_and(|until| until > now)) {
         let Some(ahead) = place(new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
         let has_passed = |other: &InLine| {
@@ -209,7 +227,8 @@ fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) 
             // A waiter with terms joins the record at once. It has only passed the overflow queue when it gets the key.
             let was_behind = if waiter.is_in_overflow && other.terms != Terms::default() {
                 let is_later = |it: &InLine| it.terms == Terms::default() && it.asked_at > waiter.asked_at;
-                let has_lost_place = old[..was].iter().filter(|it| it.until.is_some()).any(is_later);
+                let has_lost_place =
+                    old[..was].iter().filter(|it| it.until.is_some()).any(is_later) || old[..=was].iter().any(has_left);
                 other.until.is_none() && before.record.hold(other.lease).is_none() && !has_lost_place
             } else {
                 place(&old, other.lease).is_none_or(|its| its > was)
@@ -224,21 +243,21 @@ fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) 
 
 /// Checks the rules for build numbers, owners, slots, pauses and removed waiters.
 fn check_terms(before: &Record, after: &Record, granted: &[&Holder]) {
-    let numbers = granted.iter().filter_map(|holder| holder.info.terms().sequence);
+    let numbers = granted.iter().filter_map(|holder| holder.terms().sequence);
     let mut numbers = numbers.chain(after.queue.iter().filter_map(|waiter| waiter.terms().sequence));
     let highest = numbers.clone().max().max(after.sequence);
     if after.sequence < before.sequence || numbers.any(|number| Some(number) < highest) {
         fail("a superseded build that waits or gets the key");
     }
     let (mut owners, mut slots) = (BTreeSet::new(), BTreeSet::new());
-    if !leases(after).filter_map(|holder| holder.info.terms().owner).all(|owner| owners.insert(owner)) {
+    if !leases(after).filter_map(|holder| holder.terms().owner.as_ref()).all(|owner| owners.insert(owner)) {
         fail("two holders with one owner");
     }
     let mut of_slots = leases(after).filter(|holder| matches!(holder.mode, Mode::Slots(_)));
     if !of_slots.all(|holder| holder.slot.is_some_and(|slot| slots.insert(slot))) {
         fail("a holder without a slot of its own");
     }
-    if after.pauses().next().is_some() && granted.iter().any(|holder| !holder.info.terms().ignore_pause) {
+    if after.pauses().next().is_some() && granted.iter().any(|holder| !holder.terms().ignore_pause) {
         fail("a grant during a pause");
     }
     if OUTCOME.with_borrow(|outcome| granted.iter().any(|holder| outcome.removed.contains(&holder.lease))) {

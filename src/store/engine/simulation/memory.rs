@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::network::Network;
+use super::weather::Weather;
 use super::{Bug, checks};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
@@ -18,7 +19,7 @@ use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::{Diagnosis, ErrorKind, Scope, StoreError, StoreUrl};
 
-pub(super) type RequestError = error::RequestError<NoError>;
+pub(super) type RequestError = error::RequestError<Refusal>;
 
 /// What the server has for a key.
 #[derive(Clone, Debug)]
@@ -86,7 +87,7 @@ impl MemoryBackend {
 }
 
 impl Remote for MemoryBackend {
-    type Reported = NoError;
+    type Reported = Refusal;
     type Connection = Connection;
     type Version = u64;
 
@@ -95,6 +96,7 @@ impl Remote for MemoryBackend {
     }
 
     fn error(&self, failure: RequestError) -> StoreError {
+        self.client.note_retry_after(&failure);
         failure.into_store_error(&"memory")
     }
 
@@ -121,6 +123,9 @@ impl Remote for MemoryBackend {
 
 impl Server for MemoryBackend {
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
+        if self.network.forecast.now() == Weather::Full {
+            return self.network.request(until, |_| Err(RequestError::Server(Refusal::Full)))?;
+        }
         self.network.request(until, |_| Connection(Endpoint::Unix("memory".into())))
     }
 
@@ -141,7 +146,7 @@ impl Server for MemoryBackend {
     fn swap(&self, _: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {
         let (record, version) = (write.after.clone(), write.before.version);
         let (gone, own) = (write.overflow.gone.clone(), write.overflow.own.clone());
-        match self.network.request(write.call.until, move |tables| tables.swap(record, version, &gone, own)) {
+        match self.network.write(write.call.until, move |tables| tables.swap(record, version, &gone, own)) {
             Err(_) if self.bug == Some(Bug::LostReplyMeansNo) => Ok(Swapped::Lost),
             swapped => Ok(swapped?.map_or(Swapped::Lost, |version| Swapped::Written(Some(version)))),
         }
@@ -208,11 +213,15 @@ impl PooledConnection for Connection {
     }
 }
 
-/// The errors that the server reports: none.
+/// The errors that the server reports.
 #[derive(Debug)]
-pub(super) enum NoError {}
+pub(super) enum Refusal {
+    /// It wants fewer requests, perhaps none for this time.
+    Throttled(Option<Duration>),
+    Full,
+}
 
-impl ClassifyError for NoError {
+impl ClassifyError for Refusal {
     type Address = &'static str;
 
     const SERVER: &str = "memory";
@@ -231,7 +240,15 @@ impl ClassifyError for NoError {
         true
     }
 
+    fn is_throttling(&self) -> bool {
+        matches!(self, Self::Throttled(_))
+    }
+
+    fn retry_after(&self) -> Option<Duration> {
+        if let Self::Throttled(delay) = self { *delay } else { None }
+    }
+
     fn meaning(self, _: &&'static str) -> (ErrorKind, String) {
-        match self {}
+        (ErrorKind::Crowded, format!("{self:?}"))
     }
 }

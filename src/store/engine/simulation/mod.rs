@@ -7,14 +7,18 @@
 //! In a second series the requests have terms, such as build numbers and owners. Some processes are keepers, some take
 //! either of two keys, and an [`operator`] intervenes.
 //!
+//! In a third series each [`client`] uses the real wait and the real renewals, and the server has bad [`weather`].
+//!
 //! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation` repeats it exactly.
 
 mod checks;
+mod client;
 mod memory;
 mod network;
 mod operator;
 mod process;
 mod scripted;
+mod weather;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +28,12 @@ use self::checks::{Counts, OUTCOME, Outcome};
 use self::memory::{MemoryBackend, Tables};
 use self::network::Network;
 use self::process::{Process, TIMEOUT};
+use self::weather::Forecast;
 use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::os::simulated_time::{self, random};
 use crate::store::RecordStore;
+use crate::store::retry::REQUEST_TIMEOUT;
 
 /// When the faults end.
 const FAULTS_END: BootInstant = BootInstant::since_boot(Duration::from_secs(120));
@@ -50,6 +56,8 @@ enum Workload {
     Plain,
     /// Half of the requests have terms, and one client is an operator.
     Pipelines,
+    /// The clients have time limits and get signals, and the server is often busy.
+    Load,
 }
 
 /// Returns a random number below `limit`.
@@ -70,12 +78,20 @@ fn up_to(span: Duration) -> Duration {
 fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
     let steps = simulated_time::run(seed, || {
         let grain = pick(&[Duration::from_micros(1), Duration::from_millis(1), Duration::from_secs(1)]);
-        let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, pick(&[20, 100, 1000])));
+        let (rarity, forecast) = match workload {
+            Workload::Load => (pick(&[100, u64::MAX]), Forecast::random()),
+            Workload::Plain | Workload::Pipelines => (pick(&[20, 100, 1000]), Forecast::default()),
+        };
+        let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, rarity, forecast));
         let start = |number| {
             let store = RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
             let (network, keys) = (Arc::clone(&network), ["k", "spare"].map(|key| Key::parse(key).expect("a key")));
             move || match (workload, number) {
                 (Workload::Pipelines, 0) => operator::run(&store, &keys[0]),
+                (Workload::Load, _) => {
+                    let backend = || MemoryBackend::new(Arc::clone(&network), grain, bug, REQUEST_TIMEOUT);
+                    client::run(|| Arc::new(RecordStore::new(backend())), number == 0, rarity < u64::MAX);
+                }
                 _ => Process { store, network, keys, workload }.run(),
             }
         };
@@ -111,10 +127,18 @@ fn a_million_steps_with_faults_break_no_rule() {
 #[test]
 fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
     let Some(counts) = simulate_many(Workload::Pipelines) else { return };
-    let Counts { grants, overflows, entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare } = counts;
+    let Counts { grants, overflows, entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare, .. } =
+        counts;
     assert!(grants.min(overflows) > 1_000, "{counts:?}");
     let rare = [entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare];
     assert!(rare.into_iter().all(|count| count > 10), "{counts:?}");
+}
+
+#[test]
+fn a_million_steps_on_a_busy_server_keep_leases_and_time_limits() {
+    let Some(counts) = simulate_many(Workload::Load) else { return };
+    let rare = [counts.entries, counts.grants_of_spare, counts.timeouts, counts.crowded_timeouts, counts.signals];
+    assert!(counts.grants > 500 && rare.into_iter().all(|count| count > 5), "{counts:?}");
 }
 
 #[test]
@@ -128,6 +152,7 @@ fn a_reader_with_terms_does_not_pass_a_writer_in_the_overflow_queue() {
 fn a_seed_repeats_its_run_exactly() {
     assert_eq!(simulate(7, Workload::Pipelines, None), simulate(7, Workload::Pipelines, None));
     assert_eq!(simulate(7, Workload::Plain, None), simulate(7, Workload::Plain, None));
+    assert_eq!(simulate(7, Workload::Load, None), simulate(7, Workload::Load, None));
     assert_ne!(simulate(7, Workload::Plain, None).1.digest, simulate(8, Workload::Plain, None).1.digest);
 }
 

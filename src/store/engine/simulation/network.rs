@@ -3,7 +3,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::memory::{RequestError, Tables};
+use super::memory::{Refusal, RequestError, Tables};
+use super::weather::{Forecast, Weather};
 use super::{FAULTS_END, below, up_to};
 use crate::clock::{BootInstant, sleep};
 use crate::store::lock;
@@ -22,16 +23,33 @@ pub(super) struct Network {
     late: Mutex<Vec<(BootInstant, LateRequest)>>,
     /// Each kind of fault hits one in this many requests.
     rarity: u64,
+    pub(super) forecast: Forecast,
 }
 
 impl Network {
-    pub(super) fn new(tables: Tables, rarity: u64) -> Self {
-        Self { tables: Mutex::new(tables), late: Mutex::default(), rarity }
+    pub(super) fn new(tables: Tables, rarity: u64, forecast: Forecast) -> Self {
+        Self { tables: Mutex::new(tables), late: Mutex::default(), rarity, forecast }
     }
 
     /// Returns whether a fault occurs now.
     pub(super) fn fails(&self) -> bool {
         BootInstant::now() < FAULTS_END && below(self.rarity) == 0
+    }
+
+    /// Does the same as [`Self::request`] for a write, which a slow server executes also if its client has given up.
+    pub(super) fn write<T>(
+        &self,
+        until: BootInstant,
+        write: impl FnOnce(&mut Tables) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        if let Weather::Slow(delay) = self.forecast.now() {
+            if until.left() < delay {
+                lock(&self.late).push((BootInstant::now().after(delay), Box::new(|tables| drop(write(tables)))));
+                return silence(until);
+            }
+            sleep(delay);
+        }
+        self.request(until, write)
     }
 
     /// Sends a request, and waits for its reply until `until`.
@@ -49,6 +67,9 @@ impl Network {
             return silence(until);
         }
         sleep(up_to(LATENCY));
+        if let Weather::Throttled(retry_after) = self.forecast.now() {
+            return Err(RequestError::Server(Refusal::Throttled(retry_after)));
+        }
         let reply = {
             let mut tables = lock(&self.tables);
             for (_, late) in lock(&self.late).extract_if(.., |(arrival, _)| arrival.left().is_zero()) {

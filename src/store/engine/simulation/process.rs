@@ -10,7 +10,7 @@ use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, up_to};
 use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, OwnerInfo, Record, Released, Renewed,
-    Terms, WAITER_TTL, WaitMode,
+    Request, Terms, WAITER_TTL, WaitMode,
 };
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
@@ -68,7 +68,7 @@ impl Process {
         if self.workload == Workload::Pipelines {
             if below(2) == 0 {
                 request.info.change_terms(|terms| *terms = random_terms());
-                request.attended = request.info.terms().ttl_ms.is_none();
+                request.attended = request.info.parse_terms().ttl_ms.is_none();
             }
             match below(6) {
                 0 => return self.use_pool(&request, until),
@@ -91,7 +91,7 @@ impl Process {
             self.live()?;
             let looks_free = |key: &&Key| {
                 let record = self.store.inspect(key).map(|read| read.unwrap_or_else(|| Record::new((*key).clone())));
-                record.is_ok_and(|record| record.looks_free(request.mode, &request.info.terms()))
+                record.is_ok_and(|record| record.looks_free(request.mode, &request.info.parse_terms()))
             };
             for key in self.keys.iter().filter(looks_free) {
                 request.lease = new_id();
@@ -117,9 +117,11 @@ impl Process {
 
     /// Returns the request with which a run enters the lease of its owner, if there is such a lease.
     fn entry(&self, key: &Key, request: &AcquireRequest) -> Option<AcquireRequest> {
-        let terms = request.info.terms();
+        let terms = request.info.parse_terms();
         terms.owner.filter(|_| terms.ttl_ms.is_none())?;
-        let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(request)? else { return None };
+        let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(&Request::of(request))? else {
+            return None;
+        };
         let (lease, mode) = (holder.lease, holder.mode);
         let mut entry = AcquireRequest { lease, level: new_id(), mode, max_reentry: 1, ..request.clone() };
         entry.info.change_terms(|terms| terms.sequence = None);
@@ -160,7 +162,7 @@ impl Process {
                 Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(AcquireResult::Queued(_)) => {
-                    let longest = if request.info.terms().ignore_pause { POLL } else { Duration::MAX };
+                    let longest = if request.info.parse_terms().ignore_pause { POLL } else { Duration::MAX };
                     let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.
                     let _ = self.store.await_change(key, &WaitFor::Turn(request.level), Some(timeout));

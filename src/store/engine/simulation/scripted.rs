@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::memory::{Connection, NoError, RequestError};
+use super::memory::{Connection, Refusal, RequestError};
 use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, Key, LeaseId, Mode, OwnerInfo, Record, Timestamp, WAITER_TTL, WaitMode,
@@ -67,7 +67,7 @@ impl Scripted {
 }
 
 impl Remote for Scripted {
-    type Reported = NoError;
+    type Reported = Refusal;
     type Connection = Connection;
     type Version = ();
 

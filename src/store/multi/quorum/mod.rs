@@ -5,6 +5,7 @@
 //! rising fences, like an acceptor of Paxos (L. Lamport, 1998) to rising ballots. Two majorities have a node in
 //! common, so later leases have higher fences, even if nodes lose some of them.
 
+mod error;
 mod forget;
 mod merge;
 mod node;
@@ -151,25 +152,6 @@ impl Quorum {
             self.correct_all_keys(&merged);
         }
         Some(merged)
-    }
-
-    /// Returns the error for a missing majority.
-    ///
-    /// It can be retried unless so many nodes have a lasting error that no majority is left.
-    fn majority_error(&self, mut errors: Vec<(usize, StoreError)>) -> StoreError {
-        errors.sort_by_key(|(index, _)| *index);
-        let others = self.nodes.len() - self.majority();
-        let is_lasting = |(_, error): &&(usize, StoreError)| error.kind() != ErrorKind::Unreachable;
-        let kind = match errors.iter().find(is_lasting) {
-            Some((_, error)) if errors.iter().filter(is_lasting).count() > others => error.kind(),
-            _ => ErrorKind::Unreachable,
-        };
-        let messages: Vec<&str> = errors.iter().map(|(_, error)| error.message()).collect();
-        let messages = if messages.is_empty() { "its nodes do not answer".into() } else { messages.join("; ") };
-        let mut error = StoreError::new(kind, format_args!("redis quorum: {messages}"));
-        // With new credentials, this node and those that answered may be a majority.
-        error.refused = errors.iter().any(|(_, error)| error.refused);
-        if errors.iter().all(|(_, error)| !error.maybe_done) { error.before_anything() } else { error }
     }
 
     /// Waits until the nodes have been sent the request that ends a level, because this process may exit right after

@@ -10,7 +10,7 @@ use crate::clock::{BootInstant, Deadline};
 use crate::model::{
     AcquireRequest, AcquireResult, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
 };
-use crate::store::{ErrorKind, Store as _, StoreError};
+use crate::store::{Store as _, StoreError};
 
 /// The longest pause after a split vote. It is several round trips long, so the client that returns first is likely to
 /// be alone.
@@ -211,30 +211,6 @@ impl Quorum {
             }
         }
         if founded < self.majority() { Err(self.majority_error(errors)) } else { Ok(()) }
-    }
-
-    fn other_list_error(&self, index: usize) -> StoreError {
-        let node = self.nodes[index].store.describe();
-        let message = "it votes for another list of nodes until the leases of that list have ended; use the same URL \
-                       on all machines";
-        StoreError::new(ErrorKind::Unfit, format_args!("redis quorum: {node}: {message}"))
-    }
-
-    /// Returns the error for a vote without a majority.
-    ///
-    /// It lists the nodes that did not answer, and those that may have forgotten a lease.
-    fn vote_error(&self, tally: &Tally) -> StoreError {
-        let longest = tally.longest();
-        let forgetful = tally.votes.iter().filter(|(_, vote)| !vote.tenure.is_trusted(longest)).map(|(index, vote)| {
-            let [age, longest] = [vote.tenure.age, longest].map(|span| Duration::from_secs(span.as_secs()));
-            let [age, longest] = [age, longest].map(humantime::format_duration);
-            let message = format!(
-                "{}: its vote does not count yet: it was started {age} ago, and may have lost a lease of {longest}",
-                self.nodes[*index].store.describe()
-            );
-            (*index, StoreError::new(ErrorKind::Unreachable, message))
-        });
-        self.majority_error(tally.errors.iter().cloned().chain(forgetful).collect())
     }
 
     fn fence(&self, key: &Key) -> Result<Fence, StoreError> {

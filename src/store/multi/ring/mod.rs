@@ -24,8 +24,8 @@ use super::fan_out::fan_out;
 use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun,
-    Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
+    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
@@ -143,7 +143,7 @@ impl Ring {
         match answer {
             Err(error) if error.kind() == ErrorKind::Unprepared => {
                 for result in self.ask_all(|node| self.check_readable(node))? {
-                    result.or_else(|error| if error.kind() == ErrorKind::Unreachable { Ok(()) } else { Err(error) })?;
+                    result.or_else(|error| if error.is_temporary() { Ok(()) } else { Err(error) })?;
                 }
                 Ok(default())
             }
@@ -200,6 +200,10 @@ impl Store for Ring {
 
     fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
         self.change(self.node_of(key), within, |node, within| node.acquire(key, ask, within))
+    }
+
+    fn decide(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        self.change(self.node_of(key), within, |node, within| node.decide(key, ask, within))
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
@@ -345,7 +349,7 @@ impl Store for Ring {
                     listing.keys.extend(part.keys);
                     part.unseen.into_iter().for_each(|error| listing.miss(error));
                 }
-                Err(error) if error.kind() == ErrorKind::Unreachable => listing.miss(error),
+                Err(error) if error.is_temporary() => listing.miss(error),
                 Err(error) => return Err(error),
             }
         }

@@ -18,7 +18,7 @@ use crate::store::net::into_text;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::Stream;
-use crate::store::postgres::error::{RequestError, SqlError};
+use crate::store::postgres::error::{RequestError, ServerError, SqlError};
 
 /// The maximum size of one message, in bytes. A record with 10,000 waiters has some 4 MiB.
 const MAX_MESSAGE: usize = 64 << 20;
@@ -31,6 +31,9 @@ const MAX_NOTIFICATIONS: usize = 10_000;
 
 /// The time limit for the last message on a connection. Only a full socket takes any time.
 pub(in crate::store) const LAST_WORDS: Duration = Duration::from_millis(50);
+
+/// The highest process id of Linux. A pooler reports a random number of 31 or 32 bits instead.
+const MAX_PROCESS_ID: i32 = 1 << 22;
 
 /// The status of a session without a transaction.
 const IDLE: u8 = b'I';
@@ -49,6 +52,8 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) process: i32,
     /// Whether this process executes the statements, or `None` if that is not known yet.
     is_direct: Option<bool>,
+    /// When the login began, until a server has answered a statement. A pooler answers the login by itself.
+    unused_since: Option<BootInstant>,
     /// The channels on which the session listens.
     pub(in crate::store) channels: BTreeSet<String>,
     notifications: VecDeque<Notification>,
@@ -106,6 +111,7 @@ impl Connection {
             state: UNUSABLE,
             process: 0,
             is_direct: None,
+            unused_since: Some(BootInstant::now()),
             channels: BTreeSet::new(),
             notifications: VecDeque::new(),
         }
@@ -119,6 +125,7 @@ impl Connection {
         statements: &[Statement],
         until: BootInstant,
     ) -> Result<Vec<QueryResult>, RequestError> {
+        let sent = BootInstant::now();
         self.send(statements, until)?;
         let mut results = Vec::with_capacity(statements.len());
         let mut current = QueryResult::default();
@@ -146,6 +153,7 @@ impl Connection {
                 Ok(Message::ErrorResponse(body)) => error = Some(SqlError::read(&body)),
                 Ok(Message::ReadyForQuery(body)) => {
                     self.state = body.status();
+                    self.unused_since = None;
                     break;
                 }
                 Ok(_) => {}
@@ -156,6 +164,9 @@ impl Connection {
                 }
                 Err(failure) => {
                     self.state = UNUSABLE;
+                    if failure.is_timeout() && self.awaits_session(sent) {
+                        return Err(RequestError::Server(ServerError::NoSession));
+                    }
                     return Err(failure);
                 }
             }
@@ -169,6 +180,13 @@ impl Connection {
             None if results.len() == statements.len() => Ok(results),
             None => Err(RequestError::Protocol),
         }
+    }
+
+    /// Returns whether a pooler holds back the first statement, which was `sent` then. The login shows how distant it is.
+    fn awaits_session(&self, sent: BootInstant) -> bool {
+        let Some(login_began) = self.unused_since else { return false };
+        let is_pooled = !(1..=MAX_PROCESS_ID).contains(&self.process);
+        is_pooled && BootInstant::now().since(sent) > sent.since(login_began) * 4
     }
 
     /// Returns whether the connection always has the same session.

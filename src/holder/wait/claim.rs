@@ -1,0 +1,243 @@
+//! Requests one key: in its queue, or inside the lease that the owner of the request has already.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::requester::Requester;
+use super::{Answer, Attempt, Goal, TakenKey};
+use crate::clock;
+use crate::holder::{Lease, new_lease_id};
+use crate::message_code::log_info;
+use crate::model::{
+    AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
+};
+use crate::store::{ErrorKind, Store, StoreError, WaitFor};
+
+/// How often a client reads the record while it waits for the lease of its owner.
+const OWNER_POLL: Duration = Duration::from_millis(200);
+
+/// How often a waiter that ignores pauses repeats its request. Only that moves it ahead of those that a new pause keeps out.
+const PAUSE_POLL: Duration = Duration::from_secs(1);
+
+/// How long the re-entry of `dlock acquire` lasts if its process dies.
+const ENTRY_TTL: Duration = Duration::from_secs(5);
+
+/// What a client does with a lease that its owner has already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Joining {
+    /// It ends with [`Obstacle::Owned`].
+    Never,
+    /// A run enters it as soon as no other run is inside.
+    Enter,
+    /// `dlock acquire` renews it, by its own ttl unless the user has given one.
+    Renew { has_ttl: bool },
+    /// A keeper waits for the end of another keeper's lease.
+    Keep,
+}
+
+/// The next request.
+enum Phase {
+    /// Request the key.
+    Queue,
+    /// Read whether the client can join this lease of its owner.
+    Look(LeaseId),
+    /// Add a level to the lease of this holder.
+    Enter(Box<Holder>),
+    /// Release that level, and renew the lease.
+    TakeOver(Box<Holder>),
+}
+
+/// A client that wants one key.
+pub(crate) struct Claim {
+    /// The request for a lease of its own.
+    wanted: AcquireRequest,
+    terms: Terms,
+    joining: Joining,
+    phase: Phase,
+    /// Sends the request of the present phase.
+    requester: Requester,
+    /// Whether the last entry was refused, although the record had shown no reason.
+    has_missed: bool,
+    has_logged: bool,
+}
+
+/// Returns a new id for a lease or a level.
+pub(super) fn new_id() -> Result<LeaseId, StoreError> {
+    new_lease_id().map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot make a lease id: {error}")))
+}
+
+impl Claim {
+    pub(crate) fn new(store: Arc<dyn Store>, key: Key, request: AcquireRequest, joining: Joining) -> Self {
+        Self {
+            terms: request.info.parse_terms(),
+            requester: Requester::new(store, key, request.clone()),
+            wanted: request,
+            joining,
+            phase: Phase::Queue,
+            has_missed: false,
+            has_logged: false,
+        }
+    }
+
+    /// Lets `request` be the next one.
+    fn turn_to(&mut self, phase: Phase, request: AcquireRequest) -> Attempt {
+        self.phase = phase;
+        self.requester = Requester::new(Arc::clone(self.store()), self.requester.key.clone(), request);
+        Attempt::Again
+    }
+
+    /// Requests a lease of its own again, because that of the owner has ended.
+    fn start_again(&mut self) -> Result<Attempt, StoreError> {
+        let lease = new_id()?;
+        Ok(self.turn_to(Phase::Queue, AcquireRequest { lease, level: lease, ..self.wanted.clone() }))
+    }
+
+    fn taken(&self, holders: Vec<Holder>, waiting: usize) -> Vec<TakenKey> {
+        vec![TakenKey { key: self.requester.key.clone(), holders, waiting, now: self.store().now() }]
+    }
+
+    fn obstructed(&self, obstacle: Obstacle) -> Attempt {
+        Attempt::Done(Answer::Obstructed(self.requester.key.clone(), obstacle))
+    }
+
+    /// Sends the request of the phase [`Phase::Queue`] or [`Phase::Enter`].
+    fn request(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+        let (decision, sent) = self.requester.acquire(timeout)?;
+        let answer = match (decision, mem::replace(&mut self.phase, Phase::Queue)) {
+            (Decision::Granted(grant, slot), Phase::Enter(holder)) if self.joining == Joining::Enter => {
+                let ttl = holder.terms().ttl().or(self.wanted.ttl).unwrap_or_default();
+                Answer::Entered(self.requester.lease(grant, slot, sent), ttl)
+            }
+            (Decision::Granted(..), Phase::Enter(holder)) => {
+                self.phase = Phase::TakeOver(holder);
+                return Ok(Attempt::Again);
+            }
+            (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
+            (Decision::Queued, _) => return Ok(Attempt::Taken(Vec::new())),
+            (Decision::Busy(mut holders, waiting), _) => {
+                holders.retain(|holder| holder.pause.is_none() || !self.terms.ignore_pause);
+                Answer::Busy(self.taken(holders, waiting))
+            }
+            (Decision::Refused(Refusal::TooDeep(_) | Refusal::Lost), Phase::Enter(holder)) => {
+                // A minority of a quorum may have let this client in.
+                self.requester.take_back(timeout);
+                // The next read may find a better reason than a busy key.
+                let is_first_miss = !mem::replace(&mut self.has_missed, true);
+                self.phase = Phase::Look(holder.lease);
+                return Ok(if is_first_miss { Attempt::Again } else { self.wait_for(*holder) });
+            }
+            (Decision::Refused(refusal), _) => Answer::Refused(self.requester.key.clone(), refusal),
+            // The record shows whether a newer build has superseded this one, while another run is inside.
+            (Decision::Obstructed(Obstacle::Owned(holder)), _)
+                if self.joining == Joining::Enter && holder.levels.len() > 1 =>
+            {
+                self.phase = Phase::Look(holder.lease);
+                return Ok(Attempt::Again);
+            }
+            (Decision::Obstructed(Obstacle::Owned(holder)), _) => return self.join(holder),
+            (Decision::Obstructed(obstacle), _) => {
+                if let Obstacle::Removed(_) = obstacle {
+                    // The store remembers the removal until then.
+                    self.requester.take_back(timeout);
+                }
+                return Ok(self.obstructed(obstacle));
+            }
+        };
+        Ok(Attempt::Done(answer))
+    }
+
+    /// Reads the record, and goes on with the lease of the owner if that still has it.
+    fn look(&mut self, lease: LeaseId) -> Result<Attempt, StoreError> {
+        let key = &self.requester.key;
+        let record = self.store().inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
+        let owner = self.terms.owner.as_deref().unwrap_or_default();
+        let Some(holder) = record.hold(lease).filter(|holder| holder.belongs_to(owner)) else {
+            return self.start_again();
+        };
+        match record.obstacle(&Request::of(&AcquireRequest { lease, ..self.wanted.clone() })) {
+            Some(obstacle) => Ok(self.obstructed(obstacle)),
+            None => self.join(Box::new(holder.clone())),
+        }
+    }
+
+    /// Decides what to do about the lease of the owner.
+    fn join(&mut self, holder: Box<Holder>) -> Result<Attempt, StoreError> {
+        let is_same_process = (&holder.info.host, holder.info.pid) == (&self.wanted.info.host, self.wanted.info.pid);
+        let entry = AcquireRequest { lease: holder.lease, level: new_id()?, max_reentry: 1, ..self.wanted.clone() };
+        Ok(match self.joining {
+            Joining::Never => self.obstructed(Obstacle::Owned(holder)),
+            Joining::Keep if !holder.has_keeper() => self.obstructed(Obstacle::Owned(holder)),
+            // The end of the other process would end the lease for both.
+            Joining::Keep if !is_same_process => self.wait_for(*holder),
+            Joining::Enter if holder.levels.len() > 1 => self.wait_for(*holder),
+            Joining::Enter => self.turn_to(Phase::Enter(holder), entry),
+            // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
+            Joining::Keep | Joining::Renew { .. } => {
+                let ttl = Some(ENTRY_TTL.max(self.store().capabilities().least_ttl));
+                self.turn_to(
+                    Phase::Enter(holder),
+                    AcquireRequest { ttl, max_reentry: u32::MAX, attended: true, ..entry },
+                )
+            }
+        })
+    }
+
+    /// Waits until the client can join the lease of its owner, or until that has ended.
+    fn wait_for(&mut self, holder: Holder) -> Attempt {
+        self.phase = Phase::Look(holder.lease);
+        self.has_missed = false;
+        Attempt::Taken(self.taken(vec![holder], 0))
+    }
+
+    /// Renews the lease of the owner, after a re-entry has shown that the terms of the request allow that.
+    fn take_over(&mut self, holder: &Holder, timeout: Duration) -> Result<Attempt, StoreError> {
+        let (store, key) = (self.store(), &self.requester.key);
+        store.release(key, self.requester.request.level, None, timeout)?;
+        let ttl = match self.joining {
+            Joining::Renew { has_ttl: true } => self.wanted.ttl,
+            _ => holder.terms().ttl().or(self.wanted.ttl),
+        };
+        match Lease::take_over(store, key, holder, ttl.unwrap_or_default(), timeout)? {
+            Some(lease) => Ok(Attempt::Done(Answer::Renewed(lease))),
+            None => self.start_again(),
+        }
+    }
+}
+
+impl Goal for Claim {
+    const STARTS_QUICKLY: bool = true;
+
+    fn store(&self) -> &Arc<dyn Store> {
+        &self.requester.store
+    }
+
+    fn level(&self) -> Option<(&Key, LevelId)> {
+        match self.phase {
+            Phase::Look(_) => None,
+            _ => Some((&self.requester.key, self.requester.request.level)),
+        }
+    }
+
+    fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+        match &self.phase {
+            Phase::Queue | Phase::Enter(_) => self.request(timeout),
+            Phase::Look(lease) => self.look(*lease),
+            Phase::TakeOver(holder) => self.take_over(&holder.clone(), timeout),
+        }
+    }
+
+    fn watch(&mut self) -> Result<(), StoreError> {
+        let Requester { store, key, request, .. } = &self.requester;
+        if let Phase::Queue = self.phase {
+            let timeout = self.terms.ignore_pause.then_some(PAUSE_POLL);
+            return store.await_change(key, &WaitFor::Turn(request.level), timeout);
+        }
+        if self.joining == Joining::Enter && !mem::replace(&mut self.has_logged, true) {
+            let owner = self.terms.owner.as_deref().unwrap_or_default();
+            log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{key}'");
+        }
+        clock::sleep(OWNER_POLL);
+        Ok(())
+    }
+}

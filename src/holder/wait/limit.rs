@@ -1,0 +1,66 @@
+//! The time limit of `-w`, which all waits of a run share.
+
+use std::time::Duration;
+
+use crate::clock::BootInstant;
+use crate::holder::Timeouts;
+
+/// How long a pending attempt may still take after a signal. A grant counts for as long after the end of `-w`.
+pub(super) const GRACE: Duration = Duration::from_millis(250);
+
+/// How long dlock may take to leave the queue and to learn who holds the key, counted from the end of `-w`.
+const LEAVE_TIME: Duration = Duration::from_millis(850);
+
+/// The time that a run has for all its waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitLimit {
+    pub(super) timeouts: Timeouts,
+    /// The end of `-w`.
+    pub(super) until: Option<BootInstant>,
+    /// Whether the store has made the run wait. Until then `-w` does not apply: a slow store still gets to grant a free key.
+    pub(super) has_waited: bool,
+    /// When a run that has given up has to be done with the store.
+    leave_by: Option<BootInstant>,
+}
+
+impl WaitLimit {
+    pub(crate) fn new(timeouts: Timeouts, now: BootInstant) -> Self {
+        Self { timeouts, until: timeouts.wait.map(|wait| now.after(wait)), has_waited: false, leave_by: None }
+    }
+
+    /// Returns the limit for a further wait, after one that has given up because another key was lost.
+    pub(super) const fn renewed(self) -> Self {
+        Self { leave_by: None, ..self }
+    }
+
+    /// Returns whether the run waits for a busy key at all.
+    pub(super) fn waits(&self) -> bool {
+        self.timeouts.wait != Some(Duration::ZERO)
+    }
+
+    /// Returns the end of `-w`, if it applies.
+    pub(super) fn end(&self) -> Option<BootInstant> {
+        self.until.filter(|_| self.has_waited)
+    }
+
+    /// Returns whether it is too late to start a command, although the keys were granted in time.
+    pub(crate) fn is_missed(&self, now: BootInstant) -> bool {
+        self.end().is_some_and(|end| end.after(GRACE * 2) < now)
+    }
+
+    /// Notes that the run gives up, and that its last attempt is over at the time `done`.
+    pub(super) fn begin_to_leave(&mut self, done: BootInstant) {
+        let late = self.until.map_or(Duration::ZERO, |until| done.since(until)).min(GRACE);
+        self.leave_by = self.waits().then(|| done.before(late).after(LEAVE_TIME));
+    }
+
+    /// Returns how long a run that has given up may still use the store.
+    pub(super) fn spare_time(&self) -> Duration {
+        self.leave_by.map_or(Duration::MAX, BootInstant::left)
+    }
+
+    /// Returns whether a run that has given up has time for a request that only serves to explain that.
+    pub(crate) fn has_time_to_explain(&self) -> bool {
+        !self.spare_time().is_zero()
+    }
+}

@@ -1,0 +1,358 @@
+//! Waits for a key: in its queue, inside the lease of its owner, or as one of a pool.
+//!
+//! A [`Goal`] makes the requests, and [`State`] decides when. The steps run in a thread of their own, so that the main thread
+//! can end the wait at any time.
+
+mod claim;
+mod limit;
+mod pool_claim;
+mod pool_watch;
+mod requester;
+mod state;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+pub(crate) use self::claim::{Claim, Joining};
+pub(crate) use self::limit::WaitLimit;
+pub(crate) use self::pool_claim::PoolClaim;
+pub(crate) use self::pool_watch::Reopen;
+use self::state::News;
+pub(crate) use self::state::{End, State, Step};
+use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress, release};
+use crate::clock::{self, BootInstant};
+use crate::event::Event;
+use crate::event_loop::{EventLoop, Woken};
+use crate::message_code::{log_info, log_warn};
+use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Timestamp};
+use crate::os::mutex::lock;
+use crate::stdio::StdioWatch;
+use crate::store::{ErrorKind, Store, StoreError};
+use crate::{signal, sys};
+
+/// The timeout of the release when a signal or an error has ended the wait.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How often `-v` repeats an error that goes on.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What a client waits for.
+pub(crate) trait Goal: Send + 'static {
+    /// Whether the first attempt keeps to its timeout. Most runs then need no thread.
+    const STARTS_QUICKLY: bool;
+
+    /// Returns the store of the last attempt.
+    fn store(&self) -> &Arc<dyn Store>;
+
+    /// Returns the level that is in the queue, or that the next attempt requests.
+    fn level(&self) -> Option<(&Key, LevelId)>;
+
+    /// Sends the next request. After an error it is sent again.
+    fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError>;
+
+    /// Sleeps after [`Attempt::Taken`], until another attempt may succeed.
+    fn watch(&mut self) -> Result<(), StoreError>;
+}
+
+/// The result of a request.
+pub(crate) enum Attempt {
+    Done(Answer),
+    /// Another request has to follow at once.
+    Again,
+    /// The caller has to wait for one of these keys. A waiter in a queue does not learn the holders.
+    Taken(Vec<TakenKey>),
+}
+
+/// The result of a wait.
+pub(crate) enum Answer {
+    Granted(Lease),
+    /// A run has entered the lease of its owner, which has this ttl.
+    Entered(Lease, Duration),
+    /// The owner had this lease already.
+    Renewed(Lease),
+    /// The key is free, for a caller that does not request it.
+    Free,
+    /// The caller does not wait any longer. The keys whose holders are unknown may be missing.
+    Busy(Vec<TakenKey>),
+    Refused(Key, Refusal),
+    Obstructed(Key, Obstacle),
+    Signal(Signal),
+}
+
+/// What is known about a busy key.
+#[derive(Clone)]
+pub(crate) struct TakenKey {
+    pub(crate) key: Key,
+    pub(crate) holders: Vec<Holder>,
+    pub(crate) waiting: usize,
+    /// The time of the store.
+    pub(crate) now: Timestamp,
+}
+
+impl TakenKey {
+    /// Returns what `keys` tell about `key`.
+    pub(crate) fn find(keys: &[Self], key: &Key) -> Self {
+        let known = keys.iter().find(|taken| taken.key == *key).cloned();
+        known.unwrap_or_else(|| Self::of(&Record::new(key.clone()), Timestamp::default()))
+    }
+
+    pub(crate) fn of(record: &Record, now: Timestamp) -> Self {
+        Self { key: record.key.clone(), holders: record.holders.clone(), waiting: record.queue.len(), now }
+    }
+}
+
+/// Starts to show the progress of a wait for these keys, with the level that is in the queue. Returns `None` if the wait would
+/// never end.
+pub(crate) type StartProgress<'a> = &'a dyn Fn(&[TakenKey], Option<LevelId>) -> Option<Box<dyn WaitProgress>>;
+
+/// A wait that is under way.
+pub(crate) struct Wait {
+    pub(crate) state: State,
+    store: Arc<dyn Store>,
+    /// The level to take back if the wait ends without a result.
+    level: Option<(Key, LevelId)>,
+    /// Whether a request that is over may have left a level in the store.
+    has_asked: bool,
+    taken: Vec<TakenKey>,
+    taken_at: BootInstant,
+    answer: Option<Answer>,
+    /// When `-v` has last shown the error that goes on.
+    logged_at: Option<BootInstant>,
+}
+
+/// Performs a step. The result is `None` after a watch or a sleep.
+pub(crate) fn perform(goal: &mut impl Goal, step: Step) -> Result<Option<Attempt>, StoreError> {
+    match step {
+        Step::Attempt(timeout) => return goal.attempt(timeout).map(Some),
+        Step::Watch(delay) => {
+            clock::sleep(delay);
+            goal.watch()?;
+        }
+        Step::Sleep(delay) => clock::sleep(delay),
+        Step::Stop => {}
+    }
+    Ok(None)
+}
+
+impl Wait {
+    /// Returns a wait that begins now, and its first step.
+    pub(crate) fn start(goal: &impl Goal, limit: WaitLimit) -> (Self, Step) {
+        let (state, step) = State::start(limit, BootInstant::now(), goal.level().is_some());
+        let wait = Self {
+            state,
+            store: Arc::clone(goal.store()),
+            level: goal.level().map(|(key, level)| (key.clone(), level)),
+            has_asked: false,
+            taken: Vec::new(),
+            taken_at: BootInstant::now(),
+            answer: None,
+            logged_at: None,
+        };
+        (wait, step)
+    }
+
+    /// Takes the result of a step, and returns the next one.
+    pub(crate) fn advance(&mut self, goal: &impl Goal, result: Result<Option<Attempt>, StoreError>) -> Step {
+        let now = BootInstant::now();
+        let error = result.as_ref().err().cloned();
+        let news = match result {
+            Ok(None) => News::Woken,
+            Ok(Some(attempt)) => self.note(attempt),
+            Err(error) => {
+                self.has_asked |= error.maybe_done;
+                News::Failed(error)
+            }
+        };
+        let step = self.state.next(now, news, goal.level().is_some(), goal.store().retry_after());
+        if step == Step::Stop {
+            return step;
+        }
+        self.store = Arc::clone(goal.store());
+        self.level = goal.level().map(|(key, level)| (key.clone(), level));
+        if let Some(error) = error
+            && self.logged_at.is_none_or(|at| now.since(at) >= LOG_INTERVAL)
+        {
+            log_info!(Retry, "{error}; trying again");
+            self.logged_at = Some(now);
+        }
+        step
+    }
+
+    fn note(&mut self, attempt: Attempt) -> News {
+        self.has_asked = true;
+        self.logged_at = None;
+        match attempt {
+            Attempt::Again => News::Again,
+            Attempt::Taken(keys) => {
+                self.taken = keys;
+                self.taken_at = BootInstant::now();
+                News::Taken
+            }
+            Attempt::Done(answer) => match self.answer.insert(answer) {
+                Answer::Granted(_) | Answer::Entered(..) => News::Granted,
+                _ => News::Refused,
+            },
+        }
+    }
+}
+
+/// A wait that has ended, and may have left a request in the store.
+#[must_use]
+pub(crate) struct Ended {
+    pub(crate) wait: Arc<Mutex<Wait>>,
+    pub(crate) end: End,
+}
+
+impl Ended {
+    /// Takes back what the wait has left in the store, and returns its result. `limit` gets what the wait has used of it.
+    pub(crate) fn conclude(self, limit: &mut WaitLimit) -> Result<Answer, StoreError> {
+        let mut wait = lock(&self.wait);
+        *limit = wait.state.limit;
+        let mut level = wait.level.take().filter(|_| wait.has_asked || wait.state.is_pending());
+        let (store, answer) = (Arc::clone(&wait.store), wait.answer.take());
+        let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
+        let was_taken = wait.state.was_taken;
+        drop(wait);
+        for key in &mut taken {
+            key.now = key.now.after(BootInstant::now().since(taken_at));
+        }
+        match (&self.end, answer) {
+            (End::Answered, answer) => return Ok(answer.expect("an answer has ended the wait")),
+            (_, Some(Answer::Granted(lease) | Answer::Entered(lease, _))) => {
+                level = None;
+                if let Err(error) = lease.end(None, false) {
+                    log_warn!(NotReleased, "cannot release '{}', which was granted too late: {error}", lease.key());
+                }
+            }
+            _ => {}
+        }
+        let leave = |timeout| level.as_ref().map(|(key, level)| (key, release(&*store, key, *level, None, timeout)));
+        match self.end {
+            End::Signal(signal) => {
+                if let Some((key, Err(error))) = leave(LEAVE_TIMEOUT).filter(|_| was_taken) {
+                    let remedy = "the store removes this waiter by itself";
+                    log_warn!(NotReleased, "cannot leave the queue of '{key}': {error}; {remedy}");
+                }
+                Ok(Answer::Signal(signal))
+            }
+            End::Failed(error) => {
+                // The caller needs the error that has ended the wait, and not that of the release.
+                leave(LEAVE_TIMEOUT.min(limit.spare_time()));
+                Err(error)
+            }
+            End::GaveUp | End::Answered => {
+                let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
+                let Some((key, released)) = left.filter(|_| limit.has_time_to_explain()) else {
+                    return Ok(Answer::Busy(taken));
+                };
+                match released.and_then(|_| store.inspect_head(key)) {
+                    Ok(record) => {
+                        taken.retain(|other| other.key != *key);
+                        taken.extend(record.map(|record| TakenKey::of(&record, store.now())));
+                    }
+                    // The holders stay unknown. The store removes the waiter by itself.
+                    Err(error) if error.is_temporary() => log_info!(Retry, "{error}"),
+                    Err(error) => return Err(error),
+                }
+                Ok(Answer::Busy(taken))
+            }
+        }
+    }
+}
+
+/// Waits until `goal` is reached, a signal arrives, or `limit` is over.
+///
+/// The caller needs the key together with the leases in `held`. If one of them is lost or paused, it gives up as if the key
+/// were busy.
+pub(crate) fn wait<G: Goal>(
+    mut goal: G,
+    limit: WaitLimit,
+    held: &mut LeaseSet,
+    events: &mut EventLoop,
+    start_progress: StartProgress,
+) -> Result<Ended, StoreError> {
+    // The streams may lose their other ends during the first request.
+    let stdio = StdioWatch::new();
+    let (mut wait, mut step) = Wait::start(&goal, limit);
+    if G::STARTS_QUICKLY {
+        let result = perform(&mut goal, step);
+        step = wait.advance(&goal, result);
+    }
+    let wait = Arc::new(Mutex::new(wait));
+    if step != Step::Stop {
+        let (wait, main) = (Arc::clone(&wait), events.sender());
+        let run = move || {
+            while step != Step::Stop {
+                let result = perform(&mut goal, step);
+                let was_attempt = matches!(step, Step::Attempt(_));
+                step = lock(&wait).advance(&goal, result);
+                if was_attempt || !matches!(step, Step::Attempt(_)) {
+                    main.send(Event::Waited);
+                }
+            }
+        };
+        let spawned = signal::spawn("line", run);
+        spawned.map_err(|error| StoreError::new(ErrorKind::Os, format!("cannot start a thread: {error}")))?;
+    }
+    let end = await_end(&wait, stdio, held, events, start_progress);
+    Ok(Ended { wait, end })
+}
+
+/// Shows the progress and handles events, until the wait has ended.
+fn await_end(
+    shared: &Mutex<Wait>,
+    mut stdio: StdioWatch,
+    held: &mut LeaseSet,
+    events: &mut EventLoop,
+    start_progress: StartProgress,
+) -> End {
+    let mut progress: Option<Box<dyn WaitProgress>> = None;
+    loop {
+        let (mut wait, now) = (lock(shared), BootInstant::now());
+        wait.state.tick(now);
+        if held.lost().is_some() || held.is_paused() {
+            wait.state.give_up(now);
+        }
+        if let Some(end) = wait.state.end(now) {
+            return end;
+        }
+        let due = wait.state.due();
+        // Progress needs a connection of its own. It starts once the key is known to be busy, so that it cannot take the last
+        // free connection of the server from the waiter.
+        if progress.is_none() && wait.state.was_taken {
+            let (taken, level) = (wait.taken.clone(), wait.level.as_ref().map(|(_, level)| *level));
+            drop(wait);
+            progress = start_progress(&taken, level).or_else(|| {
+                lock(shared).state.give_up(BootInstant::now());
+                Some(Box::new(()))
+            });
+            continue;
+        }
+        drop(wait);
+        let signal = match events.wait(&stdio.connected(), due) {
+            Woken::Event(Event::Signal(signal)) => signal,
+            Woken::Event(event) => {
+                held.apply(&event);
+                continue;
+            }
+            Woken::Ready(index) => {
+                stdio.lose(index);
+                if !stdio.is_abandoned() {
+                    continue;
+                }
+                Signal::SIGHUP
+            }
+            Woken::Due => continue,
+        };
+        if !signal::NON_TERMINATING.contains(&signal) {
+            lock(shared).state.interrupt(BootInstant::now(), signal);
+        } else if let Some(progress) = &mut progress {
+            progress.hear(signal);
+        }
+        if signal == Signal::SIGTSTP {
+            sys::stop();
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! Decides each step of a wait: when to ask the store, and when to give up.
+//!
+//! [`State::next`] takes the result of a step and returns the next one. It does no I/O, so the simulation can run it.
+
+use std::mem;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use super::limit::{GRACE, WaitLimit};
+use crate::clock::BootInstant;
+use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
+use crate::store::retry::backoff_time;
+use crate::store::{ErrorKind, StoreError};
+
+/// The timeout of the first attempt, during which dlock does not react to signals.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The minimum timeout of an attempt. The error of a request that was cut short says nothing about the store.
+const MIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The longest delay before the second attempt on a crowded store, and before later ones. It doubles each time, because each
+/// attempt costs the store about as much as a hand-over.
+const CROWD_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
+
+/// The same for a waiter that may have a place in the queue, which it would lose.
+const QUEUED_BACKOFF: (Duration, Duration) = (MAX_BACKOFF, Duration::from_secs(2));
+
+/// How many times `--store-timeout` a run without `-w` waits for room. A store that never has any is set up wrongly.
+const CROWDED_FACTOR: u32 = 30;
+
+/// How many times `--store-timeout` dlock tries a store that was crowded and then fell silent. It may still be busy.
+const BUSY_FACTOR: u32 = 6;
+
+/// What the caller of [`State`] has to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Send the next request, with this timeout.
+    Attempt(Duration),
+    /// Sleep for this time, and then until the key may be free.
+    Watch(Duration),
+    Sleep(Duration),
+    /// Send no more requests. [`State::end`] tells why.
+    Stop,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+pub(super) enum News {
+    Granted,
+    /// The store has given an answer that no wait can change.
+    Refused,
+    /// The key is busy.
+    Taken,
+    /// The store has answered, and another request has to follow at once.
+    Again,
+    /// A watch or a sleep is over.
+    Woken,
+    Failed(StoreError),
+}
+
+/// Why a wait has ended.
+#[derive(Clone, Debug)]
+pub(crate) enum End {
+    /// The result is that of the last attempt.
+    Answered,
+    /// The caller does not wait any longer for the busy key.
+    GaveUp,
+    Failed(StoreError),
+    Signal(Signal),
+}
+
+/// A store that answers, but has no room for this client.
+struct Crowd {
+    since: BootInstant,
+    error: StoreError,
+    backoff: Duration,
+}
+
+/// A store that does not serve this client.
+struct Outage {
+    since: BootInstant,
+    error: StoreError,
+    /// How often in a row the store has refused the credentials.
+    refusals: u32,
+}
+
+/// The state of a wait.
+pub(crate) struct State {
+    pub(super) limit: WaitLimit,
+    /// The step that is under way.
+    step: Step,
+    step_began: BootInstant,
+    /// Whether an attempt may get the key. One that only reads can be abandoned.
+    may_write: bool,
+    /// Whether a request for the key has got no answer, and may yet take effect. Only a further request can settle that.
+    is_unsettled: bool,
+    /// Whether the store has found the key busy.
+    pub(super) was_taken: bool,
+    crowd: Option<Crowd>,
+    outage: Option<Outage>,
+    /// Since when the store refuses to notify this client, although it may take its requests.
+    watch_refused_since: Option<BootInstant>,
+    /// The result, and until when a pending attempt may delay it.
+    end: Option<(End, BootInstant)>,
+}
+
+impl State {
+    /// Returns the state of a wait that begins now, and its first step. `may_write` is whether that may get the key.
+    pub(super) fn start(limit: WaitLimit, now: BootInstant, may_write: bool) -> (Self, Step) {
+        let step = Step::Attempt(FIRST_TIMEOUT.min(limit.timeouts.store));
+        let state = Self {
+            limit: limit.renewed(),
+            step,
+            step_began: now,
+            may_write,
+            is_unsettled: false,
+            was_taken: false,
+            crowd: None,
+            outage: None,
+            watch_refused_since: None,
+            end: None,
+        };
+        (state, step)
+    }
+
+    /// Takes the result of the last step, and returns the next one.
+    ///
+    /// `may_write` is whether the next attempt may get the key. The server wants no request for `retry_after`.
+    pub(super) fn next(&mut self, now: BootInstant, news: News, may_write: bool, retry_after: Duration) -> Step {
+        self.tick(now);
+        let last = mem::replace(&mut self.step, Step::Stop);
+        if self.end.is_some() {
+            return Step::Stop;
+        }
+        let step = self.decide(now, last, news, retry_after);
+        // A request that has to follow the last one gets as much time as a pending one.
+        let grace = if matches!((last, step), (Step::Attempt(_), Step::Attempt(_))) { GRACE } else { Duration::ZERO };
+        if self.deadline().is_some_and(|deadline| deadline.after(grace) <= now) {
+            self.time_out(now);
+        }
+        if self.end.is_none() {
+            self.step = step;
+            self.step_began = now;
+            self.may_write = may_write;
+        }
+        self.step
+    }
+
+    /// Returns the end of `-w` if it applies now. An unreachable store has its own time limit.
+    fn deadline(&self) -> Option<BootInstant> {
+        let answers = self.outage.is_none() || self.crowd.is_some();
+        self.limit.end().filter(|_| answers && !self.is_unsettled)
+    }
+
+    /// Returns when [`State::tick`] or [`State::end`] must be called, unless there is news before.
+    pub(crate) fn due(&self) -> Option<BootInstant> {
+        match (&self.end, self.step) {
+            (Some((_, latest)), _) => Some(*latest),
+            // A lease that nobody knows of would block the key for its ttl.
+            (None, Step::Attempt(_)) if self.may_write => None,
+            (None, Step::Attempt(_)) => self.deadline().map(|deadline| deadline.after(GRACE)),
+            (None, _) => self.deadline(),
+        }
+    }
+
+    /// Ends the wait if `-w` is over.
+    pub(crate) fn tick(&mut self, now: BootInstant) {
+        if self.due().is_some_and(|due| due <= now) {
+            self.time_out(now);
+        }
+    }
+
+    fn time_out(&mut self, now: BootInstant) {
+        let end = match &self.crowd {
+            Some(crowd) if !self.was_taken => {
+                End::Failed(timed_out(&crowd.error, self.limit.timeouts.wait.unwrap_or_default()))
+            }
+            _ => End::GaveUp,
+        };
+        self.leave(now, end);
+    }
+
+    /// Ends the wait before its time, as if `-w` were over.
+    pub(super) fn give_up(&mut self, now: BootInstant) {
+        self.leave(now, End::GaveUp);
+    }
+
+    /// Ends the wait without the key, unless it has a result.
+    fn leave(&mut self, now: BootInstant, end: End) {
+        if self.end.is_some() {
+            return;
+        }
+        let latest = match self.step {
+            Step::Attempt(timeout) if self.may_write => self.step_began.after(timeout),
+            _ => now,
+        };
+        self.limit.begin_to_leave(latest);
+        self.end = Some((end, latest));
+    }
+
+    /// Ends the wait because of a signal, whatever other result it has.
+    pub(crate) fn interrupt(&mut self, now: BootInstant, signal: Signal) {
+        if !matches!(self.end, Some((End::Signal(_), _))) {
+            self.end = Some((End::Signal(signal), now.after(GRACE)));
+        }
+    }
+
+    /// Returns the result of the wait, or `None` if it goes on.
+    ///
+    /// A pending request should reach the store before the release that takes it back, so it delays the result.
+    pub(crate) fn end(&self, now: BootInstant) -> Option<End> {
+        let (end, latest) = self.end.as_ref()?;
+        (!self.is_pending() || *latest <= now).then(|| end.clone())
+    }
+
+    /// Returns whether a request was sent and not answered yet.
+    pub(super) const fn is_pending(&self) -> bool {
+        matches!(self.step, Step::Attempt(_))
+    }
+
+    /// Returns the step after the `last` one.
+    fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
+        let was_watching = matches!(last, Step::Watch(_));
+        match news {
+            News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
+                self.time_out(now);
+                Step::Stop
+            }
+            News::Granted | News::Refused => self.stop(End::Answered, now),
+            News::Taken => self.taken(now),
+            News::Again => {
+                self.note_answer();
+                self.attempt_after(now, retry_after)
+            }
+            News::Woken if was_watching => {
+                self.watch_refused_since = None;
+                self.attempt_after(now, retry_after)
+            }
+            News::Woken => self.retry(now),
+            News::Failed(error) if !self.may_pass(&error) => self.stop(End::Failed(error), now),
+            News::Failed(error) if was_watching => self.watch_failed(now, error, retry_after),
+            News::Failed(error) => self.attempt_failed(now, last, error, retry_after),
+        }
+    }
+
+    fn attempt_failed(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
+        let may_be_done = self.may_write && error.maybe_done;
+        match error.kind() {
+            // Other clients were faster, so the store answers.
+            ErrorKind::Contended => {
+                self.note_answer();
+                self.is_unsettled = may_be_done;
+                self.limit.has_waited |= self.limit.waits();
+                Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
+            }
+            // A server that names a time answers, too.
+            kind if self.limit.waits() && (kind == ErrorKind::Crowded || !retry_after.is_zero()) => {
+                self.crowded(now, error, retry_after)
+            }
+            // The end of `-w` has cut the attempt short.
+            _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,
+            _ => {
+                self.is_unsettled |= may_be_done;
+                self.unreachable(now, failed, error, retry_after)
+            }
+        }
+    }
+
+    fn note_answer(&mut self) {
+        self.outage = None;
+        self.is_unsettled = false;
+    }
+
+    fn stop(&mut self, end: End, at: BootInstant) -> Step {
+        self.end = Some((end, at));
+        Step::Stop
+    }
+
+    /// Returns whether an error may be over soon.
+    ///
+    /// A store that has served this client and now refuses it may have new credentials, which reach this host later.
+    fn may_pass(&self, error: &StoreError) -> bool {
+        error.is_temporary() || error.kind() == ErrorKind::Refused && self.was_taken
+    }
+
+    fn taken(&mut self, now: BootInstant) -> Step {
+        self.was_taken = true;
+        self.limit.has_waited |= self.limit.waits();
+        self.crowd = None;
+        let had_failed = self.outage.is_some();
+        self.note_answer();
+        if !self.limit.waits() {
+            self.give_up(now);
+        }
+        // The error that has ended the last watch may occur again at once.
+        Step::Watch(if had_failed { backoff_time(MAX_BACKOFF) } else { Duration::ZERO })
+    }
+
+    /// Returns the next attempt of a wait that goes well. A request whose error did not matter may have got a `retry_after`.
+    fn attempt_after(&self, now: BootInstant, retry_after: Duration) -> Step {
+        if retry_after.is_zero() {
+            self.attempt(now, false)
+        } else {
+            Step::Sleep(retry_after.min(self.limit.timeouts.store))
+        }
+    }
+
+    /// Returns the next attempt after a sleep, or ends the wait if the store has no time left.
+    fn retry(&mut self, now: BootInstant) -> Step {
+        let Some(outage) = self.outage.as_ref().filter(|outage| self.end_of(outage) <= now) else {
+            return self.attempt(now, true);
+        };
+        let tried = Duration::from_secs(self.end_of(outage).since(outage.since).as_secs());
+        self.stop(End::Failed(timed_out(&outage.error, tried.max(self.limit.timeouts.store))), now)
+    }
+
+    fn attempt(&self, now: BootInstant, is_retry: bool) -> Step {
+        let time = self.outage.as_ref().map_or(self.limit.timeouts.store, |outage| self.end_of(outage).since(now));
+        // A slow store needs a long attempt, and a lost request a further one.
+        let mut timeout = (time * 2 / 3).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT * 2).min(time);
+        if self.outage.is_none() && (self.was_taken || self.crowd.is_some()) {
+            timeout = timeout.min(REQUEST_TIMEOUT);
+        }
+        // A waiter that was just woken is likely to get the key. To cut that request short would only need another one.
+        if let Some(deadline) = self.deadline().filter(|_| is_retry || !self.was_taken) {
+            timeout = timeout.min(deadline.after(GRACE).since(now));
+        }
+        Step::Attempt(timeout.max(MIN_TIMEOUT))
+    }
+
+    /// Returns until when dlock tries a store that does not answer.
+    fn end_of(&self, outage: &Outage) -> BootInstant {
+        let usual = outage.since.after(self.limit.timeouts.store);
+        if self.crowd.is_none() {
+            return usual;
+        }
+        let busy = outage.since.after(self.limit.timeouts.store.saturating_mul(BUSY_FACTOR));
+        self.limit.until.map_or(busy, |until| until.clamp(usual, busy))
+    }
+
+    /// Lets a request find out why a watch has failed.
+    fn watch_failed(&mut self, now: BootInstant, error: StoreError, retry_after: Duration) -> Step {
+        let timeout = self.limit.timeouts.store;
+        // A watch that has lasted long was not refused at its start.
+        if now.since(self.step_began) > timeout {
+            self.watch_refused_since = None;
+        }
+        if !error.is_temporary() && now.since(*self.watch_refused_since.get_or_insert(now)) >= timeout {
+            return self.stop(End::Failed(error), now);
+        }
+        if error.kind() == ErrorKind::Crowded || !retry_after.is_zero() {
+            self.crowd = Some(Crowd { since: now, error: error.clone(), backoff: QUEUED_BACKOFF.0 });
+        }
+        self.outage = Some(Outage { since: now.after(retry_after), error, refusals: 0 });
+        Step::Sleep(retry_after)
+    }
+
+    /// Waits for room in the store, for as long as `-w` allows.
+    fn crowded(&mut self, now: BootInstant, error: StoreError, retry_after: Duration) -> Step {
+        self.limit.has_waited = true;
+        self.note_answer();
+        let since = self.crowd.as_ref().map_or(self.step_began, |crowd| crowd.since);
+        let longest = self.limit.timeouts.store.saturating_mul(CROWDED_FACTOR);
+        let left = self.limit.until.unwrap_or(since.after(longest)).since(now);
+        if self.limit.until.is_none() && left.is_zero() {
+            return self.stop(End::Failed(timed_out(&error, longest)), now);
+        }
+        let (first, highest) = if self.was_taken { QUEUED_BACKOFF } else { CROWD_BACKOFF };
+        let backoff = self.crowd.as_ref().map_or(first, |crowd| highest.min(crowd.backoff * 2));
+        self.crowd = Some(Crowd { since, error, backoff });
+        // An attempt that has waited in vain has left the store alone for that time.
+        let delay = backoff_time(backoff).saturating_sub(now.since(self.step_began));
+        // A long delay must not use up the last chance.
+        Step::Sleep(delay.min(MAX_BACKOFF.max(left / 2)).max(retry_after.min(left)))
+    }
+
+    /// Tries a store again until its time is over. `failed` is the attempt.
+    fn unreachable(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
+        let took = now.since(self.step_began);
+        let was_cut_short =
+            matches!(failed, Step::Attempt(timeout) if timeout < REQUEST_TIMEOUT && took > timeout * 9 / 10);
+        let mut outage = match self.outage.take() {
+            // An attempt of a client that has waited before may have been too short for a slow store, and does not count.
+            None if self.limit.has_waited => Outage { since: now, error, refusals: 0 },
+            // The first attempt is short, so another one follows in any case.
+            None if retry_after.is_zero() => {
+                self.outage = Some(Outage { since: self.step_began, error, refusals: 0 });
+                return self.attempt(now, true);
+            }
+            None => Outage { since: self.step_began, error, refusals: 0 },
+            // The last attempts may have too little time for a distant store. An earlier error then names the cause.
+            Some(outage) if was_cut_short && outage.error.kind() == error.kind() => outage,
+            Some(outage) => Outage { error, ..outage },
+        };
+        outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };
+        let backoff = self.crowd.as_ref().map_or(backoff_after_refusals(outage.refusals), |crowd| crowd.backoff);
+        let left = self.end_of(&outage).since(now);
+        self.outage = Some(outage);
+        if left < MIN_TIMEOUT {
+            return Step::Sleep(left);
+        }
+        // The last attempt should be sent in time, without many others right before it.
+        Step::Sleep(backoff_time(backoff).max(retry_after).min(left.saturating_sub(MIN_TIMEOUT)))
+    }
+}

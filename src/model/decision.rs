@@ -1,0 +1,49 @@
+//! The result of an acquire request with all that its client needs to know.
+//!
+//! It is the successor of [`AcquireResult`], which is released and so cannot grow.
+
+use super::{AcquireRequest, AcquireResult, Grant, Holder, Mode, Obstacle, Record, Refusal, Request};
+
+/// The answer of a store to an acquire request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Decision {
+    /// The caller holds the key. In the mode of slots, it has this slot, unless an older version has granted its lease.
+    Granted(Grant, Option<u32>),
+    /// The caller is in the queue.
+    Queued,
+    /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
+    Busy(Vec<Holder>, usize),
+    /// The request does not fit the key or the lease to re-enter.
+    Refused(Refusal),
+    /// The request may neither get the key nor wait for it.
+    Obstructed(Obstacle),
+}
+
+impl Decision {
+    /// Completes a released result. A grant takes the `slot`, and [`Refusal::Lost`] gives way to the `obstacle`.
+    pub(crate) fn new(result: AcquireResult, slot: Option<u32>, obstacle: Option<Obstacle>) -> Self {
+        match (result, obstacle) {
+            (AcquireResult::Granted(grant), _) => Self::Granted(grant, slot),
+            (AcquireResult::Queued(_), _) => Self::Queued,
+            (AcquireResult::Busy(holders, waiting), _) => Self::Busy(holders, waiting),
+            (AcquireResult::Refused(Refusal::Lost), Some(obstacle)) => Self::Obstructed(obstacle),
+            (AcquireResult::Refused(refusal), _) => Self::Refused(refusal),
+        }
+    }
+}
+
+impl Record {
+    /// Completes the result that this record has just given to a request.
+    pub(crate) fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
+        let slot = self.hold(request.lease).and_then(|holder| match holder.mode {
+            // An enclosing run has the whole key.
+            Mode::Exclusive => Some(1),
+            Mode::Shared | Mode::Slots(_) => holder.slot,
+        });
+        let obstacle = match result {
+            AcquireResult::Refused(Refusal::Lost) => self.obstacle(&Request::of(request)),
+            _ => None,
+        };
+        Decision::new(result, slot, obstacle)
+    }
+}

@@ -1,0 +1,139 @@
+//! A store that answers, but has no room for another client: a run waits for as long as `-w` allows, and no longer.
+
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use crate::support::address::PORT;
+use crate::support::postgres::{self, Pooler, has_pooler, has_postgres};
+use crate::support::{Running, Store, has, mysql, nats, redis, wait_for};
+
+/// Checks each kind of wait while the clients in `crowd` leave no room in `store`, and after they have left.
+#[track_caller]
+fn waits_for_room<T>(store: &Store, crowd: T, cause: &str) {
+    let kinds: [&[&str]; 3] = [&["run", "k", "--", "true"], &["run", "a", "--or", "b", "--", "true"], &["wait", "c"]];
+    let start = |args: &[&str], options: &[&str]| {
+        Running::start(&mut store.dlock(&[&args[..1], &["--store-timeout", "1s"], options, &args[1..]].concat()))
+    };
+    let patient = kinds.map(|args| start(args, &["-w", "50s"]));
+    let started = Instant::now();
+    for hasty in kinds.map(|args| start(args, &["-w", "3s"])) {
+        hasty.finish().says(69, &[cause, "gave up after 3s"]);
+    }
+    assert!(started.elapsed() >= Duration::from_secs(3));
+    assert_within!(started, Duration::from_millis(4500));
+    drop(crowd);
+    for waiter in patient {
+        waiter.finish().is(0, "", "");
+    }
+}
+
+/// Starts a client of PostgreSQL that has a session, or `None` if it gets none.
+fn session(url: &str) -> Option<Running> {
+    let mut psql = crate::support::command(postgres::program("psql")?.to_str()?);
+    let mut client = Running::start(psql.args(["-XqAt", url]));
+    client.write_line("SELECT 1;");
+    client.read_line().map(|_| client)
+}
+
+#[test]
+fn postgres_at_the_limit_of_a_user() {
+    if has_postgres() {
+        let admin = Store::on_own_postgres(postgres::Server::start(&[]));
+        admin.postgres().ask("CREATE ROLE app LOGIN CONNECTION LIMIT 4; GRANT CREATE ON SCHEMA public TO app");
+        let url = format!("postgres://app@{}:{PORT}/postgres", admin.postgres().host);
+        let crowd: Vec<_> = (0..4).map(|_| session(&url).expect("there is room")).collect();
+        waits_for_room(&Store::new().at_url(&url), crowd, "too many connections");
+    }
+}
+
+#[test]
+fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
+    if !has_pooler() {
+        return;
+    }
+    let server = postgres::Server::start(&[]);
+    for (settings, cause) in [
+        (["pool_mode = transaction", "max_client_conn = 4"], "max_client_conn"),
+        (["pool_mode = session", "default_pool_size = 4"], "its pooler has no free session"),
+    ] {
+        let pooler = Pooler::before(&server, &settings);
+        let crowd: Vec<_> = (0..4).map(|_| session(&pooler.url()).expect("there is room")).collect();
+        waits_for_room(&Store::new().at_url(&pooler.url()), crowd, cause);
+    }
+}
+
+#[test]
+fn idle_sessions_of_a_pooler_of_postgres_keep_no_waiter_out() {
+    if !has_pooler() {
+        return;
+    }
+    let server = postgres::Server::start(&["max_connections=12"]);
+    let pooler = Pooler::before(&server, &["pool_mode = transaction"]);
+    let begin = |_| {
+        let mut client = session(&pooler.url()).expect("there is room");
+        client.write_line("BEGIN; SELECT 2;");
+        client.await_line("2");
+        client
+    };
+    for mut client in (0..10).map(begin).collect::<Vec<_>>() {
+        client.write_line("COMMIT;");
+        client.finish();
+    }
+    let store = Store::new().at_url(&pooler.url());
+    let holder = store.hold("k");
+    store.run(&["run", "-w", "1s", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    holder.finish().is(0, "", "");
+}
+
+/// Opens connections to a server until dlock finds none.
+fn fill(store: &Store, host: &str) -> Vec<TcpStream> {
+    let mut crowd = Vec::new();
+    wait_for("a full server", || {
+        crowd.extend(TcpStream::connect((host, PORT)));
+        store.run(&["status", "--store-timeout", "0.3"]).status.code() == Some(69)
+    });
+    // The connection of the last dlock may have counted.
+    crowd.extend((0..4).flat_map(|_| TcpStream::connect((host, PORT))));
+    crowd
+}
+
+#[test]
+fn redis_at_its_limit_of_clients() {
+    if has(redis::REDIS) {
+        let store = Store::on(redis::Server::start(redis::REDIS, &["--maxclients", "8"]));
+        waits_for_room(&store, fill(&store, &store.server().host), "max number of clients");
+    }
+}
+
+#[test]
+fn mysql_at_its_limit_of_connections() {
+    if mysql::has_mysql() {
+        let settings = ["max_connections=10", "connect_timeout=60", "max_connect_errors=1000"];
+        let store = Store::on_own_mysql(mysql::Server::start(&settings));
+        store.run(&["setup"]).is(0, "", "");
+        waits_for_room(&store, fill(&store, &store.mysql().host), "Too many connections");
+    }
+}
+
+#[test]
+fn nats_at_the_limit_of_an_account() {
+    if !has(nats::NATS) {
+        return;
+    }
+    let account =
+        "accounts { A { jetstream: enabled, limits { max_connections: 4 }, users: [{user: u, password: secret}] } }";
+    let files = Store::new();
+    let settings = format!("jetstream {{ store_dir: \"{}\" }}\n{account}", files.path("streams").display());
+    let server = nats::Server::start(nats::NATS, &settings);
+    let store = Store::new().at_url(&format!("nats://u:secret@{}:{PORT}", server.host));
+    store.run(&["setup"]).is(0, "", "");
+    let mut crowd = Vec::new();
+    wait_for("a full account", || {
+        crowd.extend(TcpStream::connect((&*server.host, PORT)).inspect(|mut client| {
+            let login = b"CONNECT {\"user\":\"u\",\"pass\":\"secret\"}\r\n";
+            std::io::Write::write_all(&mut client, login).expect("the server reads");
+        }));
+        crowd.len() >= 8 && store.run(&["status", "--store-timeout", "0.3"]).status.code() == Some(69)
+    });
+    waits_for_room(&store, crowd, "connections exceeded");
+}

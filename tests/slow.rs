@@ -1,0 +1,128 @@
+//! A store that is slow or silent: holders keep their leases, and waits end in time.
+
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+
+use crate::support::slow::{SILENCE, SlowProxy};
+use crate::support::{Running, Store, child_of, wait_for};
+
+/// Creates tests on one server of each kind, and on the groups whose nodes are in the URL.
+macro_rules! on_servers {
+    ($($promise:ident),+ $(,)?) => {
+        $(mod $promise {
+            crate::support::on_this_store![redis postgres mysql nats etcd kubernetes s3 quorum: $promise];
+        })+
+    };
+}
+
+on_servers![
+    a_job_survives_renewals_of_three_and_six_seconds,
+    a_slow_store_that_falls_silent_stops_the_command_in_time,
+    a_slow_release_frees_the_key,
+    a_wait_on_a_slow_store_ends_with_its_limit,
+    a_signal_ends_each_kind_of_wait_on_a_silent_store,
+    a_second_signal_ends_a_release_on_a_silent_store,
+];
+
+/// The time for the end of a wait, and for a loaded machine to start or to reap the process.
+const PROMPTLY: Duration = Duration::from_millis(1500);
+
+/// Waits until the store has got another renewal of `k`.
+fn await_renewal(store: &Store) {
+    let renewed_at = || {
+        let holder = &store.status("k")["holders"][0];
+        humantime::parse_rfc3339(holder["until"].as_str().unwrap_or_else(|| panic!("no lease: {holder}")))
+            .expect("a time")
+    };
+    // etcd only tells the seconds that are left.
+    let before = renewed_at() + Duration::from_secs(2);
+    wait_for("a renewal", || renewed_at() > before);
+}
+
+fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let job = proxy.store.holding("k", &["--once-per", "1h"], "echo ready; cat");
+    for seconds in [3, 6, 6] {
+        proxy.delay(Duration::from_secs(seconds));
+        await_renewal(store);
+    }
+    job.finish().is(0, "", "");
+    assert_eq!(store.status("k")["held"], false);
+    store.run(&["run", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
+}
+
+fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let mut job = proxy.store.holding("k", &["--ttl", "10"], "trap 'echo stopped; exit' TERM; echo ready; read -r _");
+    proxy.delay(Duration::from_millis(1500));
+    await_renewal(store);
+    proxy.delay(SILENCE);
+    job.await_line("stopped");
+    assert_rule!(store.status("k")["held"] == true, "the command has outlived its lease");
+    job.finish().says(76, &["lost 'k'"]);
+}
+
+fn a_slow_release_frees_the_key(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let job = proxy.store.hold("k");
+    proxy.delay(Duration::from_secs(6));
+    job.finish().is(0, "", "");
+    wait_for("a free key", || store.status("k")["held"] == false);
+    assert!(!store.run(&["history", "k"]).stdout.contains("expired"));
+}
+
+fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let holder = proxy.store.hold("k");
+    let started = Instant::now();
+    let waiter = Running::start(&mut proxy.store.dlock(&["run", "-w", "4s", "k", "--", "echo", "in"]));
+    store.await_waiting("k", 1);
+    proxy.delay(Duration::from_secs(3));
+    waiter.finish().says(75, &["gave up after 4s"]);
+    assert_within!(started, Duration::from_secs(4) + PROMPTLY);
+    proxy.delay(Duration::ZERO);
+    holder.finish().is(0, "", "");
+}
+
+fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let mut job = proxy.store.holding("k", &["--ttl", "5m"], "echo ready; exec cat");
+    proxy.delay(SILENCE);
+    let sent = Instant::now();
+    wait_for("the end of dlock", || {
+        job.signal(Signal::SIGTERM);
+        job.has_ended()
+    });
+    assert_within!(sent, PROMPTLY * 2);
+    job.finish().died_of(Signal::SIGTERM);
+}
+
+fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    assert!(proxy.store.run(&["acquire", "k", "--owner", "o", "--ttl", "5m"]).status.success());
+    let _inside = proxy.store.holding("k", &["--owner", "o"], "echo ready; cat");
+    let start = |args: &[&str]| Running::start(&mut proxy.store.dlock(&[&["-v"], args].concat()));
+    let mut waiters = vec![
+        start(&["run", "k", "--", "true"]),
+        start(&["run", "k", "--or", "k", "--", "true"]),
+        start(&["run", "k", "--owner", "o", "--", "true"]),
+        start(&["acquire", "k"]),
+        start(&["wait", "k"]),
+    ];
+    for waiter in &mut waiters {
+        waiter.await_message("held by");
+    }
+    proxy.delay(SILENCE);
+    // This run first asks whether its job is done.
+    waiters.push(start(&["run", "--once-per", "1h", "k", "--", "true"]));
+    child_of(waiters[5].pid().as_raw());
+    for (waiter, signal) in
+        waiters.into_iter().zip([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().cycle())
+    {
+        let sent = Instant::now();
+        waiter.signal(signal);
+        waiter.finish().died_of(signal);
+        assert_within!(sent, PROMPTLY);
+    }
+}
