@@ -75,6 +75,7 @@ fn a_slow_release_frees_the_key(store: &Store) {
 fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     let proxy = SlowProxy::before(store);
     let holder = proxy.store.hold("k");
+    proxy.delay(Duration::from_millis(400));
     let started = Instant::now();
     let waiter = Running::start(&mut proxy.store.dlock(&["run", "-w", "4s", "k", "--", "echo", "in"]));
     store.await_waiting("k", 1);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::BootInstant;
-use crate::holder::Timeouts;
+use crate::holder::{RELEASE_TIMEOUT, Timeouts};
 
 /// How long a pending attempt may still take after a signal. A grant counts for as long after the end of `-w`.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
@@ -49,9 +49,13 @@ impl WaitLimit {
     }
 
     /// Notes that the run gives up, and that its last attempt is over at the time `done`.
-    pub(super) fn begin_to_leave(&mut self, done: BootInstant) {
+    ///
+    /// If the store `is_fast`, it needs more than a moment only after a lost request. That is worth another one, because a
+    /// waiter that stays in the queue delays the others.
+    pub(super) fn begin_to_leave(&mut self, done: BootInstant, is_fast: bool) {
         let late = self.until.map_or(Duration::ZERO, |until| done.since(until)).min(GRACE);
-        self.leave_by = self.waits().then(|| done.before(late).after(LEAVE_TIME));
+        let end = if is_fast { done.after(RELEASE_TIMEOUT) } else { done.before(late).after(LEAVE_TIME) };
+        self.leave_by = self.waits().then_some(end);
     }
 
     /// Returns how long a run that has given up may still use the store.

@@ -23,7 +23,10 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// attempt costs the store about as much as a hand-over.
 const CROWD_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
 
-/// The same for a waiter that may have a place in the queue, which it would lose.
+/// That delay grows by this many times as long as the refusal took.
+const RELIEF_FACTOR: u32 = 16;
+
+/// The first and the longest delay of a waiter that may have a place in the queue, which it would lose.
 const QUEUED_BACKOFF: (Duration, Duration) = (MAX_BACKOFF, Duration::from_secs(2));
 
 /// How many times `--store-timeout` a run without `-w` waits for room. A store that never has any is set up wrongly.
@@ -86,6 +89,7 @@ struct Outage {
 }
 
 /// The state of a wait.
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct State {
     pub(super) limit: WaitLimit,
     /// The step that is under way.
@@ -97,6 +101,8 @@ pub(crate) struct State {
     is_unsettled: bool,
     /// Whether the store has found the key busy.
     pub(super) was_taken: bool,
+    /// Whether that answer took long.
+    was_slow: bool,
     crowd: Option<Crowd>,
     outage: Option<Outage>,
     /// Since when the store refuses to notify this client, although it may take its requests.
@@ -116,6 +122,7 @@ impl State {
             may_write,
             is_unsettled: false,
             was_taken: false,
+            was_slow: false,
             crowd: None,
             outage: None,
             watch_refused_since: None,
@@ -195,7 +202,8 @@ impl State {
             Step::Attempt(timeout) if self.may_write => self.step_began.after(timeout),
             _ => now,
         };
-        self.limit.begin_to_leave(latest);
+        let is_fast = self.was_taken && !self.was_slow && self.crowd.is_none() && !self.is_pending();
+        self.limit.begin_to_leave(latest, is_fast);
         self.end = Some((end, latest));
     }
 
@@ -256,7 +264,7 @@ impl State {
             }
             // A server that names a time answers, too.
             kind if self.limit.waits() && (kind == ErrorKind::Crowded || !retry_after.is_zero()) => {
-                self.crowded(now, error, retry_after)
+                self.crowded(now, failed, error, retry_after)
             }
             // The end of `-w` has cut the attempt short.
             _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,
@@ -286,6 +294,7 @@ impl State {
 
     fn taken(&mut self, now: BootInstant) -> Step {
         self.was_taken = true;
+        self.was_slow = now.since(self.step_began) > GRACE;
         self.limit.has_waited |= self.limit.waits();
         self.crowd = None;
         let had_failed = self.outage.is_some();
@@ -357,7 +366,7 @@ impl State {
     }
 
     /// Waits for room in the store, for as long as `-w` allows.
-    fn crowded(&mut self, now: BootInstant, error: StoreError, retry_after: Duration) -> Step {
+    fn crowded(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
         self.limit.has_waited = true;
         self.note_answer();
         let since = self.crowd.as_ref().map_or(self.step_began, |crowd| crowd.since);
@@ -369,17 +378,22 @@ impl State {
         let (first, highest) = if self.was_taken { QUEUED_BACKOFF } else { CROWD_BACKOFF };
         let backoff = self.crowd.as_ref().map_or(first, |crowd| highest.min(crowd.backoff * 2));
         self.crowd = Some(Crowd { since, error, backoff });
-        // An attempt that has waited in vain has left the store alone for that time.
-        let delay = backoff_time(backoff).saturating_sub(now.since(self.step_began));
+        let took = now.since(self.step_began);
+        let delay = if has_timed_out(failed, took) {
+            // The attempt has waited itself, for example in the queue of a pooler.
+            backoff_time(backoff).saturating_sub(took)
+        } else {
+            // A store that is slow to refuse is overloaded. Clients that it has not answered yet need its time.
+            backoff_time(highest.min(backoff + took * RELIEF_FACTOR))
+        };
         // A long delay must not use up the last chance.
         Step::Sleep(delay.min(MAX_BACKOFF.max(left / 2)).max(retry_after.min(left)))
     }
 
     /// Tries a store again until its time is over. `failed` is the attempt.
     fn unreachable(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
-        let took = now.since(self.step_began);
-        let was_cut_short =
-            matches!(failed, Step::Attempt(timeout) if timeout < REQUEST_TIMEOUT && took > timeout * 9 / 10);
+        let is_short = matches!(failed, Step::Attempt(timeout) if timeout < REQUEST_TIMEOUT);
+        let was_cut_short = is_short && has_timed_out(failed, now.since(self.step_began));
         let mut outage = match self.outage.take() {
             // An attempt of a client that has waited before may have been too short for a slow store, and does not count.
             None if self.limit.has_waited => Outage { since: now, error, refusals: 0 },
@@ -403,4 +417,9 @@ impl State {
         // The last attempt should be sent in time, without many others right before it.
         Step::Sleep(backoff_time(backoff).max(retry_after).min(left.saturating_sub(MIN_TIMEOUT)))
     }
+}
+
+/// Returns whether an attempt that `took` this long has used up its time.
+fn has_timed_out(step: Step, took: Duration) -> bool {
+    matches!(step, Step::Attempt(timeout) if took > timeout * 9 / 10)
 }
