@@ -64,9 +64,9 @@ impl Tickets {
         if self == Self::Equal {
             return;
         }
-        for holder in holders {
-            let lease = holder.lease;
-            holder.levels.iter_mut().filter(|level| level.id == lease).for_each(|level| level.ticket = 0);
+        // On a node of a quorum, an inner level may take the ticket of a waiter, too.
+        for level in holders.iter_mut().flat_map(|holder| &mut holder.levels) {
+            level.ticket = 0;
         }
         for waiter in queue {
             waiter.ticket = 0;
