@@ -24,7 +24,14 @@ fn a_bucket_agrees_with_the_model() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let address = S3Address::parse(store.url(), "/".as_ref()).expect("a URL");
     let bucket = RecordStore::new(S3Backend::new(&address, Duration::from_secs(30)));
-    let clear = || store.delete_http_record("k");
+    // MinIO accepts `If-Match` for a deleted object, so a level of the last sequence could bring its record back.
+    let key = dlock::model::Key::parse("k").expect("a key");
+    let clear = || {
+        let empty = |record: &mut dlock::model::Record, _: &dyn dlock::model::Clock| {
+            *record = dlock::model::Record::new(key.clone());
+        };
+        dlock::store::RecordBackend::transact(bucket.backend(), &key, None, None, empty).expect("the server answers");
+    };
     agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &clear, 10);
 }
 
