@@ -48,10 +48,10 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Renew a leas
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "release" -d 'Release a lease of a script'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "check" -d 'Print how many seconds a lease of a script is still valid'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "guard" -d 'Run a command unless its fencing token is outdated'
-complete -c dlock -n "__fish_dlock_needs_command" -f -a "history" -d 'Show who held a lock, for how long, and how each run ended'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "history" -d 'Show who held locks and how each run ended, also as a timeline'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "metrics" -d 'Print metrics of all locks for Prometheus'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "doctor" -d 'Check whether the store is safe for locks'
-complete -c dlock -n "__fish_dlock_needs_command" -f -a "setup" -d 'Create the tables or buckets that a store needs'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "setup" -d 'Create what a store needs, and print its id'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "completions" -d 'Print a completion script for a shell'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "man" -d 'Print a man page'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
@@ -76,6 +76,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Succeed
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zone of the schedule, such as Europe/Berlin [default: the local one]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start at most N times for one scheduled time' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l start-within -d 'Start at most DUR after the scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -88,6 +90,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahea
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
@@ -202,6 +205,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l first -d 'Queue 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print key, lease, fence and end as JSON'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s x -l exclusive
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
@@ -246,6 +250,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -253,6 +258,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-timeout -d
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l json -d 'Print all events as JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand history" -l timeline -d 'Draw the runs, with a line for each lock'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'

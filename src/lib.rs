@@ -10,7 +10,7 @@
 //! | `events/`: [`event`], [`event_loop`], [`joint_deadline`] | foundations: events, the loop that waits for them, and the deadline of several leases | foundations |
 //! | `codes/`: [`message_code`]; [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
-//! | [`store`] | stores leases: in files, Redis, SQL databases, NATS and etcd | `model`, foundations |
+//! | [`store`] | stores leases: in files, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
 //! | [`child`] | runs the command and stops it with all its descendants | foundations |
 //! | [`exit`] | defines the exit codes | foundations |

@@ -133,6 +133,11 @@ impl Scheme {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
 
+    /// Returns whether the identity of a store is that of a SQL database.
+    pub(crate) fn is_of_database(identity: &str) -> bool {
+        identity.split(':').next().and_then(Self::named).is_some_and(Self::is_database)
+    }
+
     pub(crate) fn is_database(&self) -> bool {
         matches!(self.backend, Backend::Postgres | Backend::Mysql)
     }

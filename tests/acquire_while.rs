@@ -1,5 +1,8 @@
 //! `dlock acquire --while`: a lease that lasts as long as a process.
 
+mod commands;
+mod strangers;
+
 use std::fs;
 use std::process::Command;
 use std::time::Duration;

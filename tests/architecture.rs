@@ -40,7 +40,7 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 39] = [
+const FOLDERS: [&str; 40] = [
     "child",
     "cli",
     "codes",
@@ -48,6 +48,7 @@ const FOLDERS: [&str; 39] = [
     "command/complete_keys",
     "command/doctor",
     "command/generate",
+    "command/history",
     "command/lease",
     "command/view",
     "config",

@@ -10,11 +10,16 @@ use crate::support::{Running, Store, has, mysql, nats, redis, wait_for};
 /// Checks each kind of wait while the clients in `crowd` leave no room in `store`, and after they have left.
 #[track_caller]
 fn waits_for_room<T>(store: &Store, crowd: T, cause: &str) {
-    let kinds: [&[&str]; 3] = [&["run", "k", "--", "true"], &["run", "a", "--or", "b", "--", "true"], &["wait", "c"]];
-    let start = |args: &[&str], options: &[&str]| {
-        Running::start(&mut store.dlock(&[&args[..1], &["--store-timeout", "1s"], options, &args[1..]].concat()))
-    };
-    let patient = kinds.map(|args| start(args, &["-w", "50s"]));
+    let job = crate::support::address::new_prefix();
+    let kinds: [&[&str]; 4] = [
+        &["run", "k", "--", "true"],
+        &["run", "a", "--or", "b", "--", "true"],
+        &["run", "--once-per", "1h", &job, "--", "true"],
+        &["wait", "c"],
+    ];
+    let start =
+        |args: &[&str], options: &[&str]| Running::start(&mut store.dlock(&[&args[..1], options, &args[1..]].concat()));
+    let patient = kinds.map(|args| start(args, &["-w", "50s", "--store-timeout", "1s"]));
     let started = Instant::now();
     for hasty in kinds.map(|args| start(args, &["-w", "3s"])) {
         hasty.finish().says(69, &[cause, "gave up after 3s"]);
@@ -110,7 +115,7 @@ fn mysql_at_its_limit_of_connections() {
     if mysql::has_mysql() {
         let settings = ["max_connections=10", "connect_timeout=60", "max_connect_errors=1000"];
         let store = Store::on_own_mysql(mysql::Server::start(&settings));
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         waits_for_room(&store, fill(&store, &store.mysql().host), "Too many connections");
     }
 }
@@ -126,7 +131,7 @@ fn nats_at_the_limit_of_an_account() {
     let settings = format!("jetstream {{ store_dir: \"{}\" }}\n{account}", files.path("streams").display());
     let server = nats::Server::start(nats::NATS, &settings);
     let store = Store::new().at_url(&format!("nats://u:secret@{}:{PORT}", server.host));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let mut crowd = Vec::new();
     wait_for("a full account", || {
         crowd.extend(TcpStream::connect((&*server.host, PORT)).inspect(|mut client| {

@@ -16,7 +16,12 @@ use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Done, Store, command, finish, on_all_stores};
 use crate::users::{ALICE, BOB, TEAM, as_user, is_root, shared};
 
-on_all_stores![doctor_measures_the_latency_and_the_clock_offset_of_the_store, doctor_creates_nothing_in_the_store,];
+on_all_stores![doctor_measures_the_latency_and_the_clock_offset_of_the_store];
+
+// The other stores need no set-up, so they get the key of the trial.
+mod doctor_does_not_set_up_the_store {
+    crate::support::on_this_store![file postgres mysql nats ring: doctor_does_not_set_up_the_store];
+}
 
 /// Parses the output of `doctor --json`, and checks that the exit code matches the findings.
 #[track_caller]
@@ -60,7 +65,7 @@ fn doctor_measures_the_latency_and_the_clock_offset_of_the_store(store: &Store) 
     assert!(offset.abs() <= bound + 1, "{report:#}");
 }
 
-fn doctor_creates_nothing_in_the_store(store: &Store) {
+fn doctor_does_not_set_up_the_store(store: &Store) {
     read(&doctor(store));
     store.run(&["doctor"]);
     assert!(store.is_untouched());

@@ -7,6 +7,7 @@ use crate::config::dlock;
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Done, Running, Store, command, finish, on_file_and_redis};
+use crate::users::{ALICE, is_root, shared, user};
 
 on_file_and_redis![status_shows_the_keys_that_match_a_pattern, status_watches_a_pattern];
 
@@ -101,7 +102,7 @@ fn a_wrong_line_is_answered_with_the_corrected_one() {
         typed(&store, &format!("dlock {line}")).says(64, &[&format!(": {corrected}\n")]);
     }
     // These lines are not meant as runs.
-    for line in ["unlok k", "-q unlok k", "-w 5 status k", "history", "acquire", "run k -c 'a b' --fly"] {
+    for line in ["unlok k", "-q unlok k", "-w 5 status k", "fence", "acquire", "run k -c 'a b' --fly"] {
         let done = typed(&store, &format!("dlock {line}"));
         done.says(64, &["--help"]);
         assert!(!done.stderr.contains("write"), "{done:#?}");
@@ -123,7 +124,7 @@ fn other_wrong_lines_are_answered_with_what_to_do() {
     ] {
         typed(&store, &format!("dlock {line}")).says(64, &[advice]);
     }
-    typed(&store, "dlock history -v 'a/*'").says(0, &["history takes no pattern"]);
+    typed(&store, "dlock history -v 'a/*'").says(0, &["no key named 'a/*' was ever held"]);
 }
 
 #[test]
@@ -133,6 +134,26 @@ fn a_message_that_quotes_the_command_hides_its_password() {
     {
         let done = typed(&store, &format!("dlock {}", line.replace("URL", "postgres://u:hunter2@h/db")));
         assert!(done.stderr.contains("(hidden)") && !done.stderr.contains("hunter2"), "{done:#?}");
+    }
+}
+
+#[test]
+fn a_key_that_is_the_path_of_the_command_causes_a_warning() {
+    let store = Store::new();
+    typed(&store, "echo '#!/bin/sh' >job; chmod +x job").is(0, "", "");
+    for command in ["./job", "sh ./job"] {
+        typed(&store, &format!("dlock run ./job -- {command}")).says(0, &["'./job' is only a name"]);
+    }
+    typed(&store, "dlock run job -- ./job").is(0, "", "");
+}
+
+#[test]
+fn a_default_directory_that_cannot_be_created_names_the_option() {
+    if is_root() {
+        let store = shared();
+        let mut run = user(&store, ALICE, ALICE, &["run", "job", "--", "true"]);
+        let done = finish(run.env_remove("DLOCK_STORE").env_remove("XDG_STATE_HOME").env("HOME", store.dir.path()));
+        done.says(73, &["cannot create", "'-S file:DIR'"]);
     }
 }
 

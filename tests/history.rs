@@ -1,8 +1,11 @@
 //! `dlock history`: who held a key, and how each hold ended.
 
+mod many_keys;
+mod timeline;
+
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -119,7 +122,9 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     assert_eq!(events(&json(store, "k")), ["granted", "expired"]);
     // With `--min-hold`, the key stays taken after the lease has expired. The end of that time is a second event.
     let min_hold = Duration::from_secs(3 + store.grain().as_secs());
+    let asked = Instant::now();
     let id = acquired(store, &["--ttl", "500ms", "--min-hold", &min_hold.as_secs().to_string()]);
+    let took = asked.elapsed();
     wait_for("the end of the lease", || store.status("k")["holders"][0]["cooling"] == true);
     assert_eq!(endings(store, "k"), ["expired", "expired, cooling"], "lease {id}");
     // An attempt that finds the key busy records no event.
@@ -133,7 +138,10 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     let held = [3, 4].map(|at| history["events"][at]["held_ms"].as_u64().map(Duration::from_millis).expect("a span"));
     let due = [Duration::from_millis(500).max(store.least_ttl()), min_hold];
     if store.grain().is_zero() {
-        return assert_eq!(held, due);
+        // If the grant has taken a quarter of the ttl, `acquire` has renewed the lease before it ended.
+        let renewed_after = if took > due[0] / 4 { took } else { Duration::ZERO };
+        assert!((due[0]..=due[0] + renewed_after).contains(&held[0]), "{held:?} after {took:?}");
+        return assert_eq!(held[1], due[1]);
     }
     // On such a store, a hold ends when a client notices that the lease has expired, which may be a little later.
     let in_time = |held: Duration, due: Duration| held >= due && held < due + store.grain() + Duration::from_secs(1);
@@ -209,9 +217,18 @@ fn every_json_output_has_a_schema() {
     let names: BTreeSet<String> = names.collect();
     assert_eq!(
         names,
-        ["acquire.json", "doctor.json", "history.json", "log.json", "overdue.json", "report.json", "status.json"]
-            .map(String::from)
-            .into()
+        [
+            "acquire.json",
+            "doctor.json",
+            "history-keys.json",
+            "history.json",
+            "log.json",
+            "overdue.json",
+            "report.json",
+            "status.json"
+        ]
+        .map(String::from)
+        .into()
     );
 }
 

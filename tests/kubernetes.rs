@@ -2,7 +2,9 @@
 
 mod access;
 mod leases;
+mod manifests;
 mod network;
+mod nginx;
 mod oracle;
 
 use crate::support::{Done, Running, Store, finish, wait_for};
@@ -23,7 +25,8 @@ fn hold_at(store: &Store, url: &str) -> Running {
 /// Waits until the holder of the only key has renewed its lease.
 #[track_caller]
 fn await_renewal(store: &Store) {
-    let renewed = || store.kubernetes().leases()[0]["spec"]["renewTime"].clone();
+    let renewed =
+        || -> Vec<_> { store.kubernetes().leases().iter().map(|it| it["spec"]["renewTime"].clone()).collect() };
     let before = renewed();
     wait_for("a renewal", || renewed() != before);
 }

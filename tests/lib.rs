@@ -44,6 +44,8 @@ mod kubernetes;
 mod lock_rules;
 #[cfg(all(feature = "mysql", feature = "postgres"))]
 mod long_queue;
+#[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
+mod makers;
 mod manual;
 mod metrics;
 mod mistakes;
@@ -87,11 +89,14 @@ mod signals;
 mod slow;
 mod snapshots;
 mod status;
+mod store_id;
 mod support;
 mod surroundings;
 mod system_errors;
 mod systemd;
 mod terminal;
+#[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]
+mod trial;
 mod unlock;
 mod users;
 mod wait;

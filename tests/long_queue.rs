@@ -24,7 +24,7 @@ fn store(kind: &str) -> Option<Store> {
         "mysql" if has_mysql() => Store::on_own_mysql(Mysql::start(&["max-connections=400"])),
         _ => return None,
     };
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     Some(store)
 }
 

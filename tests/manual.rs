@@ -132,6 +132,8 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with(['0', '*']));
     for job in lines.map(job).filter(|job| job.contains("dlock run")) {
         let store = Store::new();
+        // The test runs at any time of the day.
+        let job = &job.replace("--start-within 3h", "--start-within 26h").replace(" >/srv/report.txt", "");
         run(&store, job).is(0, "ran\n", "");
         // These wait for their turn.
         if job.contains(" -w ") {

@@ -48,7 +48,7 @@ fn counter(store: &Store, name: &str) -> u64 {
 fn agrees_with_the_model(store: &Store, url: &str, cases: u32) {
     let address = MysqlAddress::parse(url, "/".as_ref()).expect("a URL");
     let table = RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
     agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
 }
@@ -65,7 +65,7 @@ fn a_table_agrees_with_the_model() {
 fn a_long_queue_in_a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         let address = MysqlAddress::parse(store.url(), "/".as_ref()).expect("a URL");
         let connect = || RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
         let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));

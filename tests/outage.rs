@@ -286,7 +286,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
             return;
         }
         let near = Store::on_nats(nats::NATS);
-        near.run(&["setup"]).is(0, "", "");
+        near.run(&["setup"]).store_id();
         let proxy = nats::proxy::Proxy::to(&nats::shared_server(nats::NATS).host);
         let far = Store::new().at_url(&proxy.url(near.url()));
         let mut next = None;

@@ -1,11 +1,14 @@
-//! The options for pipelines: the newest build, a lease across steps, a hotfix, and a waiter that is removed.
+//! The options for pipelines: the newest build, a lease across steps, a hotfix, a replacement, and a waiter that is removed.
 
 mod long_queue;
+mod mix;
 mod order;
 mod owner;
 #[cfg(feature = "redis")]
 mod recipes;
+mod replace;
 mod sequence;
+mod steps;
 
 use crate::support::journal::Journal;
 use crate::support::{Running, Store};

@@ -9,6 +9,8 @@ mod overload;
 mod refusals;
 mod servers;
 mod settings;
+mod standbys;
+mod tables;
 
 use std::time::SystemTime;
 

@@ -109,7 +109,7 @@ fn a_new_password_in_the_url_file_reaches_running_jobs_on_postgres() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&[]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     store.sql("CREATE ROLE app LOGIN PASSWORD 'first'; GRANT ALL ON TABLE, TABLE_life TO app");
     let server = store.postgres();
     let rules = format!("host all {ADMIN} all trust\nhost all app all scram-sha-256\n");

@@ -1,6 +1,8 @@
 //! What is special about a store in S3. The tests of all promises run there, too.
 
+mod answers;
 mod credentials;
+mod many_keys;
 mod servers;
 
 use std::sync::{Arc, Mutex};

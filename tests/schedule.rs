@@ -1,8 +1,12 @@
 //! `--schedule`: one success for each scheduled time, and the verbs around it.
 
+mod attempts;
 mod forget;
+mod life;
 mod overdue;
 mod simulation;
+mod turn;
+mod warnings;
 
 use std::fs;
 use std::process::Command;
@@ -75,7 +79,9 @@ fn a_run_that_waits_is_for_the_time_at_which_it_gets_the_key(store: &Store) {
     store.await_waiting("k", 1);
     crate::support::wait_for("noon", || shift_to("2025-05-01T12:00:00Z".parse().expect("a time")) <= shift);
     holder.finish().is(0, "", "");
-    waiter.finish().is(0, "2025-05-01T12:00:00+00:00\n", "");
+    let missed =
+        "dlock: 'k' has missed 1 scheduled time: it has had no success since it was due at 2025-05-01T11:00:00+00:00\n";
+    waiter.finish().is(0, "2025-05-01T12:00:00+00:00\n", missed);
 }
 
 fn replicas_tell_a_success_from_a_timeout_and_a_pause(store: &Store) {
@@ -116,10 +122,11 @@ fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store
     let clock = WallClock::new(store);
     let run = |shift| finish(clock.shift(&mut store.dlock(&["run", "k", "--once-per", "minute", "--", "true"]), shift));
     run(3 * 86_400).says(78, &["the clock of this host shows 20", ", and that of the store 20"]);
-    let alarm = store.run(&["overdue", "--grace", "0"]);
-    assert!(alarm.stdout.contains("refused: its clock is wrong"), "{alarm:#?}");
+    // By a clock of whole seconds, the job is not late in the first second of a minute.
+    let alarm = || store.run(&["overdue", "--grace", "0"]).stdout;
+    crate::support::wait_for("the alarm", || alarm().contains("refused: its clock is wrong"));
     run(-3600).says(0, &["'k' may run at the wrong time: the clock of this host shows"]);
-    run(5).is(0, "", "");
+    run(5).says(0, &["has missed"]);
 }
 
 mod a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned {
@@ -162,16 +169,20 @@ fn each_word_of_once_per_is_the_start_of_its_period_in_the_zone() {
 }
 
 #[test]
-fn the_zone_comes_from_the_flag_the_config_file_or_the_machine() {
+fn the_zone_comes_from_the_flag_the_config_file_the_crontab_or_the_machine() {
     let store = Store::new();
     let config = store.path("config.toml");
-    let offset = |key: &str, options: &[&str]| {
+    let in_crontab = |key: &str, options: &[&str], cron_tz: &str| {
         let mut run = store.dlock(&["run", key, "--once-per", "day"]);
         run.args(options).args(["--", "sh", "-c", "echo ${DLOCK_SCHEDULED#*T}"]);
-        finish(run.env("TZ", "Asia/Tokyo").env("DLOCK_CONFIG", &config))
+        finish(run.env("TZ", "Asia/Tokyo").env("CRON_TZ", cron_tz).env("DLOCK_CONFIG", &config))
     };
+    let offset = |key: &str, options: &[&str]| in_crontab(key, options, "America/Lima");
     fs::write(&config, "ttl = '30s'").expect("a file");
-    offset("a", &[]).is(0, "00:00:00+09:00\n", "");
+    in_crontab("a", &[], "").is(0, "00:00:00+09:00\n", "");
+    offset("cron", &[]).is(0, "00:00:00-05:00\n", "");
+    in_crontab("rule", &[], "PET5").is(0, "00:00:00-05:00\n", "");
+    in_crontab("typo", &[], "Lima").says(78, &["unknown time zone 'Lima' (CRON_TZ)"]);
     fs::write(&config, "time_zone = 'Asia/Kolkata'").expect("a file");
     offset("b", &[]).is(0, "00:00:00+05:30\n", "");
     offset("c", &["--time-zone", "asia/kathmandu"]).is(0, "00:00:00+05:45\n", "");
@@ -228,6 +239,11 @@ fn a_bad_schedule_gets_one_line_that_names_the_field() {
         (&["--once-per", "daily"], "did you mean 'day'?"),
         (&["--once-per", "@daily"], "write: --schedule '@daily'"),
         (&["--once-per", "1h", "--time-zone", "UTC"], "'--time-zone' needs"),
+        (&["--once-per", "1h", "--attempts", "2"], "'--attempts' needs '--schedule'"),
+        (&["--start-within", "1h"], "'--start-within' needs '--schedule'"),
+        (&["--schedule", "@daily", "--attempts", "0"], "--attempts '0' is not a number of starts"),
+        (&["--schedule", "@daily", "--attempts", "-1"], "--attempts '-1' is not a number of starts"),
+        (&["--schedule", "@daily", "--start-within", "0"], "--start-within"),
         (&["--done-exit-code", "0"], "'--done-exit-code' needs"),
     ] {
         finish(store.dlock(&["run", "k"]).args(options).args(["--", "true"])).says(64, &[words]);

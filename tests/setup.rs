@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 
 use crate::support::{Store, on_all_stores};
 
-on_all_stores![setup_is_quiet_and_can_be_repeated, setup_print_only_prints_the_manual_steps,];
+on_all_stores![setup_prints_only_the_id_and_can_be_repeated, setup_print_only_prints_the_manual_steps,];
 
-fn setup_is_quiet_and_can_be_repeated(store: &Store) {
-    store.run(&["setup"]).is(0, "", "");
+fn setup_prints_only_the_id_and_can_be_repeated(store: &Store) {
+    store.run(&["setup"]).store_id();
     let holder = store.hold("k");
     let message = if needs_setup(store) { "is ready" } else { "needs no setup" };
     store.run(&["setup", "-v"]).says(0, &[message]);

@@ -7,11 +7,11 @@ use nix::sys::signal::Signal;
 use crate::support::slow::{SILENCE, SlowProxy};
 use crate::support::{Running, Store, child_of, wait_for};
 
-/// Creates tests on one server of each kind, and on the groups whose nodes are in the URL.
+/// Creates tests on each kind of server, and on each kind of group.
 macro_rules! on_servers {
     ($($promise:ident),+ $(,)?) => {
         $(mod $promise {
-            crate::support::on_this_store![redis postgres mysql nats etcd kubernetes s3 quorum: $promise];
+            crate::support::on_this_store![redis postgres mysql nats etcd kubernetes s3 quorum valkey sentinel cluster ring: $promise];
         })+
     };
 }
@@ -20,10 +20,29 @@ on_servers![
     a_job_survives_renewals_of_three_and_six_seconds,
     a_slow_store_that_falls_silent_stops_the_command_in_time,
     a_slow_release_frees_the_key,
+    a_run_gets_a_free_key_on_a_slow_store,
     a_wait_on_a_slow_store_ends_with_its_limit,
+    a_wait_on_a_store_that_stops_answering_takes_two_seconds_more,
+    a_run_that_gives_up_on_a_slow_store_knows_why,
     a_signal_ends_each_kind_of_wait_on_a_silent_store,
     a_second_signal_ends_a_release_on_a_silent_store,
 ];
+
+mod a_job_survives_round_trips_of_two_seconds {
+    crate::support::on_this_store![postgres mysql: a_job_survives_round_trips_of_two_seconds];
+}
+
+mod a_signal_during_a_slow_release_keeps_the_status {
+    crate::support::on_this_store![redis: a_signal_during_a_slow_release_keeps_the_status];
+}
+
+mod slow_writes_of_waiters_stop_no_job {
+    crate::support::on_this_store![kubernetes s3: slow_writes_of_waiters_stop_no_job];
+}
+
+mod slow_writes_that_arrive_late_end_a_wait {
+    crate::support::on_this_store![kubernetes s3: slow_writes_that_arrive_late_end_a_wait];
+}
 
 /// The time for the end of a wait, and for a loaded machine to start or to reap the process.
 const PROMPTLY: Duration = Duration::from_millis(1500);
@@ -42,6 +61,7 @@ fn await_renewal(store: &Store) {
 
 fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
     let job = proxy.store.holding("k", &["--once-per", "1h"], "echo ready; cat");
     for seconds in [3, 6, 6] {
         proxy.delay(Duration::from_secs(seconds));
@@ -52,8 +72,51 @@ fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     store.run(&["run", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
 }
 
+fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let job = proxy.store.hold("k");
+    proxy.delay_each_round_trip(Duration::from_secs(2));
+    await_renewal(store);
+    await_renewal(store);
+    job.finish().is(0, "", "");
+}
+
+fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let mut job = proxy.store.holding("k", &[], "echo ready; read -r _; exit 3");
+    let guardian = child_of(job.pid().as_raw());
+    let command = nix::unistd::Pid::from_raw(child_of(guardian));
+    proxy.delay_each_round_trip(Duration::from_secs(4));
+    job.write_line("");
+    wait_for("the end of the command", || nix::sys::signal::kill(command, None).is_err());
+    wait_for("the release", || proxy.has_delayed());
+    job.signal(Signal::SIGTERM);
+    job.finish().is(3, "", "");
+}
+
+fn slow_writes_of_waiters_stop_no_job(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let job = proxy.store.hold("k");
+    let waiters: Vec<_> = (0..4).map(|_| proxy.store.waiting("k", &[], "true")).collect();
+    proxy.delay(Duration::from_secs(5));
+    (0..3).for_each(|_| await_renewal(store));
+    proxy.delay(Duration::ZERO);
+    job.finish().is(0, "", "");
+    for waiter in waiters {
+        waiter.finish().is(0, "", "");
+    }
+}
+
+fn slow_writes_that_arrive_late_end_a_wait(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    assert!(store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
+    proxy.delay(Duration::from_secs(4));
+    proxy.store.run(&["run", "-w", "5s", "k", "--", "true"]).says(75, &["gave up after 5s"]);
+}
+
 fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
     let mut job = proxy.store.holding("k", &["--ttl", "10"], "trap 'echo stopped; exit' TERM; echo ready; read -r _");
     proxy.delay(Duration::from_millis(1500));
     await_renewal(store);
@@ -63,8 +126,16 @@ fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     job.finish().says(76, &["lost 'k'"]);
 }
 
+fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    proxy.store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    proxy.delay(Duration::from_millis(1100));
+    proxy.store.run(&["run", "--store-timeout", "20s", "k", "--", "echo", "in"]).is(0, "in\n", "");
+}
+
 fn a_slow_release_frees_the_key(store: &Store) {
     let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
     let job = proxy.store.hold("k");
     proxy.delay(Duration::from_secs(6));
     job.finish().is(0, "", "");
@@ -74,6 +145,7 @@ fn a_slow_release_frees_the_key(store: &Store) {
 
 fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
     let holder = proxy.store.hold("k");
     proxy.delay(Duration::from_millis(400));
     let started = Instant::now();
@@ -84,6 +156,44 @@ fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     assert_within!(started, Duration::from_secs(4) + PROMPTLY);
     proxy.delay(Duration::ZERO);
     holder.finish().is(0, "", "");
+}
+
+fn a_wait_on_a_store_that_stops_answering_takes_two_seconds_more(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let holder = proxy.store.hold("k");
+    let started = Instant::now();
+    let mut waiter = Running::start(&mut proxy.store.dlock(&["run", "-v", "-w", "3s", "k", "--", "echo", "in"]));
+    waiter.await_message("held by");
+    proxy.delay(Duration::from_secs(5));
+    let ended = waiter.finish();
+    assert!(ended.status.code() == Some(75) && ended.stderr.contains("gave up after 3s"), "{ended:#?}");
+    assert_within!(started, Duration::from_secs(4) + PROMPTLY);
+    proxy.delay(Duration::ZERO);
+    holder.finish().is(0, "", "");
+}
+
+fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
+    let job = ["--once-per", "1h", "--done-exit-code", "3"];
+    let first = proxy.store.holding("done", &job, "echo ready; cat");
+    let _holder = proxy.store.hold("held");
+    for key in ["done", "paused"] {
+        assert!(proxy.store.run(&["pause", key, "--for", "1h"]).status.success());
+    }
+    proxy.delay(Duration::from_millis(900));
+    let started = Instant::now();
+    let waiters = ["done", "paused", "held"].map(|key| {
+        Running::start(&mut proxy.store.dlock(&[&["run", "-w", "10s"], &job[..], &[key, "--", "true"]].concat()))
+    });
+    store.await_waiting("done", 1);
+    first.finish().is(0, "", "");
+    let [done, paused, held] = waiters;
+    done.finish().says(3, &["has succeeded"]);
+    paused.finish().says(75, &["is paused"]);
+    held.finish().says(75, &["is held by"]);
+    assert_within!(started, Duration::from_secs(10) + PROMPTLY);
+    proxy.delay(Duration::ZERO);
 }
 
 fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {

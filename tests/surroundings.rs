@@ -76,6 +76,8 @@ fn dlock_works_where_proc_shows_only_processes() {
 }
 
 /// Returns a dlock command of a user who may use sudo without a password. Other processes do not see this user.
+///
+/// It has process ids of its own, which begin at 5000.
 fn sudoer(store: &Store, args: &[&str]) -> Command {
     let accounts = fs::read_to_string("/etc/passwd").expect("there are accounts");
     fs::write(store.path("passwd"), format!("{accounts}sudoer:*:{ALICE}:{ALICE}::/:/bin/sh\n")).expect("a file");
@@ -83,11 +85,12 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
     // sudo looks up the name of the host, and complains if it is unknown.
     fs::write(store.path("hosts"), format!("127.0.0.1 localhost {}\n", crate::support::host_name())).expect("a file");
     let script = "mount --make-rprivate / && mount --bind passwd /etc/passwd && mount --bind sudoers /etc/sudoers &&
-        mount --bind hosts /etc/hosts && exec \"$@\"";
+        mount --bind hosts /etc/hosts && echo 5000 >/proc/sys/kernel/ns_last_pid && \"$@\"; exit";
     let user = crate::users::user(store, ALICE, ALICE, args);
     let mut unshared = command("unshare");
     // The first two words set the parent-death signal.
-    unshared.args(["-m", "sh", "-c", script, "sh"]).args(user.get_args().skip(2)).current_dir(store.dir.path());
+    unshared.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", script, "sh"]).args(user.get_args().skip(2));
+    unshared.current_dir(store.dir.path());
     for (name, value) in user.get_envs() {
         value.map(|value| unshared.env(name, value));
     }
@@ -104,8 +107,9 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     let run = |script: &str| finish(&mut sudoer(&store, &[&limited[..], &[script]].concat()));
     let obedient = "trap 'echo asked; exit 3' TERM; while :; do sleep 0.05; done";
     run(obedient).is(124, "asked\n", "dlock: 'k': the command ran for 500ms; stopping it\n");
-    // It goes on for a while after sudo was killed.
-    let stubborn = "trap 'echo asked' TERM; while kill -0 $PPID; do sleep 0.05; done 2>/dev/null; sleep 0.5; echo over";
+    // It goes on for a while after sudo was killed. Its children have lower ids, as after the ids have wrapped around.
+    let stubborn = "trap 'echo asked' TERM; echo 100 >/proc/sys/kernel/ns_last_pid
+        while kill -0 $PPID; do sleep 0.05; done 2>/dev/null; sleep 0.5; echo over";
     let done = run(stubborn);
     assert_eq!((done.status.code(), &*done.stdout), (Some(124), "asked\nover\n"), "{done:#?}");
     assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("killed"), "{done:#?}");
@@ -233,6 +237,46 @@ fn a_waiter_over_ssh_ends_with_its_client() {
     assert!(store.path("got").exists());
 }
 
+/// Starts Debian's cron with the file `crontab` of the test as its only table. The cron of the machine does not see that.
+fn start_cron(store: &Store) -> Running {
+    let script = "mkdir crontabs cron.d run && mount --make-rprivate / && mount --bind crontab /etc/crontab &&
+        mount --bind cron.d /etc/cron.d && mount --bind crontabs /var/spool/cron/crontabs && mount --bind run /run &&
+        exec cron -f";
+    Running::start(command("unshare").args(["-m", "sh", "-c", script]).current_dir(store.dir.path()))
+}
+
+#[test]
+fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
+    if !is_root() || !has("cron") {
+        return;
+    }
+    let store = Store::new();
+    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
+    let blocks = crate::manual::blocks_in(&readme, "crontab");
+    let lines = blocks.iter().find(|block| block.contains("--schedule")).expect("a crontab for many hosts").lines();
+    let commands: Vec<_> = lines.filter_map(|line| line.splitn(6, ' ').nth(5)).collect();
+    let [job, alarm] = commands[..] else { panic!("{commands:?}") };
+    // The job is due in this hour. The alarm looks at a store that has lost it.
+    let hour = jiff::Timestamp::now().in_tz("Europe/Berlin").expect("tzdata is installed").hour();
+    let folder = store.dir.path().display();
+    let job = job.replace("0 3 *", &format!("0 {hour} *")).replace("/srv", &folder.to_string());
+    std::os::unix::fs::symlink(DLOCK, store.path("dlock")).expect("a link");
+    std::os::unix::fs::symlink("/usr/bin/env", store.path("nightly-report")).expect("a link");
+    let crontab = format!(
+        "PATH={folder}:/usr/bin:/bin\nDLOCK_STORE={}\n* * * * * root {job}\n\
+         DLOCK_STORE=file:{folder}/empty\n* * * * * root {alarm} 2>{folder}/mail\n",
+        store.url()
+    );
+    fs::write(store.path("crontab"), crontab).expect("a file");
+    let (_cron, begun) = (start_cron(&store), Instant::now());
+    let has = |name, words| fs::read_to_string(store.path(name)).is_ok_and(|text| text.contains(words));
+    while !has("report.txt", "DLOCK_ATTEMPT=1") || !has("mail", "no key 'nightly' has a schedule") {
+        assert_within!(begun, Duration::from_secs(100), "cron starts jobs once a minute");
+        thread::sleep(Duration::from_millis(500));
+    }
+    wait_for("the success", || store.status("nightly")["schedule"]["last_success"].is_object());
+}
+
 #[test]
 fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
     if !is_root() || !has("cron") || !has("busybox") {
@@ -240,19 +284,14 @@ fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
     }
     let store = Store::new();
     let holder = store.hold("k");
-    for folder in ["crontabs", "cron.d", "run", "busybox"] {
-        fs::create_dir(store.path(folder)).expect("a folder");
-    }
+    fs::create_dir(store.path("busybox")).expect("a folder");
     let line = |got: &str| {
         let job = format!("DLOCK_STORE='{}' {DLOCK} run k -- touch '{}'", store.url(), store.path(got).display());
         format!("{{ echo begun; exec env {job}; }} 2>&1 | head -1\n")
     };
     fs::write(store.path("crontab"), format!("* * * * * root {}", line("got"))).expect("a file");
     fs::write(store.path("busybox/root"), format!("* * * * * {}", line("got too"))).expect("a file");
-    // This cron has tables of its own, which the one of the machine does not see.
-    let script = "mount --make-rprivate / && mount --bind crontab /etc/crontab && mount --bind cron.d /etc/cron.d &&
-        mount --bind crontabs /var/spool/cron/crontabs && mount --bind run /run && exec cron -f";
-    let debian = Running::start(command("unshare").args(["-m", "sh", "-c", script]).current_dir(store.dir.path()));
+    let debian = start_cron(&store);
     let busybox = Running::start(command("busybox").args(["crond", "-f", "-c"]).arg(store.path("busybox")));
     let begun = Instant::now();
     while store.status("k")["queue"].as_array().is_none_or(|queue| queue.len() < 2) {

@@ -67,14 +67,14 @@ impl Background {
 }
 
 /// Returns the processes that get a signal in place of the command.
-pub(super) fn receivers(signal: Signal) -> BTreeSet<Pid> {
+pub(super) fn receivers(signal: Signal) -> Vec<Pid> {
     // These signals would kill the helpers of a program that handles them.
-    if matches!(signal, SIGUSR1 | SIGUSR2) { children() } else { process_tree::descendants(&[]) }
+    if matches!(signal, SIGUSR1 | SIGUSR2) { children() } else { process_tree::descendants(None, &[]) }
 }
 
 /// Returns the children of the guardian, or none while `/proc` cannot be read.
-fn children() -> BTreeSet<Pid> {
-    process_tree::children().into_iter().flatten().collect()
+fn children() -> Vec<Pid> {
+    process_tree::children().unwrap_or_default()
 }
 
 /// Returns whether a process has ended, or a signal to end it is pending.

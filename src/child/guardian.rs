@@ -3,7 +3,6 @@
 //! If dlock is killed or frozen, the guardian stops the command and all its processes. So no command runs without its
 //! lease.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::NulError;
 use std::os::fd::{AsFd, OwnedFd};
@@ -232,9 +231,7 @@ impl GuardianLoop<'_> {
         }
         // The reason for the stop decides the result, however the background work ends.
         self.background = None;
-        let mut all = process_tree::descendants(&[]);
-        // The command is known even if `/proc` cannot be read.
-        all.extend(self.command);
+        let all = process_tree::descendants(self.command, &[]);
         sys::from_other_group(|| {
             for (signal, pid) in
                 [SIGTERM, SIGCONT].into_iter().flat_map(|signal| all.iter().map(move |pid| (signal, pid)))
@@ -282,8 +279,7 @@ impl GuardianLoop<'_> {
             return;
         }
         self.background.iter_mut().for_each(Background::adopt);
-        let mut receivers =
-            self.command.map_or_else(|| background::receivers(signal), |command| BTreeSet::from([command]));
+        let mut receivers = self.command.map_or_else(|| background::receivers(signal), |command| vec![command]);
         receivers.retain(|pid| !has_copy || getpgid(Some(*pid)) != Ok(getpgrp()));
         if receivers.is_empty() {
             return;

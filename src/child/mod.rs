@@ -2,12 +2,15 @@
 //!
 //! This module does not know about leases, only about deadlines.
 
+mod awaited;
 mod background;
 mod group_signals;
 mod guardian;
 mod launch;
 mod message;
+mod orphans;
 mod process_tree;
+mod relations;
 mod supervise;
 mod watched;
 
@@ -27,6 +30,7 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
+pub(crate) use self::awaited::Work;
 pub(crate) use self::launch::find_program;
 pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use self::message::{GuardianMessage, Report};
@@ -87,7 +91,7 @@ pub struct Outcome {
     pub verdict: Option<StopReason>,
     /// The `errno` of a command that could not be started.
     pub failed: Option<i32>,
-    /// Whether the guardian was killed, and with it the command or the background work that dlock waited for.
+    /// Whether another process killed the guardian, and with it the command or the background work that dlock waited for.
     pub orphaned: bool,
     /// Whether the command was started.
     pub started: bool,
@@ -194,6 +198,7 @@ impl Guardian {
         let mut command = None;
         let mut orphaned = false;
         let mut is_refused = false;
+        let mut is_replaced = false;
         let mut actions = VecDeque::new();
         loop {
             let Some(action) = actions.pop_front() else {
@@ -217,13 +222,18 @@ impl Guardian {
                 Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
                 Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
                 Action::Kill => send(GuardianMessage::Kill),
-                Action::KillGuardian => self.kill(),
+                Action::KillGuardian => {
+                    is_replaced = true;
+                    self.kill();
+                }
                 Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
                 Action::KillOrphans => {
                     // A guardian that has a reason not to start the command ends by itself.
                     let has_refused = command.is_none() && state.stop_reason.is_some();
-                    orphaned = state.has_work_left() && !has_refused && !self.has_failed();
-                    if orphaned && self.policy.wait_for_background {
+                    let kills_work = state.has_work_left() && !has_refused && !self.has_failed();
+                    // If dlock has killed a guardian that was late with a stop, the reason of that stop is the result.
+                    orphaned = kills_work && !is_replaced;
+                    if kills_work && self.policy.wait_for_background {
                         self.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
                     }
                     self.kill();
@@ -236,8 +246,10 @@ impl Guardian {
                 Action::Finish => {
                     self.command_may_run.store(false, Ordering::Relaxed);
                     let State { stop_reason: verdict, status, failed, .. } = state;
-                    // After a fault, dlock may have missed the report of the start.
-                    let started = command.is_some() || self.has_failed() && !is_refused && failed.is_none();
+                    // After a fault or the death of the guardian, dlock may have missed the report of the start.
+                    let started = command.is_some()
+                        || orphaned && failed.is_none()
+                        || self.has_failed() && !is_refused && failed.is_none();
                     return Outcome { status, verdict, failed, orphaned, started };
                 }
             }

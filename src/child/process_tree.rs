@@ -28,17 +28,27 @@ pub(super) fn children() -> std::io::Result<Vec<Pid>> {
     Ok(children_of("self")?.into_iter().filter_map(to_own_namespace).collect())
 }
 
-/// Returns all descendants except `excluded` and their descendants.
-pub(super) fn descendants(excluded: &[Pid]) -> BTreeSet<Pid> {
+/// Returns all descendants except `excluded` and their descendants, each before its children.
+///
+/// A shell that gets a signal after its child has died of it may start its next command. The order of process ids is of
+/// no use here, because they wrap around.
+///
+/// `command` is a child that has not been waited for. It is in the list even if `/proc` cannot be read.
+pub(super) fn descendants(command: Option<Pid>, excluded: &[Pid]) -> Vec<Pid> {
     let mut pending = children_of("self").unwrap_or_default();
-    let mut found = BTreeSet::new();
+    let mut found = Vec::from_iter(command);
+    let mut seen = BTreeSet::new();
     // Find all descendants before signalling any. When a process dies, its children get another parent, and the search
     // could miss them.
     while let Some(proc_pid) = pending.pop() {
         let Some(pid) = to_own_namespace(proc_pid) else { continue };
-        if !excluded.contains(&pid) && found.insert(pid) {
-            pending.extend(children_of(&proc_pid.to_string()).unwrap_or_default());
+        if excluded.contains(&pid) || !seen.insert(pid) {
+            continue;
         }
+        if Some(pid) != command {
+            found.push(pid);
+        }
+        pending.extend(children_of(&proc_pid.to_string()).unwrap_or_default());
     }
     found
 }
@@ -68,9 +78,8 @@ pub(super) fn kill_all(
     let flags = WaitPidFlag::__WALL | WaitPidFlag::WNOHANG;
     // `/proc` may omit a child while another one ends, so an empty list must be confirmed once.
     while times_empty < 2 {
-        let mut killed = descendants(excluded);
         // After the first round the command may have been waited for, and its id may belong to another process.
-        killed.extend(command.take());
+        let killed = descendants(command.take(), excluded);
         for pid in &killed {
             if sys::kill(*pid, SIGKILL as i32).is_err_and(|errno| errno != Errno::ESRCH)
                 && let Some(refused) = refused.take()
@@ -101,6 +110,7 @@ pub(super) fn kill_all(
         }
         // Wait for all killed children before the next search: one search for each child would take quadratic time.
         // Children that appeared since the last search have not been killed yet, so do not wait for those.
+        let killed = BTreeSet::from_iter(killed);
         for pid in children_left.into_iter().filter(|pid| killed.contains(pid)) {
             match sys::wait(Some(pid), WaitPidFlag::__WALL) {
                 Ok(Some((pid, WaitStatus::Ended(status)))) => ended(pid, status),

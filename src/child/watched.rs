@@ -2,12 +2,14 @@
 //!
 //! dlock is not the subreaper of such a process. So it finds a descendant only while the parent of that descendant lives.
 
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 use std::{fs, thread};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
+use rustix::process::{PidfdFlags, pidfd_open};
 
 use super::{Policy, process_tree, warn_of_protected};
 use crate::clock::{BootInstant, Deadline};
@@ -41,7 +43,22 @@ impl WatchedProcess {
     }
 
     pub(crate) fn has_ended(self) -> bool {
-        Self::find(self.pid) != Some(self)
+        process::has_ended(self.pid.as_raw(), self.start)
+    }
+
+    /// Returns the status for wait(2) if the process has ended, and its parent has not fetched that yet.
+    pub(super) fn status_of_zombie(self) -> Option<i32> {
+        Stat::read(self.pid.as_raw())?.status_of_zombie(self.start)
+    }
+
+    /// Returns whether the process may have started after `moment`. The kernel counts that time in hundredths of a second.
+    pub(super) fn is_younger_than(self, moment: BootInstant) -> bool {
+        u128::from(self.start) >= moment.as_duration().as_millis() / 10
+    }
+
+    /// Returns a descriptor that becomes readable when the process ends, or `None` before Linux 5.3.
+    pub(super) fn open(self) -> Option<OwnedFd> {
+        pidfd_open(rustix::process::Pid::from_raw(self.pid.as_raw())?, PidfdFlags::empty()).ok()
     }
 
     /// Returns whether this process lacks the permission to signal the watched one.
@@ -54,14 +71,14 @@ impl WatchedProcess {
         deadline.moment().before(policy.kill_after.saturating_sub(policy.margin()))
     }
 
-    /// Stops the process and its descendants, and returns when all of them have ended.
+    /// Stops processes and their descendants, and returns when all of them have ended.
     ///
     /// They get SIGTERM at once, and SIGKILL after the time of `policy` or shortly before `deadline`. Calls `announce` after
     /// the first signal.
-    pub(crate) fn stop(self, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
+    pub(crate) fn stop(processes: Vec<Self>, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
         let usual = BootInstant::now().after(policy.kill_after);
         let kill_at = deadline.map_or(usual, |deadline| deadline.moment().before(policy.margin()).min(usual));
-        let mut tree = Tree(vec![self]);
+        let mut tree = Tree(processes);
         // Find all descendants before signalling any: a process that ends may take the parent of another one with it.
         tree.update(&[]);
         tree.update(&[SIGTERM, SIGCONT]);
@@ -82,8 +99,8 @@ impl WatchedProcess {
         }
     }
 
-    /// Returns the children, except for keepers. A keeper releases its lease when its own process has ended.
-    fn children(self) -> impl Iterator<Item = Self> {
+    /// Returns the children, oldest first, except for keepers. A keeper releases its lease when its own process has ended.
+    pub(super) fn children(self) -> impl Iterator<Item = Self> {
         let is_keeper =
             |pid: &i32| process::program(*pid).is_some_and(|name| name.as_bytes() == KEEPER_NAME.to_bytes());
         let children = process_tree::children_of(&self.pid.to_string()).unwrap_or_default();

@@ -6,13 +6,15 @@ use std::ffi::OsString;
 use clap::{Args, ValueEnum};
 use clap_complete::Shell;
 
-use super::flock;
+use super::{additions, flock};
 
 /// `dlock run`.
 #[derive(Debug, Default, Args)]
 #[command(
     override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...\n       dlock run KEY [OPTIONS] -c STRING",
     args = flock::command_options(),
+    args = additions::run_options(),
+    arg = additions::replace_option().conflicts_with("or"),
     arg = flock::exclusive_option()
 )]
 pub struct Run {
@@ -264,7 +266,7 @@ pub struct Fence {
 
 /// `dlock acquire`.
 #[derive(Debug, Args)]
-#[command(arg = flock::exclusive_option())]
+#[command(arg = flock::exclusive_option(), arg = additions::replace_option())]
 pub struct Acquire {
     /// The name of the lock, 1 to 200 bytes
     pub key: OsString,
@@ -324,8 +326,10 @@ pub struct Guard {
 
 /// `dlock history`.
 #[derive(Debug, Args)]
+#[command(override_usage = "dlock history [OPTIONS] [KEY|PATTERN]...", args = additions::history_options())]
 pub struct History {
-    /// The name of the lock
+    /// The name of a lock; '*' stands for any text [default: all]
+    #[arg(index = 1, default_value = "*", hide_default_value = true)]
     pub key: OsString,
     /// Print all events as JSON
     #[arg(long)]

@@ -1,6 +1,7 @@
 //! Defines and parses the command line. [`crate::config`] resolves the values.
 #![expect(clippy::doc_markdown, reason = "these comments are the help texts, which know no Markdown")]
 
+mod additions;
 mod args;
 mod flock;
 mod suggestions;
@@ -10,6 +11,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
+pub(crate) use self::additions::Additions;
 pub use self::args::{
     Acquire, AcquireArgs, Completions, Doctor, Fence, Forget, Guard, History, Keys, LeaseArgs, Man, Metrics, OnLost,
     Overdue, Pause, Renew, Resume, Run, Setup, Status, Unlock, Wait,
@@ -112,13 +114,13 @@ pub enum Subcommand {
     Check(LeaseArgs),
     /// Run a command unless its fencing token is outdated
     Guard(Guard),
-    /// Show who held a lock, for how long, and how each run ended
+    /// Show who held locks and how each run ended, also as a timeline
     History(History),
     /// Print metrics of all locks for Prometheus
     Metrics(Metrics),
     /// Check whether the store is safe for locks
     Doctor(Doctor),
-    /// Create the tables or buckets that a store needs
+    /// Create what a store needs, and print its id
     Setup(Setup),
     /// Print the keys that complete the last word of a command line
     #[command(hide = true)]
@@ -174,13 +176,20 @@ pub fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
 /// # Errors
 /// An [`ExitError`] with a message of one line, which suggests a correction if possible.
 pub fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
-    if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
-        return Ok(Parsed::Verb(Box::new(run)));
+    parse_all(args).map(|(parsed, _)| parsed)
+}
+
+/// Parses the arguments like [`parse`], and also returns the options for which [`Parsed`] has no field.
+pub(crate) fn parse_all(args: &[OsString]) -> Result<(Parsed, Additions), ExitError> {
+    if let Some((run, additions)) =
+        parse_plain_run(args).map(|run| (run, Additions::default())).or_else(|| parse_run(args))
+    {
+        return Ok((Parsed::Verb(Box::new(run)), additions));
     }
     match Cli::command().try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
-        Ok(cli) => Ok(Parsed::Verb(Box::new(cli))),
+        Ok((cli, additions)) => Ok((Parsed::Verb(Box::new(cli)), additions)),
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            Ok(Parsed::Text(error.render().to_string()))
+            Ok((Parsed::Text(error.render().to_string()), Additions::default()))
         }
         Err(error)
             if matches!(
@@ -193,19 +202,19 @@ pub fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
         Err(error) if suggestions::unknown_verb(&error) == Some("help") => {
             // The help lists no verb for this, so `dlock help VERB` is read as `dlock VERB --help`.
             let verb = args.iter().skip(1).skip_while(|word| *word != "help").nth(1).filter(|verb| *verb != "help");
-            parse(&args.iter().take(1).chain(verb).cloned().chain(["--help".into()]).collect::<Vec<_>>())
+            parse_all(&args.iter().take(1).chain(verb).cloned().chain(["--help".into()]).collect::<Vec<_>>())
         }
         Err(error) => Err(ExitError::usage(suggestions::explain(&error, args))),
     }
 }
 
 /// Converts the arguments that clap has found. The string of `-c` becomes the command.
-fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
+fn from_matches(matches: &ArgMatches) -> Result<(Cli, Additions), clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     if let (Subcommand::Run(run), Some(command)) = (&mut cli.verb, flock::shell_command(matches)) {
         run.command = command;
     }
-    Ok(cli)
+    Ok((cli, Additions::from_matches(matches)))
 }
 
 /// Parses `dlock run KEY -- CMD [ARG]...`. Returns `None` for any other line, also for one with options.
@@ -221,7 +230,7 @@ fn parse_plain_run(args: &[OsString]) -> Option<Cli> {
 /// Parses a valid line of `dlock run`. Returns `None` for any other.
 ///
 /// To define all subcommands takes longer than to parse a line. A run is what happens thousands of times.
-fn parse_run(args: &[OsString]) -> Option<Cli> {
+fn parse_run(args: &[OsString]) -> Option<(Cli, Additions)> {
     // It may follow options, or be the value of one.
     args.split(|word| word == "--").next()?.iter().find(|word| *word == "run")?;
     let definition = Global::augment_args(Command::new("dlock")).subcommand(Run::augment_args(Command::new("run")));

@@ -4,15 +4,18 @@
 //! id.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
 use super::lease::background_process::Forked;
 use super::lease::keeper::Keeper;
-use super::lease::{acquire, enclosing_run, obstacle};
+use super::lease::{acquire, enclosing_run, obstacle, replace};
+use super::store_id;
 use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli;
 use crate::clock::BootInstant;
@@ -27,7 +30,11 @@ use crate::store::OpenMode;
 use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
-pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn acquire(
+    acquire: cli::Acquire,
+    additions: &cli::Additions,
+    settings: &Settings,
+) -> Result<ExitStatus, ExitError> {
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
@@ -36,8 +43,11 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();
     let mut options = AcquireOptions::read(config::key(&acquire.key)?, acquire.terms, program, settings)?;
-    if let Some(pid) = caller {
-        options.info.pid = pid.as_raw().unsigned_abs();
+    if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
+        options.info.pid = pid.unsigned_abs();
+    }
+    if additions.replace {
+        replace::demand(&mut options)?;
     }
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.info.process = None;
@@ -49,11 +59,23 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     };
     forced_exit::arm();
     let (mut events, signals) = super::listen_to_signals()?;
-    let store = super::open(settings, OpenMode::Lock)?;
+    let mut limit = WaitLimit::new(options.limits, BootInstant::now());
+    let store = match store_id::open_to_wait(settings, OpenMode::Lock, Some(&options.key), &mut limit, &mut events)? {
+        ControlFlow::Continue(store) => store,
+        ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
+    };
     acquire::check_mode(&options, &*store)?;
     if enclosing.lease(store.identity(), &options.key).is_some() {
         // The enclosing run holds the key until this process ends, so waiting would never succeed.
         return Ok(acquire::report_refusal(&options, Refusal::TooDeep(0)).0);
+    }
+    if additions.replace {
+        let keys = vec![options.key.clone()];
+        if let ControlFlow::Break(signal) =
+            replace::restrict(&mut options, keys, None, &store, &mut limit, &mut events)?
+        {
+            return Ok(end_by(signal, keeper, &options));
+        }
     }
     let mut request = acquire::new_request(&options, &*store)?;
     request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().and(request.ttl).map(millis));
@@ -63,29 +85,31 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
     let joining = if keeper.is_some() { Joining::Keep } else { Joining::Renew { has_ttl: ttl.is_some() } };
     let claim = Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
     let mut held = LeaseSet::new(Arc::clone(&store));
-    let mut limit = WaitLimit::new(options.limits, BootInstant::now());
-    let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &*store, &options.key, level);
+    let start_wait = |_: &[TakenKey], level| {
+        if let Some(keeper) = &keeper {
+            keeper.warn_of_own_lease(&*store, &options.key);
+        }
+        enclosing_run::start_wait(settings, &*store, &options.key, level)
+    };
     let (lease, is_new) = match wait::wait(claim, limit, &mut held, &mut events, &start_wait)?.conclude(&mut limit)? {
         Answer::Granted(lease) | Answer::Entered(lease, _) => (lease, true),
         Answer::Renewed(lease) => (lease, false),
         Answer::Obstructed(_, obstacle) => return Ok(obstacle::report(&obstacle, &options, "--while", &*store)?.0),
         Answer::Busy(taken) => {
-            return Ok(acquire::report_busy(
-                &options,
-                settings,
-                &*store,
-                &TakenKey::find(&taken, &options.key),
-                &limit,
-            )
-            .0);
+            let taken = TakenKey::find(&taken, &options.key);
+            return Ok(limit.in_spare_time(|| acquire::report_busy(&options, settings, &*store, &taken)).0);
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
-        Answer::Free => unreachable!("a claim requests its key"),
-        Answer::Signal(signal) => {
-            let early_end = keeper.and_then(|keeper| keeper.report_early_end(&options));
-            return Ok(early_end.unwrap_or(ExitStatus::Signal(signal as i32)));
-        }
+        Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),
     };
+    // The store may have lost its data during the wait.
+    if is_new
+        && limit.has_waited()
+        && let Err(error) = store_id::check(settings, &*store, Some(&options.key))
+    {
+        acquire::release(lease);
+        return Err(error.into());
+    }
     // An earlier keeper goes on to hold the lease that it has.
     let mut keeper = keeper.filter(|_| is_new);
     if let Some(keeper) = &mut keeper {
@@ -105,6 +129,11 @@ pub(super) fn acquire(acquire: cli::Acquire, settings: &Settings) -> Result<Exit
         _ => {}
     }
     failure.unwrap_or(Ok(ExitStatus::OK))
+}
+
+/// Returns the exit status of a wait that a signal has ended. A keeper gets one when its process ends.
+fn end_by(signal: Signal, keeper: Option<Keeper>, options: &AcquireOptions) -> ExitStatus {
+    keeper.and_then(|keeper| keeper.report_early_end(options)).unwrap_or(ExitStatus::Signal(signal as i32))
 }
 
 /// Prints the lease id. From then on the lease belongs to the caller.

@@ -143,11 +143,11 @@ const FAMILIES: [Family; 14] = [
 ];
 
 /// The metrics of the keys that have a schedule.
-const JOB_FAMILIES: [Family; 3] = [
+const JOB_FAMILIES: [Family; 4] = [
     Family {
         name: "dlock_overdue",
         kind: Kind::Gauge,
-        help: "1 if a scheduled time has passed by more than an hour without a success, otherwise 0.",
+        help: "1 if dlock overdue lists the job with its default grace of an hour, otherwise 0.",
         value: |record, now| record.schedule.as_ref().map(|_| number(record.is_overdue(now, overdue::GRACE).into())),
     },
     Family {
@@ -161,6 +161,15 @@ const JOB_FAMILIES: [Family; 3] = [
         kind: Kind::Seconds,
         help: "The oldest scheduled time without a success, in Unix time; in the past while the job is due.",
         value: |record, now| record.due(now).map(timestamp),
+    },
+    Family {
+        name: "dlock_missed_times",
+        kind: Kind::Counter,
+        help: "How many scheduled times had no success before a run began for a later one.",
+        value: |record, now| {
+            let missed = record.valid_starts(now).map_or(0, |starts| starts.missed);
+            record.schedule.as_ref().map(|_| Value::Number(missed))
+        },
     },
 ];
 

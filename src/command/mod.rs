@@ -19,6 +19,7 @@ mod resume;
 mod run;
 mod setup;
 mod status;
+mod store_id;
 mod unlock;
 mod view;
 mod wait;
@@ -33,8 +34,8 @@ use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
 use crate::message_code::MessageCode;
-use crate::os::forced_exit;
-use crate::output::{self, Level, Verbosity};
+use crate::os::{forced_exit, progress};
+use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
 use crate::store::{self, ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
 
@@ -59,22 +60,38 @@ fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
 /// Parses the arguments, sets up the output and runs the subcommand.
 fn parse_and_perform(args: &[OsString]) -> ExitStatus {
     output::hide_arguments(args);
-    let parsed = cli::parse(args).inspect_err(|_| output::hide_command(args));
+    let parsed = cli::parse_all(args).inspect_err(|_| output::hide_command(args));
     let (verbosity, log_format) = match &parsed {
-        Ok(Parsed::Verb(cli)) => (config::verbosity(&cli.global), cli.global.log_format.unwrap_or_default()),
-        Ok(Parsed::Text(_)) | Err(_) => (Verbosity::Normal, cli::log_format(args)),
+        Ok((Parsed::Verb(cli), _)) => (config::verbosity(&cli.global), cli.global.log_format.unwrap_or_default()),
+        Ok((Parsed::Text(_), _)) | Err(_) => (Verbosity::Normal, cli::log_format(args)),
     };
     output::open(verbosity, config::format(log_format));
-    let status = parsed.and_then(|parsed| match parsed {
+    let status = parsed.and_then(|(parsed, additions)| match parsed {
         Parsed::Text(text) => print(&text).map(|()| ExitStatus::OK),
-        Parsed::Verb(cli) => perform(*cli),
+        Parsed::Verb(cli) => perform(*cli, &additions),
     });
     status.unwrap_or_else(|error| report_error(&error))
 }
 
-fn perform(cli: cli::Cli) -> Result<ExitStatus, ExitError> {
+fn perform(cli: cli::Cli, additions: &cli::Additions) -> Result<ExitStatus, ExitError> {
+    let reads_many_keys = match &cli.verb {
+        Subcommand::Status(status) => !status.watch,
+        verb => matches!(
+            verb,
+            Subcommand::Overdue(_)
+                | Subcommand::History(_)
+                | Subcommand::Metrics(_)
+                | Subcommand::Pause(_)
+                | Subcommand::Resume(_)
+        ),
+    };
+    if reads_many_keys && !cli.global.quiet {
+        progress::show_with(|text| {
+            output::live::draw(Stream::Stderr, &Vec::from_iter(text.map(|text| text.to_owned().into())));
+        });
+    }
     match cli.verb {
-        Subcommand::Run(run) => run::run(run, &cli.global),
+        Subcommand::Run(run) => run::run(run, additions, &cli.global),
         Subcommand::Status(status) => status::status(&status, &Settings::read(&cli.global)?),
         Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &Settings::read(&cli.global)?),
         Subcommand::Pause(pause) => pause::pause(pause, &Settings::read(&cli.global)?),
@@ -83,12 +100,12 @@ fn perform(cli: cli::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::read(&cli.global)?),
         Subcommand::Forget(forget) => forget::forget(&forget, &Settings::read(&cli.global)?),
         Subcommand::Fence(fence) => fence::fence(&fence, &Settings::read(&cli.global)?),
-        Subcommand::Acquire(acquire) => acquire::acquire(acquire, &Settings::read(&cli.global)?),
+        Subcommand::Acquire(acquire) => acquire::acquire(acquire, additions, &Settings::read(&cli.global)?),
         Subcommand::Renew(renew) => renew::renew(&renew, &Settings::read(&cli.global)?),
         Subcommand::Release(release) => release::release(&release, &Settings::read(&cli.global)?),
         Subcommand::Check(check) => check::check(&check, &Settings::read(&cli.global)?),
         Subcommand::Guard(guard) => guard::guard(guard, &cli.global),
-        Subcommand::History(history) => history::history(&history, &Settings::read(&cli.global)?),
+        Subcommand::History(history) => history::history(&history, additions, &Settings::read(&cli.global)?),
         Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &Settings::read(&cli.global)?),
         Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &Settings::read(&cli.global)?),
         Subcommand::Setup(setup) => setup::setup(&setup, &Settings::read(&cli.global)?),
@@ -118,15 +135,21 @@ fn listen_to_signals() -> Result<(EventLoop, PendingSignal), ExitError> {
     listening.map_err(|error| ExitError::os("cannot listen to signals", &error))
 }
 
-/// Opens the configured store.
+/// Opens the configured store, and checks its id if the user demands one.
 fn open(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, ExitError> {
-    Ok(open_store(settings, mode)?)
+    let first_mode = store_id::mode_to_check(settings, mode);
+    let store = open_store(settings, first_mode)?;
+    store.log_in()?;
+    store_id::check(settings, &*store, None)?;
+    Ok(if first_mode == mode { store } else { open_store(settings, mode)? })
 }
 
 /// Opens the configured store. On a server, it reads its credentials again when they are refused.
 fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, StoreError> {
     let timeout = settings.store_timeout.value.min(holder::REQUEST_TIMEOUT);
-    let store = store::open(&settings.store.value, mode, timeout)?;
+    // A store with an id exists. If its tables or its bucket are gone, a restore may be about to bring them back.
+    let must_exist = settings.store_id.is_some() && settings.store.value.has_tables();
+    let store = store::open(&settings.store.value, if must_exist { OpenMode::Look } else { mode }, timeout)?;
     if settings.store.value.directory().is_some() {
         return Ok(store);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::view::job_state::LastAttempt;
+use super::view::job_state::{self, LastAttempt};
 use super::view::json::{SCHEMA, millis, schedule_json};
 use super::view::key_filter::KeyFilter;
 use super::view::{messages, paused_keys};
@@ -20,16 +20,17 @@ use crate::store::OpenMode;
 pub(super) const GRACE: Duration = Duration::from_secs(3600);
 
 /// The columns of the table, which has a row for each job.
-const COLUMNS: [Column; 6] = [
+const COLUMNS: [Column; 7] = [
     Column::elastic("KEY"),
     Column::fixed("DUE"),
     Column::elastic("RESULT"),
+    Column::fixed("ATTEMPTS"),
     Column::fixed("LAST ATTEMPT"),
     Column::elastic("WHO"),
     Column::elastic("SCHEDULE"),
 ];
 
-/// Lists the overdue jobs. Returns code 1 if there is one, and 0 only if all records could be read.
+/// Lists the overdue jobs. Returns code 1 if there is one or if a name matches no job, and 0 only if all records could be read.
 pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = overdue.grace.as_ref().map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))?;
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
@@ -38,8 +39,18 @@ pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<Exi
     let found = super::retry(settings, &*store, || filter.read(&*store))?;
     let now = store.now();
     let jobs: Vec<&Record> = found.records.iter().filter(|record| record.schedule.is_some()).collect();
-    for pattern in patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, &job.key))) {
-        messages::report_nothing(&format!("no key '{pattern}' has a schedule in {}", store.describe()));
+    // The job may be among the records that could not be read.
+    let keys = || jobs.iter().map(|job| &job.key).chain(found.unreadable.keys());
+    let is_unknown = |pattern: &&String| found.unseen.is_none() && !keys().any(|key| matches(pattern, key));
+    let mut unknown: Vec<&String> = patterns.iter().filter(is_unknown).collect();
+    // Without names, a store without jobs is no alarm.
+    if overdue.keys.is_empty() && !unknown.is_empty() {
+        unknown.clear();
+        messages::report_nothing(&format!("no key has a schedule in {}", store.describe()));
+    }
+    for pattern in &unknown {
+        let causes = "check the name and the store, and that a host tries the job";
+        log_error!(NothingToShow, "no key '{pattern}' has a schedule in {}; {causes}", store.describe());
     }
     for job in &jobs {
         messages::report_ignored_success(job, now);
@@ -47,17 +58,35 @@ pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<Exi
     let late: Vec<&Record> = jobs.into_iter().filter(|job| job.is_overdue(now, grace)).collect();
     if overdue.json {
         let jobs: Vec<Value> = late.iter().map(|job| job_json(job, now)).collect();
-        let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs });
+        let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if !late.is_empty() {
         super::print(&table(&late, now).render(Terminal::of(Stream::Stdout)))?;
     }
-    let (is_late, unreadable) = (!late.is_empty(), found.unreadable.values().next().copied());
+    let is_alarm = !late.is_empty() || !unknown.is_empty();
+    let unreadable = found.unreadable.values().next().copied();
     found.missing().map_or(Ok(()), Err)?;
     if unreadable.is_some() {
         log_error!(UnreadableRecord, "jobs may be missing here, because records cannot be read; run 'dlock doctor'");
     }
-    Ok(if is_late { ExitStatus::Code(1) } else { unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()) })
+    Ok(if is_alarm { ExitStatus::Code(1) } else { unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()) })
+}
+
+/// Returns the line that names the overdue jobs among `records` at the end of `dlock status`. It is empty if there is none.
+pub(super) fn overdue_line<'a>(
+    records: impl Iterator<Item = &'a Record>,
+    now: Timestamp,
+    terminal: Terminal,
+) -> String {
+    const HINT: &str = "; see 'dlock overdue'";
+    let mut late: Vec<&str> = records.filter(|job| job.is_overdue(now, GRACE)).map(|job| job.key.as_str()).collect();
+    late.sort_unstable();
+    let jobs = match late[..] {
+        [] => return String::new(),
+        [key] => format!("1 job is overdue: {key}"),
+        _ => format!("{} jobs are overdue: {}", late.len(), late.join(", ")),
+    };
+    format!("{}{HINT}\n", output::truncate(&output::escape(&jobs), terminal.room().saturating_sub(HINT.len())))
 }
 
 fn job_json(job: &Record, now: Timestamp) -> Value {
@@ -68,11 +97,12 @@ fn job_json(job: &Record, now: Timestamp) -> Value {
 fn table(jobs: &[&Record], now: Timestamp) -> Table {
     let mut table = Table::new(&COLUMNS);
     for job in jobs {
-        let attempt = LastAttempt::of(job);
+        let attempt = LastAttempt::of(job, now).filter(|_| job_state::is_tried(job, now));
         let cells = [
             Some(job.key.to_string()),
             job.due(now).map(messages::local_time),
-            attempt.as_ref().map(|attempt| attempt.words.clone()),
+            Some(result(job, attempt.as_ref(), now)),
+            Some(attempts(job, now)),
             attempt.as_ref().map(|attempt| messages::local_time(attempt.at)),
             attempt.as_ref().map(|attempt| attempt.info.to_string()),
             job.schedule.as_ref().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
@@ -80,4 +110,25 @@ fn table(jobs: &[&Record], now: Timestamp) -> Table {
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
     }
     table
+}
+
+/// Returns what has become of the last `attempt` since the job was due. A later attempt does not hide a failure.
+fn result(job: &Record, attempt: Option<&LastAttempt>, now: Timestamp) -> String {
+    let Some(attempt) = attempt else {
+        let is_waiting = job.queue.iter().any(|waiter| waiter.info.is_scheduled());
+        return if is_waiting { "a run waits for the key" } else { "no host has tried" }.into();
+    };
+    match job.last_failure(now).map(job_state::ending_words) {
+        Some(failure) if failure != attempt.words => format!("{failure}, then {}", attempt.words),
+        _ => attempt.words.clone(),
+    }
+}
+
+/// Returns the number of attempts, with their limit.
+fn attempts(job: &Record, now: Timestamp) -> String {
+    let count = job_state::attempts(job, now);
+    match job.schedule.as_ref().and_then(|schedule| schedule.limits.attempts) {
+        Some(limit) => format!("{count} of {limit}"),
+        None => count.to_string(),
+    }
 }

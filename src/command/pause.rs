@@ -3,19 +3,18 @@
 //! The list of pauses comes first, then the keys that have a record. So a key that is used for the first time meanwhile is
 //! either among them, or its client finds the pause in the list.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::view::paused_keys::{change_all, patterns, select};
-use super::view::{key_filter::KeyFilter, messages};
+use super::view::{key_filter::KeyFilter, key_filter::Listed, messages};
 use crate::cli;
 use crate::clock::BootInstant;
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, pauses};
-use crate::message_code::{MessageCode, log_warn};
+use crate::message_code::{MessageCode, log_error, log_warn};
 use crate::model::{Key, Pause, Record};
-use crate::store::{Inspected, OpenMode, Store, StoreError};
+use crate::store::{OpenMode, Store, StoreError};
 
 /// Pauses keys. Their present holders go on.
 pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -25,7 +24,7 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
     let store = super::open(settings, OpenMode::Lock)?;
     let mut since = super::retry(settings, &*store, || store.ask_clock())?;
     let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
-    let (mut held, mut result) = (Vec::new(), Ok(()));
+    let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
     for pattern in patterns {
         // The order of the pauses of a key follows from these times.
         since = since.after(Duration::from_micros(1));
@@ -34,42 +33,66 @@ pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus
         let known = earlier.iter().find(|earlier| earlier.pattern == new.pattern);
         let pause = known.map_or(new.clone(), |known| Pause { lease: known.lease, since: known.since, ..new });
         let end = BootInstant::now().after(duration);
-        let listed = super::retry(settings, &*store, || {
-            store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None)
-        });
-        let (keys, seen) = super::retry(settings, &*store, || select(&*store, &pause.pattern))?;
-        let paused = mark(settings, &*store, &keys, &pause, end);
-        result = result.and(listed).and(seen).and(paused);
-        let until = messages::local_time(store.now().after(end.left()));
-        messages::report(MessageCode::Paused, &format!("'{}' is paused until {until}", pause.pattern));
-        held.extend(still_held(settings, &*store, &keys)?);
+        // The mark stays if this process fails or is killed before it has reached all keys.
+        let marked = Pause { info: info.clone().of_unfinished_pause(true), ..pause.clone() };
+        let listed = add_to_list(settings, &*store, &marked, end);
+        let selected = super::retry(settings, &*store, || select(&*store, &pause.pattern)).map_err(unfinished)?;
+        let paused = listed.and(mark(settings, &*store, &selected, &pause, end));
+        let paused = paused.and_then(|()| finish(settings, &*store, &selected, &pause, end));
+        let paused = paused.map(|holds| all_hold &= holds);
+        let keys: Vec<Key> = selected.records.into_iter().map(|(key, _)| key).collect();
+        let busy = still_held(settings, &*store, &keys).map(|keys| held.extend(keys));
+        result = result.and(paused.map_err(unfinished)).and(busy);
     }
     if !held.is_empty() {
         log_warn!(KeysHeld, "{} still held; the present holders go on", messages::held(&held));
     }
-    result.map_err(|error: StoreError| {
-        let words = format!("{error}; some keys are not paused, see 'dlock status'");
-        StoreError { words, ..error }
-    })?;
-    Ok(ExitStatus::OK)
+    result?;
+    Ok(if all_hold { ExitStatus::OK } else { super::resume::NOT_PAUSED })
+}
+
+/// Writes the entry of a pause that lasts until the time `end` of this machine.
+fn add_to_list(settings: &Settings, store: &dyn Store, pause: &Pause, end: BootInstant) -> Result<(), StoreError> {
+    super::retry(settings, store, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None))
+}
+
+/// Takes the mark from a pause that has reached all its keys. Returns `false` if the pause has left the list meanwhile.
+fn finish(
+    settings: &Settings,
+    store: &dyn Store,
+    keys: &Listed,
+    pause: &Pause,
+    end: BootInstant,
+) -> Result<bool, StoreError> {
+    let listed = super::retry(settings, store, || pauses::list(store))?;
+    if listed.iter().any(|other| other.lease == pause.lease) {
+        add_to_list(settings, store, pause, end)?;
+    } else if !end.left().is_zero() {
+        log_error!(NotPaused, "'{}' is not paused: the pause was ended or lost while dlock wrote it", pause.pattern);
+        change_all(settings, store, keys, |key, _| store.revoke(key, &[pause.lease], true, &pause.info).map(drop))?;
+        return Ok(false);
+    }
+    let until = messages::local_time(store.now().after(end.left()));
+    messages::report(MessageCode::Paused, &format!("'{}' is paused until {until}", pause.pattern));
+    Ok(true)
+}
+
+fn unfinished(mut error: StoreError) -> StoreError {
+    error.words += "; some keys are not paused, so run the command again";
+    error
 }
 
 /// Pauses these keys until the time `end` of this machine.
 fn mark(
     settings: &Settings,
     store: &dyn Store,
-    keys: &[Key],
+    keys: &Listed,
     pause: &Pause,
     end: BootInstant,
 ) -> Result<(), StoreError> {
-    let records = super::retry(settings, store, || store.inspect_all(keys))?;
-    let is_new =
-        |record: &Inspected| record.as_ref().is_ok_and(|record| record.as_ref().is_none_or(Record::may_miss_pauses));
-    let new: BTreeSet<&Key> =
-        keys.iter().zip(&records).filter(|(_, record)| is_new(record)).map(|(key, _)| key).collect();
-    change_all(settings, store, keys, |key| {
+    change_all(settings, store, keys, |key, record| {
         // Once a record has a pause, clients no longer look for others in the list.
-        if new.contains(key) {
+        if record.is_some_and(Record::may_miss_pauses) {
             pauses::apply(store, key, None)?;
         }
         store.pause(key, &Pause { left: end.left(), ..pause.clone() }, None)

@@ -2,10 +2,11 @@
 
 use super::lease::{release_notice, script_lease};
 use crate::cli;
-use crate::config::{LeaseName, Settings};
-use crate::exit::{ExitError, ExitStatus};
-use crate::holder;
-use crate::model::{self, Released};
+use crate::config::{self, LeaseName, Settings};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::{self, kept};
+use crate::message_code::log_warn;
+use crate::model::{self, Key, Released};
 use crate::store::OpenMode;
 
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
@@ -13,12 +14,42 @@ pub(super) fn release(release: &cli::LeaseArgs, settings: &Settings) -> Result<E
     let name = LeaseName::read(release)?;
     // With an owner, only the store can tell whether the lease is meant.
     let notice = name.id.filter(|_| name.owner.is_none()).map(|id| release_notice::send(&name.key, id));
+    if notice.as_ref().is_some_and(|notice| is_put_off(notice, &name.key)) {
+        return Ok(ExitStatus::OK);
+    }
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
-    let _notice = notice.unwrap_or_else(|| release_notice::send(&name.key, hold.lease));
-    let command_exit = model::CommandExit::default();
-    match holder::release(&*store, &name.key, hold.lease, Some(&command_exit), settings.store_timeout.value)? {
-        Released::NotYours => Ok(script_lease::report_lost(&name)),
-        _ => Ok(ExitStatus::OK),
+    if name.id.is_none() && kept::is_for_stranger(&hold) {
+        let (key, process) = (&name.key, &hold.info);
+        log_warn!(
+            Lost,
+            "'{key}' is not held for this script, but until the end of {process}; 'dlock unlock' stops that process"
+        );
+        return Ok(Code::Lost.into());
     }
+    let notice = notice.unwrap_or_else(|| release_notice::send(&name.key, hold.lease));
+    if is_put_off(&notice, &name.key) {
+        return Ok(ExitStatus::OK);
+    }
+    let command_exit = model::CommandExit::default();
+    let timeout = settings.store_timeout.value;
+    if holder::release(&*store, &name.key, hold.lease, Some(&command_exit), timeout)? == Released::NotYours {
+        return Ok(script_lease::report_lost(&name));
+    }
+    if hold.has_keeper() {
+        // The notice may not reach the keeper, and a busy key soon forgets its events. This note stays until the keeper has ended.
+        let by = config::operator(None);
+        super::retry(settings, &*store, || store.remove_waiter(&name.key, hold.lease, &by))?;
+    }
+    Ok(ExitStatus::OK)
+}
+
+/// Returns whether the keeper releases the lease later, and tells the user so.
+fn is_put_off(notice: &release_notice::Sent, key: &Key) -> bool {
+    let Some(command) = notice.awaited else { return false };
+    log_warn!(
+        NotReleased,
+        "process {command} of this script still runs; '{key}' stays held until it ends, or until the script is seen to go on"
+    );
+    true
 }

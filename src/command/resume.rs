@@ -1,7 +1,10 @@
 //! `dlock resume`: ends pauses before their time.
 //!
-//! The list of pauses comes first, then the keys. So a client that pauses a new key meanwhile finds that the pause is over.
+//! A pause of many keys first leaves those, while the list still shows it. Then come the list and the keys again. So a client
+//! that pauses a new key meanwhile either finds that the pause is over, or its key is found.
 //! The keys are searched even if the list no longer has the pause, so that the command can be repeated after an error.
+
+use std::collections::BTreeSet;
 
 use super::view::messages;
 use super::view::paused_keys::{all, change_all, patterns, select};
@@ -14,7 +17,7 @@ use crate::model::{Fence, Key, LeaseId, OwnerInfo, Pause, Record, matches};
 use crate::store::{OpenMode, Store, StoreError};
 
 /// The exit status if nothing was paused.
-const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
+pub(super) const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
 
 /// Ends the pauses with these patterns. A single key can be taken out of a pause, too.
 pub(super) fn resume(resume: cli::Resume, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -23,7 +26,7 @@ pub(super) fn resume(resume: cli::Resume, settings: &Settings) -> Result<ExitSta
     let store = super::open(settings, OpenMode::Look)?;
     let listed = super::retry(settings, &*store, || pauses::list(&*store))?;
     let others: Vec<&Pause> = listed.iter().filter(|pause| !names.contains(&pause.pattern)).collect();
-    let (mut status, mut result) = (ExitStatus::OK, Ok(()));
+    let (mut status, mut result) = (ExitStatus::OK, Ok::<(), StoreError>(()));
     for name in &names {
         let name = Key::parse(name).map_err(ExitError::usage)?;
         match end(settings, &*store, &name, &listed, &by) {
@@ -38,7 +41,10 @@ pub(super) fn resume(resume: cli::Resume, settings: &Settings) -> Result<ExitSta
             Err(error) => result = result.and(Err(error)),
         }
     }
-    result?;
+    result.map_err(|error| StoreError {
+        words: format!("{error}; some keys may still be paused, so run the command again"),
+        ..error
+    })?;
     Ok(status)
 }
 
@@ -58,40 +64,56 @@ fn end(
         [] => Ok(()),
         leases => store.revoke(key, leases, true, by).map(drop),
     };
+    let found = |record: Option<&Record>| record.map(|record| pauses_to_end(record, name)).unwrap_or_default();
+    let is_long = name.is_pattern() && !named.is_empty();
+    if is_long {
+        // The steps below meet each error of these again, and report it.
+        for pause in listed.iter().filter(|pause| named.contains(&pause.lease)) {
+            let _ = store.pause(
+                &Key::pauses(),
+                &Pause { info: pause.info.clone().of_unfinished_pause(true), ..pause.clone() },
+                None,
+            );
+        }
+        if let Ok(selected) = select(store, name.as_str()) {
+            let _ = change_all(settings, store, &selected, |key, record| revoke(key, &found(record)));
+        }
+    }
     let unlisted = super::retry(settings, store, || revoke(&Key::pauses(), &named));
-    if !is_pattern(name) {
+    if !name.is_pattern() {
         // A key that no run has used yet needs a record that says which pauses it was taken out of.
         super::retry(settings, store, || pauses::apply(store, name, None))?;
     }
-    let (keys, seen) = super::retry(settings, store, || select(store, name.as_str()))?;
-    let records = super::retry(settings, store, || store.inspect_all(&keys))?;
-    let found = |key: &Key| {
-        let record = keys.binary_search(key).ok().and_then(|at| records.get(at)?.as_ref().ok()?.as_ref());
-        record.map(|record| pauses_to_end(record, name)).unwrap_or_default()
-    };
-    let ended = change_all(settings, store, &keys, |key| revoke(key, &[&named[..], &found(key)].concat()));
+    let selected = super::retry(settings, store, || select(store, name.as_str()))?;
+    let ended = change_all(settings, store, &selected, |key, record| {
+        let unseen = if is_long && record.is_some() { &[] } else { &named[..] };
+        revoke(key, &[unseen, &found(record)].concat())
+    });
+    let (keys, records): (Vec<Key>, Vec<_>) = selected.records.into_iter().unzip();
+    // A node of a ring that was loading its data has not named its pause. Its keys have.
+    let pauses = records.iter().flatten().flatten().flat_map(Record::pauses);
+    let of_name = pauses.filter(|pause| pause.pause.as_deref() == Some(name.as_str())).map(|pause| pause.lease);
+    let missed: BTreeSet<LeaseId> = of_name.filter(|lease| !named.contains(lease)).collect();
+    let missed = Vec::from_iter(missed);
+    let unlisted = unlisted.and(super::retry(settings, store, || revoke(&Key::pauses(), &missed)));
     let read = all(records.iter().map(|record| record.as_ref().map(drop).map_err(Clone::clone)));
-    seen.and(unlisted).and(ended).and(read)?;
-    let was_paused = !named.is_empty() || keys.iter().any(|key| !found(key).is_empty());
+    ended.and(unlisted).and(read)?;
+    let was_paused = !named.is_empty() || records.iter().flatten().any(|record| !found(record.as_ref()).is_empty());
     Ok(was_paused.then_some(keys))
 }
 
 /// Returns the pauses of a record that `dlock resume NAME` ends.
 fn pauses_to_end(record: &Record, name: &Key) -> Vec<LeaseId> {
     // The name of a key may contain a '*', but then a run has held it.
-    let is_named = record.key == *name && (!is_pattern(name) || record.fence != Fence::default());
+    let is_named = record.key == *name && (!name.is_pattern() || record.fence != Fence::default());
     let ending = record.pauses().filter(|pause| is_named || pause.pause.as_deref() == Some(name.as_str()));
     ending.map(|pause| pause.lease).collect()
-}
-
-fn is_pattern(name: &Key) -> bool {
-    name.as_str().contains('*')
 }
 
 /// Tells the user that a pause has ended. Warns if `others` still include some of its `keys`.
 fn report_end(name: &Key, keys: &[Key], others: &[&Pause]) {
     let overlaps =
-        |pause: &&Pause| is_pattern(name) && keys.iter().chain([name]).any(|key| matches(&pause.pattern, key));
+        |pause: &&Pause| name.is_pattern() && keys.iter().chain([name]).any(|key| matches(&pause.pattern, key));
     match &others.iter().copied().filter(overlaps).collect::<Vec<_>>()[..] {
         [] => messages::report(MessageCode::Resumed, &format!("'{name}' is no longer paused")),
         others => log_warn!(Resumed, "the pause of '{name}' has ended, but these go on: {}", quoted(others)),

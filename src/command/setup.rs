@@ -4,6 +4,7 @@ use std::cell::RefCell;
 
 use nix::sys::signal::Signal;
 
+use super::store_id;
 use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
@@ -15,7 +16,7 @@ use crate::message_code::{log_info, log_warn};
 use crate::store::{OpenMode, SetupOutcome};
 use crate::sys;
 
-/// Prepares the store.
+/// Prepares the store, and prints its id.
 ///
 /// Some stores must be closed for this until the holders of some keys have released them. Requests that find the store
 /// closed are retried for `--store-timeout`. So the default wait for the holders is half of that. A timeout or a signal
@@ -26,9 +27,16 @@ pub(super) fn setup(setup: &cli::Setup, settings: &Settings) -> Result<ExitStatu
     }
     let wait = setup.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let wait = wait.unwrap_or(settings.store_timeout.value / 2);
+    let store = super::open_store(settings, OpenMode::Lock)?;
+    store.log_in()?;
     let (events, signals) = super::listen_to_signals()?;
     let events = RefCell::new(events);
-    let store = super::open(settings, OpenMode::Lock)?;
+    // A store with another id stays as it is. An error of this read will occur again.
+    if let Some(wanted) = &settings.store_id
+        && let Ok(found) = store_id::Found::read(&*store, None)
+    {
+        found.check_no_other(&*store, wanted)?;
+    }
     let deadline = BootInstant::now().after(wait);
     let may_continue = || {
         while let Woken::Event(event) = events.borrow_mut().wait(&[], Some(BootInstant::now())) {
@@ -52,12 +60,21 @@ pub(super) fn setup(setup: &cli::Setup, settings: &Settings) -> Result<ExitStatu
             return Ok(interrupted_or(Code::Busy));
         }
     }
+    match store_id::assign(settings, &*store, &|| signals.signal().is_none()) {
+        Ok(Some(id)) => super::print(&format!("{id}\n"))?,
+        Ok(None) => return Ok(interrupted_or(Code::Busy)),
+        // A user may have the right to prepare the store, but not to lock in it.
+        Err(error) if error.code == Code::Refused && settings.store_id.is_none() => {
+            log_warn!(Refused, "the store has got no id: {:#}", error.error);
+        }
+        Err(error) => return Err(error),
+    }
     Ok(ExitStatus::OK)
 }
 
 /// Prints the commands that an administrator can run instead.
 fn print(settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = super::open_store(settings, OpenMode::Look)?;
     match store.set_up_script() {
         Some(script) => super::print(&script)?,
         None => log_warn!(

@@ -10,6 +10,7 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use super::overdue::overdue_line;
 use super::view::follow::{Update, follow};
 use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
 use super::view::key_filter::KeyFilter;
@@ -67,7 +68,7 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
     let prefix = status.prefix.clone().unwrap_or_default();
     let filter = if named.is_empty() {
         KeyFilter::Every { prefix, free: status.all }
-    } else if named.iter().any(|key| key.as_str().contains('*')) {
+    } else if named.iter().any(Key::is_pattern) {
         KeyFilter::NamedOrMatching { names: named, free: status.all }
     } else {
         KeyFilter::Named(named)
@@ -76,7 +77,7 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
         return watch(filter, status.json, settings);
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let found = super::retry(settings, &*store, || filter.read(&*store))?;
+    let mut found = super::retry(settings, &*store, || filter.read(&*store))?;
     let records = &found.records;
     for record in records {
         messages::report_ignored_success(record, store.now());
@@ -96,6 +97,12 @@ pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitSt
     let held = records.iter().flat_map(|record| &record.holders).any(|hold| hold.pause.is_none());
     // A newer dlock may hold these keys. Other unreadable records may be files of other programs.
     let may_be_held = found.unreadable.values().any(|kind| *kind == ErrorKind::Unfit);
+    if let Some(terminal) = Terminal::of(Stream::Stdout).filter(|_| !status.json) {
+        match filter.read_free(&*store, &mut found) {
+            Ok(free) => super::print(&overdue_line(found.records.iter().chain(&free), store.now(), terminal))?,
+            Err(error) => log_warn!(Unreachable, "cannot look for overdue jobs: {error}"),
+        }
+    }
     found.missing().map_or(Ok(()), Err)?;
     Ok(match (held, may_be_held) {
         (true, _) => ExitStatus::OK,
@@ -354,6 +361,7 @@ fn row(key: &str, state: String, client: Option<Client>, rest: [Option<String>; 
 
 fn state(hold: &Holder) -> String {
     match (hold.is_cooling(), hold.revoked) {
+        _ if hold.info.is_of_unfinished_pause() => "partly paused".into(),
         _ if hold.pause.is_some() => "paused".into(),
         (true, _) => "cooling".into(),
         (_, true) => "revoked".into(),

@@ -1,11 +1,13 @@
 //! `dlock wait`: returns when a key is free. It only reads, so it takes no place in the queue and leaves no trace.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use super::lease::report::Reason;
 use super::lease::{enclosing_run, wait_progress};
+use super::store_id;
 use super::view::follow::{Update, follow};
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
@@ -25,7 +27,10 @@ pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, 
     let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());
     let (mut events, _) = super::listen_to_signals()?;
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = match store_id::open_to_wait(settings, OpenMode::Look, Some(&key), &mut limit, &mut events)? {
+        ControlFlow::Continue(store) => store,
+        ControlFlow::Break(signal) => return Ok(ExitStatus::Signal(signal as i32)),
+    };
     let filter = KeyFilter::Awaited(key.clone());
     let goal = FreeKey {
         settings: settings.clone(),
@@ -50,7 +55,13 @@ pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, 
     let taken = match ended.conclude(&mut limit)? {
         Answer::Busy(taken) => TakenKey::find(&taken, &key),
         Answer::Signal(signal) => return Ok(ExitStatus::Signal(signal as i32)),
-        _ => return Ok(ExitStatus::OK),
+        _ => {
+            // A store that has lost its data meanwhile has no holders, too.
+            if limit.has_waited() {
+                store_id::check(settings, &*store, Some(&key))?;
+            }
+            return Ok(ExitStatus::OK);
+        }
     };
     if enclosing_run::outlasts_this_process(&taken.holders) {
         log_error!(ReentryRefused, "'{key}' is held by the enclosing dlock run, which waits for this command");
@@ -74,6 +85,8 @@ struct FreeKey {
 }
 
 impl Goal for FreeKey {
+    type Found = ();
+
     const STARTS_QUICKLY: bool = false;
 
     fn store(&self) -> &Arc<dyn Store> {
@@ -84,13 +97,13 @@ impl Goal for FreeKey {
         None
     }
 
-    fn attempt(&mut self, _: Duration) -> Result<Attempt, StoreError> {
+    fn attempt(&mut self, _: Duration) -> Result<Attempt<()>, StoreError> {
         let (records, now) = match self.announced.take() {
             Some(announced) => announced,
             None => (self.filter.read(&*self.store)?.complete()?, self.store.now()),
         };
         let Some(record) = records.iter().find(|record| !record.is_free()) else {
-            return Ok(Attempt::Done(Answer::Free));
+            return Ok(Attempt::Done(Answer::Found(())));
         };
         // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
         self.is_polling = record.may_miss_pauses() && record.pauses().next().is_some();

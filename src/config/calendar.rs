@@ -13,7 +13,7 @@ use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Timestamp as Instant};
 
 use super::time_zone::Zone;
-use crate::model::{Occurrence, Schedule, Timestamp};
+use crate::model::{MAX_SHIFT, Occurrence, Schedule, Timestamp};
 
 /// The words of `--once-per`, each with the expression for the start of its period.
 pub(super) const PERIODS: [(&str, &str); 6] = [
@@ -140,6 +140,12 @@ impl Calendar {
         Self { expression, zone }
     }
 
+    /// Returns the calendar of a stored schedule, or `None` if only a newer version understands its expression.
+    pub(crate) fn of(stored: &Schedule) -> Option<Self> {
+        let zone = Zone::named_or_rule(&stored.zone).or_else(|| Zone::fixed(&stored.zone, stored.utc_offset))?;
+        Some(Self::new(Expression::parse(&stored.expression).ok()?, zone))
+    }
+
     /// Returns the expression as the user wrote it.
     pub(crate) fn expression(&self) -> &str {
         &self.expression.text
@@ -164,6 +170,17 @@ impl Calendar {
         }
         let time = second(since);
         (self.next_after(second(before))? == time && time <= now).then_some(Occurrence { time, next })
+    }
+
+    /// Returns the time for which a run counts, if it was for the `time` of this schedule or of another one.
+    ///
+    /// That is the next time of this schedule, if it is near and no earlier one is nearer. Otherwise it is `time` itself,
+    /// which covers all earlier times anyway.
+    pub(crate) fn counts_for(&self, time: Timestamp) -> Timestamp {
+        let Some(next) = self.next_after(time.moved(-1)) else { return time };
+        let distance = next.since(time);
+        let is_nearest = self.next_after(time.before(distance)).is_none_or(|other| other >= next);
+        if distance <= MAX_SHIFT && is_nearest { next } else { time }
     }
 
     /// Returns the first scheduled time after `time`.
@@ -219,7 +236,7 @@ impl Calendar {
             hours.all(|hour| rules.to_offset(hour) == other.rules.to_offset(hour))
         };
         let is_same_zone = self.utc_offset(stored.at) == stored.utc_offset
-            && (stored.zone == self.zone.name || Zone::of_other_host(&stored.zone).is_none_or(has_same_offsets));
+            && (stored.zone == self.zone.name || Zone::named_or_rule(&stored.zone).is_none_or(has_same_offsets));
         let start = rules.to_datetime(since).date();
         is_same_zone && Expression::parse(&stored.expression).is_ok_and(|other| self.expression.equals(&other, start))
     }
@@ -367,11 +384,28 @@ mod tests {
     }
 
     #[test]
+    fn a_time_of_another_schedule_counts_for_the_nearest_one_within_twelve_hours() {
+        let at = |time: &str| stamp(format!("2027-01-{time}Z").parse().expect("a time"));
+        for (expression, time, counted) in [
+            ("0 4 * * *", "04T04:00", "04T04:00"),
+            ("0 4 * * *", "04T03:00", "04T04:00"),
+            ("0 4 * * *", "04T15:59", "04T15:59"),
+            ("0 4 * * *", "04T16:00", "05T04:00"),
+            ("0 4 * * TUE", "04T15:59", "04T15:59"),
+            ("0 * * * *", "04T03:20", "04T03:20"),
+            ("0 * * * *", "04T03:40", "04T04:00"),
+        ] {
+            assert_eq!(calendar(expression, "UTC").counts_for(at(time)), at(counted), "{expression} {time}");
+        }
+    }
+
+    #[test]
     fn schedules_with_the_same_times_are_equal_however_they_are_written() {
         let at = stamp("2027-01-04T00:00Z".parse().expect("a time"));
         let is_equal = |own: [&str; 2], [expression, zone]: [&str; 2], utc_offset| {
             let (expression, zone, host) = (expression.into(), zone.into(), String::new());
-            let stored = Schedule { expression, zone, utc_offset, due: at, at, host, unknown: serde_json::Map::new() };
+            let (limits, unknown) = Default::default();
+            let stored = Schedule { expression, zone, utc_offset, due: at, at, host, limits, unknown };
             calendar(own[0], own[1]).equals(&stored)
         };
         assert!(is_equal(["@daily", "UTC"], ["0 0 * * *", "Etc/UTC"], 0));

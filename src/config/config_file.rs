@@ -14,7 +14,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::origin::{Origin, Setting};
 use super::spelling::nearest;
-use super::{absolute, config, duration, pipe, secret_file};
+use super::{absolute, config, duration, pipe, secret_file, store_id};
 use crate::exit::ExitError;
 use crate::message_code::{log_info, log_warn};
 use crate::store::StoreUrl;
@@ -27,7 +27,8 @@ pub(super) const VARIABLE: &str = "DLOCK_CONFIG";
 pub(super) const MACHINE: &str = "/etc/dlock.toml";
 
 /// The settings at the top level, and those of a named store.
-const SETTINGS: [&str; 8] = ["store", "ttl", "kill_after", "store_timeout", "stores", "accept", "pinned", "time_zone"];
+const SETTINGS: [&str; 9] =
+    ["store", "ttl", "kill_after", "store_timeout", "stores", "accept", "pinned", "time_zone", "store_id"];
 const STORE_SETTINGS: [&str; 2] = ["url", "url_file"];
 
 /// A parsed config file.
@@ -38,6 +39,7 @@ pub(super) struct File {
     pub(super) kill_after: Option<Duration>,
     pub(super) store_timeout: Option<Duration>,
     pub(super) time_zone: Option<String>,
+    pub(super) store_id: Option<String>,
     /// The default store: a URL or a name.
     pub(super) store: Option<Line<String>>,
     pub(super) stores: BTreeMap<String, Line<Address>>,
@@ -160,10 +162,23 @@ impl File {
 
     /// Returns whether the file contains no settings.
     pub(super) fn is_empty(&self) -> bool {
-        let Self { path: _, ttl, kill_after, store_timeout, time_zone, store, stores, accept, pinned, child_path: _ } =
-            self;
+        let Self {
+            path: _,
+            ttl,
+            kill_after,
+            store_timeout,
+            time_zone,
+            store_id,
+            store,
+            stores,
+            accept,
+            pinned,
+            child_path: _,
+        } = self;
         [ttl, kill_after, store_timeout].iter().all(|duration| duration.is_none())
-            && (store.is_none() && stores.is_empty() && accept.is_empty() && pinned.is_none() && time_zone.is_none())
+            && (store.is_none() && stores.is_empty() && accept.is_empty() && pinned.is_none())
+            && time_zone.is_none()
+            && store_id.is_none()
     }
 
     /// Returns the folder where relative paths in the file start.
@@ -238,6 +253,7 @@ impl Reader<'_> {
             kill_after: None,
             store_timeout: None,
             time_zone: None,
+            store_id: None,
             store: None,
             stores: BTreeMap::new(),
             accept: Vec::new(),
@@ -250,6 +266,10 @@ impl Reader<'_> {
                 "kill_after" => file.kill_after = Some(self.duration(key, value, duration::positive)?),
                 "store_timeout" => file.store_timeout = Some(self.duration(key, value, duration::positive)?),
                 "time_zone" => file.time_zone = Some(self.string(key, value)?),
+                "store_id" => {
+                    let id = store_id::parse("'store_id'", &self.string(key, value)?);
+                    file.store_id = Some(id.map_err(|problem| self.error_at(key.span(), problem))?);
+                }
                 "stores" => file.stores = self.stores(key, value)?,
                 "accept" => file.accept = self.accept(key, value)?,
                 "pinned" => file.pinned = Some(self.line(key, self.boolean(key, value)?)),

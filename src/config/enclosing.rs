@@ -7,13 +7,17 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 
 use super::config;
 use crate::exit::ExitError;
-use crate::model::{Key, LeaseId};
+use crate::model::{Key, LeaseId, LevelId};
 use crate::process::ProcessIdentity;
+
+/// What stands for the store in an entry that names a level.
+const LEVEL: &str = "level";
 
 /// The leases that the enclosing runs hold, outermost first.
 ///
 /// `DLOCK_HELD` lists them separated by blanks. Each entry is `STORE,KEY,LEASE`, with the store and the key
-/// percent-encoded.
+/// percent-encoded. A run inside the lease of an owner also adds `level,LEASE,LEVEL`, because that lease outlasts it. Older
+/// versions take this for a key of another store, and pass it on.
 ///
 /// `DLOCK_HELD_BY` lists the dlock processes that hold them, each as `LEASE,PROCESS`. A daemon that was started in a run
 /// keeps both variables. It can tell from the processes that the run is over, and gets the key like any other process.
@@ -79,6 +83,17 @@ impl EnclosingLeases {
     pub fn lease(&self, store: &str, key: &Key) -> Option<LeaseId> {
         let matches = |(held, name, _): &&(String, String, LeaseId)| held == store && name == key.as_str();
         self.held.iter().rev().find(matches).map(|(_, _, lease)| *lease)
+    }
+
+    /// Returns the levels of the enclosing runs in a lease, if it is that of an owner.
+    pub(crate) fn levels(&self, lease: LeaseId) -> Vec<LevelId> {
+        let levels = self.held.iter().filter(|(store, of, _)| store == LEVEL && *of == lease.secret());
+        levels.map(|(.., level)| *level).collect()
+    }
+
+    /// Adds the level of this run in the lease of an owner.
+    pub(crate) fn add_level(&mut self, lease: LeaseId, level: LevelId) {
+        self.held.push((LEVEL.into(), lease.secret(), level));
     }
 
     /// Adds leases that `process` holds. Returns the new values of the variables.

@@ -1,6 +1,6 @@
 //! Warns about keys that a user of flock(1) may take for a lock file or a file descriptor.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::Path;
 
@@ -21,12 +21,30 @@ pub(crate) fn warn_of_lock_file(key: &OsStr) {
     let looks_like_one = LOCK_SUFFIXES.iter().any(|suffix| key.ends_with(suffix))
         || LOCK_FOLDERS.iter().any(|folder| Path::new(key).starts_with(folder));
     if looks_like_one && fs::metadata(key).is_ok_and(|file| file.is_dir() || file.len() <= MAX_LOCK_FILE_BYTES) {
-        log_warn!(
-            OddKey,
-            "the key '{key}' is only a name: dlock does not lock this file, and excludes neither flock nor users of \
-             another store; choose a name that is no file"
-        );
+        warn_of_file(key);
     }
+}
+
+/// Warns if a key is the path of the command or of its script, as in `flock "$0" "$0"`. Each spelling of it is another key.
+pub(crate) fn warn_of_own_path(key: &OsStr, command: &[OsString]) {
+    let Some(path) = key.to_str().filter(|key| key.contains('/')) else { return };
+    let is_script = || {
+        command.first().is_some_and(|shell| shell.to_string_lossy().ends_with("sh"))
+            && command.get(1).is_some_and(|word| word == key)
+    };
+    if (command.first().is_some_and(|word| word == key) || is_script())
+        && fs::metadata(path).is_ok_and(|file| file.is_file())
+    {
+        warn_of_file(path);
+    }
+}
+
+fn warn_of_file(key: &str) {
+    log_warn!(
+        OddKey,
+        "the key '{key}' is only a name: dlock does not lock this file, and excludes neither flock nor users of \
+         another store; choose a name that is no file"
+    );
 }
 
 /// Warns if a key is the number of a file that the caller has opened, as in `( flock 9; … ) 9>FILE`.

@@ -18,6 +18,7 @@ mod run_options;
 mod secret_file;
 mod spelling;
 mod store;
+mod store_id;
 mod terms;
 mod time_zone;
 mod user_name;
@@ -32,9 +33,9 @@ use std::time::Duration;
 pub(crate) use self::calendar::Calendar;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
-pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file};
+pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
 pub use self::guard::GuardPlan;
-pub(crate) use self::once::Once;
+pub(crate) use self::once::{Once, ScheduleOptions};
 pub use self::origin::{Origin, Setting};
 pub use self::overlooked::overlooked;
 use self::pinned_store::Files;
@@ -74,6 +75,8 @@ pub struct Settings {
     pub accept: Vec<(String, String)>,
     /// The names of the stores in the config file, if dlock uses the default directory nevertheless.
     pub(crate) unused_stores: Vec<String>,
+    /// The id that the store must have.
+    pub(crate) store_id: Option<Setting<String>>,
     /// The ttl in the config file.
     ttl: Option<Setting<Duration>>,
     /// The time between SIGTERM and SIGKILL in the config file.
@@ -132,6 +135,7 @@ impl Settings {
             _ => None,
         };
         let hidden = files.hidden(&store);
+        let store_id = store_id::find(files.read.iter().chain(files.pinning_file()))?;
         let file = files.read;
         let in_file = |read: fn(&config_file::File) -> Option<Duration>| {
             let file = file.as_ref()?;
@@ -145,6 +149,7 @@ impl Settings {
         let accept = file.as_ref().map(accept).unwrap_or_default();
         let time_zone =
             file.as_ref().and_then(|file| Some(Setting { value: file.time_zone.clone()?, from: file.origin() }));
+        let time_zone = time_zone.or_else(time_zone::of_crontab);
         let unused_stores = file.iter().filter(|_| store.from == Origin::Default);
         let unused_stores = unused_stores.flat_map(|file| file.stores.keys().cloned()).collect();
         let config = file.map(|file| file.path);
@@ -157,6 +162,7 @@ impl Settings {
             hidden,
             accept,
             unused_stores,
+            store_id,
             ttl,
             kill_after,
             time_zone,
@@ -168,7 +174,17 @@ impl Settings {
     /// # Errors
     /// An [`ExitError`] with code 78 if a file cannot be read or is invalid.
     pub fn read_store_again(&self) -> Result<StoreUrl, ExitError> {
-        store::read_again(&self.handed_on)
+        let mut url = store::read_again(&self.handed_on)?;
+        if let Some(resolved) = self.store.value.resolved(false) {
+            url.inherit(&resolved);
+        }
+        Ok(url)
+    }
+
+    /// Returns all variables that pass the store on to a command. A variable without a value is removed from its environment.
+    pub(crate) fn for_command(&self) -> impl Iterator<Item = (String, Option<OsString>)> {
+        let resolved = store::inheritable_place(&self.store.value, &self.handed_on);
+        self.handed_on.clone().into_iter().chain([resolved]).map(|(name, value)| (name.into(), value))
     }
 
     /// Returns the ttl. `arg` is the value of `--ttl`.

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use super::calendar::{Calendar, Expression, PERIODS};
-use super::duration::parse_period;
+use super::duration::{parse_period, positive};
 use super::spelling::nearest;
 use super::time_zone::Zone;
-use super::{Origin, Setting, Settings};
+use super::{Origin, Setting, Settings, flag};
 use crate::cli;
 use crate::exit::ExitError;
+use crate::model::Limits;
 
 /// How often a job has to succeed.
 #[derive(Debug)]
@@ -16,7 +17,14 @@ pub(crate) enum Once {
     /// Once within this time after the end of its last success.
     Within(Duration),
     /// Once for each time of a schedule.
-    Scheduled(Box<Calendar>),
+    Scheduled(Box<ScheduleOptions>),
+}
+
+/// When a job is due, and when its command may start.
+#[derive(Debug)]
+pub(crate) struct ScheduleOptions {
+    pub(crate) calendar: Calendar,
+    pub(crate) limits: Limits,
 }
 
 impl Once {
@@ -24,12 +32,20 @@ impl Once {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
-    pub(crate) fn read(run: &cli::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
+    pub(crate) fn read(
+        run: &cli::Run,
+        additions: &cli::Additions,
+        settings: &Settings,
+    ) -> Result<Option<Self>, ExitError> {
         let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
-            if run.time_zone.is_some() {
-                return Err(ExitError::usage(
-                    "'--time-zone' needs '--schedule', or '--once-per' with a word such as 'day'",
-                ));
+            let companions = [
+                ("--time-zone", &run.time_zone),
+                ("--attempts", &additions.attempts),
+                ("--start-within", &additions.start_within),
+            ];
+            if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
+                let message = format!("'{option}' needs '--schedule', or '--once-per' with a word such as 'day'");
+                return Err(ExitError::usage(message));
             }
             if run.done_exit_code.is_some() && run.once_per.is_none() {
                 return Err(ExitError::usage("'--done-exit-code' needs '--schedule' or '--once-per'"));
@@ -37,10 +53,25 @@ impl Once {
             return Ok(period(run)?.map(Self::Within));
         };
         let expression = Expression::parse(text).map_err(ExitError::usage)?;
+        let limits = limits(additions)?;
         let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
         let zone = Zone::load(flag.as_ref().or(settings.time_zone.as_ref()))?;
-        Ok(Some(Self::Scheduled(Box::new(Calendar::new(expression, zone)))))
+        Ok(Some(Self::Scheduled(Box::new(ScheduleOptions { calendar: Calendar::new(expression, zone), limits }))))
     }
+}
+
+/// Parses `--attempts` and `--start-within`.
+fn limits(additions: &cli::Additions) -> Result<Limits, ExitError> {
+    let count = |name: &str, text: &str| match text.parse() {
+        Ok(number @ 1..) => Ok(number),
+        _ => Err(format!("{name} '{text}' is not a number of starts; give a whole number from 1 to {}", u32::MAX)),
+    };
+    let attempts = flag("--attempts", additions.attempts.as_deref(), count)?;
+    let window = flag("--start-within", additions.start_within.as_deref(), positive)?;
+    Ok(Limits {
+        attempts: attempts.map(|attempts| attempts.value),
+        start_within_ms: window.map(|window| window.value.as_millis().try_into().unwrap_or(u64::MAX)),
+    })
 }
 
 /// Returns the schedule that a word of `--once-per` stands for.

@@ -47,7 +47,7 @@ impl Files {
     }
 
     /// Returns the file that pins the store for all users.
-    fn pinning_file(&self) -> Option<&File> {
+    pub(super) fn pinning_file(&self) -> Option<&File> {
         self.machine.as_ref().or(self.read.as_ref()).filter(|file| file.pins_store())
     }
 

@@ -24,6 +24,9 @@ const FILE_VARIABLE: &str = "DLOCK_STORE_FILE";
 /// the inherited one.
 const DEFAULT_VARIABLE: &str = "DLOCK_STORE_DEFAULT";
 
+/// The variable with the server that an enclosing run has found for its URL; see [`StoreUrl::resolved`].
+const RESOLVED_VARIABLE: &str = "DLOCK_RESOLVED";
+
 /// The way in which a flag or a variable names the store.
 pub(super) enum StoreName {
     /// By its URL, or by its name in the config file.
@@ -54,7 +57,7 @@ pub(super) fn find(
     file: Option<&File>,
     current_dir: &Path,
 ) -> Result<(Setting<StoreUrl>, [Variable; 2]), ExitError> {
-    let (value, from, text, url_file) = match (named, file) {
+    let (mut value, from, text, url_file) = match (named, file) {
         (Some(Setting { value: StoreName::File(path), from }), _) => {
             let path = current_dir.join(path);
             let url = from_file(&path)?;
@@ -88,7 +91,25 @@ pub(super) fn find(
             (url.clone(), Origin::Default, Some(url.text()), None)
         }
     };
+    let named_by = file.filter(|file| from == file.origin()).map_or(&from, |file| &file.path.from);
+    inherit(&mut value, named_by);
     Ok((Setting { value, from }, [(URL_VARIABLE, text), (FILE_VARIABLE, url_file)]))
+}
+
+/// Returns the variable with the place of this store, and after it the places of the enclosing runs.
+pub(super) fn inheritable_place(url: &StoreUrl, for_command: &[Variable]) -> Variable {
+    let is_rewritten = for_command.contains(&(URL_VARIABLE, Some(url.text())));
+    let lines: Vec<String> = url.resolved(is_rewritten).into_iter().chain(env::var(RESOLVED_VARIABLE)).collect();
+    (RESOLVED_VARIABLE, (!lines.is_empty()).then(|| lines.join("\n").into()))
+}
+
+/// Keeps a store in the place that an enclosing run has found for it, unless a flag names it anew.
+fn inherit(url: &mut StoreUrl, from: &Origin) {
+    if !matches!(from, Origin::Flag(_))
+        && let Ok(resolved) = env::var(RESOLVED_VARIABLE)
+    {
+        url.inherit(&resolved);
+    }
 }
 
 /// Reads the URL of a store again, as the command would find it through the variables `for_command`.
@@ -120,7 +141,9 @@ fn from_config(file: &File) -> Result<StoreUrl, ExitError> {
 /// # Errors
 /// An [`ExitError`] with code 78 if it is another store.
 pub(super) fn check_pin(pin: &File, store: &Setting<StoreUrl>) -> Result<(), ExitError> {
-    if from_config(pin)?.identity() == store.value.identity() {
+    let mut pinned = from_config(pin)?;
+    inherit(&mut pinned, &store.from);
+    if pinned.identity() == store.value.identity() {
         return Ok(());
     }
     let remedy = match store.from {

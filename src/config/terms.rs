@@ -44,9 +44,9 @@ pub(super) fn read(args: &cli::AcquireArgs) -> Result<Terms, ExitError> {
     Ok(Terms {
         sequence: args.sequence.as_deref().map(parse_sequence).transpose()?,
         owner: owner(args.owner.clone())?,
-        ttl_ms: None,
         first: args.first,
         ignore_pause: args.ignore_pause,
+        ..Terms::default()
     })
 }
 

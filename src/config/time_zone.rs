@@ -11,6 +11,8 @@ use crate::exit::ExitError;
 /// What to do on a machine without zone files.
 const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
 
+const CRON_TZ: &str = "CRON_TZ";
+
 /// A time zone with the name that users see.
 #[derive(Clone, Debug)]
 pub(crate) struct Zone {
@@ -18,14 +20,23 @@ pub(crate) struct Zone {
     pub(super) rules: TimeZone,
 }
 
+/// Returns the zone that `CRON_TZ` names. Some cron daemons read the times of a crontab in it.
+pub(super) fn of_crontab() -> Option<Setting<String>> {
+    let value = env::var_os(CRON_TZ)?.to_string_lossy().into_owned();
+    // The C library allows a colon before the name.
+    let name = value.strip_prefix(':').unwrap_or(&value);
+    (!name.is_empty()).then(|| Setting { value: name.into(), from: Origin::Variable(CRON_TZ) })
+}
+
 impl Zone {
-    /// Loads the zone that a flag or the config file names, or else the zone of this machine.
+    /// Loads the zone that a flag, the config file or `CRON_TZ` names, or else the zone of this machine.
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
     pub(crate) fn load(named: Option<&Setting<String>>) -> Result<Self, ExitError> {
         let Some(Setting { value: name, from }) = named else { return Self::local() };
-        if let Some(zone) = Self::named(name) {
+        let found = if matches!(from, Origin::Variable(_)) { Self::named_or_rule(name) } else { Self::named(name) };
+        if let Some(zone) = found {
             return Ok(zone);
         }
         if tz::db().is_definitively_empty() {
@@ -53,9 +64,14 @@ impl Zone {
         Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
     }
 
-    /// Returns the zone that another host has stored under this name, if this machine can tell. It may be a rule from `TZ`.
-    pub(super) fn of_other_host(name: &str) -> Option<Self> {
+    /// Returns the zone with this name, or that of a rule as in `TZ`, such as `JST-9`.
+    pub(super) fn named_or_rule(name: &str) -> Option<Self> {
         Self::named(name).or_else(|| Some(Self { name: name.into(), rules: TimeZone::posix(name).ok()? }))
+    }
+
+    /// Returns a zone that is always this many seconds ahead of UTC.
+    pub(super) fn fixed(name: &str, utc_offset: i32) -> Option<Self> {
+        Some(Self { name: name.into(), rules: TimeZone::fixed(tz::Offset::from_seconds(utc_offset).ok()?) })
     }
 
     /// Returns the zone in `TZ`, or else that of `/etc/localtime`.

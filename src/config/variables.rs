@@ -10,7 +10,7 @@ use crate::sys;
 /// The variables that a user may set, each with names that are often used in its place.
 ///
 /// The names are written without `DLOCK` and without underscores.
-const VARIABLES: [(&str, &[&str]); 8] = [
+const VARIABLES: [(&str, &[&str]); 9] = [
     (
         "DLOCK_STORE",
         &[
@@ -46,6 +46,7 @@ const VARIABLES: [(&str, &[&str]); 8] = [
         "DLOCK_CONFIG",
         &["CONF", "CFG", "CONFFILE", "CONFIGFILE", "CONFIGPATH", "CONFIGTOML", "CONFIGURATION", "CONFIGURATIONFILE"],
     ),
+    ("DLOCK_STORE_ID", &[]),
     ("DLOCK_NOTE", &[]),
     ("DLOCK_OWNER", &[]),
     ("DLOCK_KEY", &[]),

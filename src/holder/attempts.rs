@@ -38,7 +38,8 @@ impl Attempts {
 
     /// Notes a failed attempt that `took` this much of its `timeout`. Returns whether it has timed out.
     pub(super) fn note_failure(&mut self, took: Duration, timeout: Duration) -> bool {
-        let has_timed_out = took >= timeout / 10 * 9;
+        // A store that has to look for its server gives that step only half of the time.
+        let has_timed_out = took >= timeout / 20 * 9;
         if has_timed_out {
             self.next = self.next.saturating_mul(2);
         }

@@ -125,7 +125,7 @@ impl Heartbeat {
     fn sleep(&self, next: BootInstant, latency: Duration) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left().min(next.left()));
         // A shorter wait is not worth a connection. On a slow store, it would time out and cost the one for renewals.
-        if next.left() < latency.max(WATCH_DELAY / 10) {
+        if next.left() < latency.saturating_mul(4).max(WATCH_DELAY / 10) {
             return thread::sleep(next.left());
         }
         let watched_since = BootInstant::now();
@@ -144,9 +144,12 @@ impl Heartbeat {
     }
 
     fn send_revoked(&self) {
+        let describe = |by: &OwnerInfo| {
+            if by.replaces() { format!("{}, which has replaced this holder", by.with_note()) } else { by.with_note() }
+        };
         // The lease is revoked either way. The record only adds who did it, so ignore errors.
         let record = self.store.inspect_head(&self.key).ok().flatten();
-        let by = record.and_then(|record| record.unlocked_by(self.lease).map(OwnerInfo::with_note));
+        let by = record.and_then(|record| record.unlocked_by(self.lease).map(describe));
         self.events.send(Event::Revoked(self.number, by));
     }
 }

@@ -2,6 +2,7 @@
 
 mod attempts;
 mod heartbeat;
+pub(crate) mod kept;
 mod lease_set;
 mod owner_lease;
 mod pause_watch;
@@ -116,7 +117,6 @@ pub fn acquire(
         }
         Answer::Refused(_, refusal) => Acquired::Refused(refusal),
         Answer::Obstructed(..) => Acquired::Refused(Refusal::Lost),
-        Answer::Free => unreachable!("a claim requests its key"),
         Answer::Signal(signal) => Acquired::Signal(signal),
     })
 }

@@ -70,6 +70,11 @@ impl Lease {
         Ok(())
     }
 
+    /// Returns whether this process has entered the lease of its owner.
+    pub(crate) const fn is_step(&self) -> bool {
+        self.owner_renewal.is_some()
+    }
+
     /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
     pub(super) fn renew_for_owner(&self) {
         let Some(OwnerRenewal { ttl, .. }) = self.owner_renewal else { return };

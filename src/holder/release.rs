@@ -15,6 +15,9 @@ pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time on a store that is slow or crowded.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The least time that is left for another attempt if the reply to the first one is lost.
+const SECOND_CHANCE: Duration = Duration::from_millis(1200);
+
 /// The ttl that counts at most after a request to end. Docker kills a container 10 s after that.
 pub(super) const STOPPED_TTL: Duration = Duration::from_secs(30);
 
@@ -29,18 +32,31 @@ pub(super) struct ReleaseTimeouts {
     timeout: Duration,
     /// The time if the store is slow or crowded.
     busy_timeout: Duration,
+    /// The time if the store answers that it is crowded.
+    crowded_timeout: Duration,
 }
 
 impl ReleaseTimeouts {
     /// Returns timeouts that give a busy store no extra time.
     pub(super) fn fixed(timeout: Duration) -> Self {
-        Self { first: first_timeout(timeout.saturating_mul(3)), timeout, busy_timeout: timeout }
+        Self {
+            first: first_timeout(timeout.saturating_mul(3)),
+            timeout,
+            busy_timeout: timeout,
+            crowded_timeout: timeout,
+        }
+    }
+
+    /// Returns the timeouts for a waiter that gives up. Only a store that does not answer gets more than `prompt`.
+    pub(super) fn of_waiter(timeout: Duration, prompt: Duration) -> Self {
+        Self { first: prompt, crowded_timeout: timeout.min(prompt), ..Self::fixed(timeout) }
     }
 
     /// Returns the timeouts for a lease with this `ttl`. A short one soon ends by itself.
     pub(super) fn of_lease(ttl: Duration) -> Self {
-        let busy_timeout = (ttl / 10 * 3).clamp(RELEASE_TIMEOUT, MAX_BUSY_TIMEOUT);
-        Self { first: first_timeout(ttl), timeout: RELEASE_TIMEOUT, busy_timeout }
+        let busy_timeout =
+            (ttl / 10 * 3).max(first_timeout(ttl) + SECOND_CHANCE).clamp(RELEASE_TIMEOUT, MAX_BUSY_TIMEOUT);
+        Self { first: first_timeout(ttl), timeout: RELEASE_TIMEOUT, busy_timeout, crowded_timeout: busy_timeout }
     }
 
     /// Returns the timeouts for a success on which later runs depend. It is tried until the lease ends.
@@ -69,7 +85,7 @@ pub(super) fn release_within(
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    ReleaseTimeouts { first, timeout, busy_timeout }: ReleaseTimeouts,
+    ReleaseTimeouts { first, timeout, mut busy_timeout, crowded_timeout }: ReleaseTimeouts,
 ) -> Result<Released, StoreError> {
     let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
     let mut started = BootInstant::now();
@@ -92,7 +108,9 @@ pub(super) fn release_within(
             Err(error) => error,
         };
         is_busy |= attempts.note_failure(BootInstant::now().since(sent), attempt_timeout);
-        is_busy |= error.kind() == ErrorKind::Crowded || !store.retry_after().is_zero();
+        if error.kind() == ErrorKind::Crowded || !store.retry_after().is_zero() {
+            (is_busy, busy_timeout) = (true, crowded_timeout);
+        }
         maybe_released |= error.maybe_done && error.is_temporary();
         // A lost race shows that the store answers, so the time starts again. A caller in a hurry has no such time.
         if error.kind() == ErrorKind::Contended && timeout >= RELEASE_TIMEOUT && !forced_exit::time_left().is_zero() {

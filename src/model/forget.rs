@@ -1,4 +1,4 @@
-//! Removes the past of a free key: its successes, its schedule, its build number and its history.
+//! Removes the past of a free key: its successes, its schedule, its attempts, its build number and its history.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,8 @@ impl Record {
             self.refused.clear();
             (self.success, self.secondary_success) = (None, None);
             (self.schedule, self.scheduled_success, self.attempt) = (None, None, None);
+            self.starts = None;
+            self.marks.clear();
             (self.sequence, self.forgotten) = (None, Some(state));
             self.count_change();
         }
@@ -58,6 +60,7 @@ impl Record {
         self.success.take_if(|event| !is_newer(event));
         self.scheduled_success.take_if(|event| !is_newer(event));
         self.attempt.take_if(|event| !is_newer(event));
+        self.starts.take_if(|starts| starts.fence <= forgotten.fence);
         self.refused.retain(|run| run.at > forgotten.at);
         self.secondary_success.take_if(|at| *at <= forgotten.at);
         self.schedule.take_if(|schedule| schedule.at <= forgotten.at);

@@ -4,6 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+const ID_KEYS: [&str; 3] = ["dlock:id", "dlock:id:ring", "dlock:id:quorum"];
+const ID_COPY_PREFIX: &str = "dlock:id:";
+
+/// The number of copies of the id in a cluster. With 30 masters, each has one with a chance of 98 %.
+#[cfg(feature = "redis")]
+const ID_COPIES: usize = 127;
+const TRIAL_PREFIX: &str = "dlock:doctor:";
+
 /// The name of a lock: 1 to 200 bytes of UTF-8 without control characters and without whitespace at either end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -46,10 +54,55 @@ impl Key {
         Ok(Self(text.to_owned()))
     }
 
+    /// Returns whether a user may mean this name as a pattern for other keys.
+    pub(crate) fn is_pattern(&self) -> bool {
+        self.0.contains('*')
+    }
+
     /// Returns the key whose record lists the pauses that are in force.
     #[must_use]
     pub fn pauses() -> Self {
         Self("dlock:pauses".into())
+    }
+
+    /// Returns the key whose record has the id of the store with this `identity`.
+    ///
+    /// A ring and a quorum have a key of their own, because one of their nodes alone is another store.
+    pub(crate) fn store_id(identity: &str) -> Self {
+        let is = |kind: &str| identity.split(':').next().is_some_and(|scheme| scheme.ends_with(kind));
+        let [plain, ring, quorum] = ID_KEYS;
+        let key = if is("+ring") {
+            ring
+        } else if is("+quorum") {
+            quorum
+        } else {
+            plain
+        };
+        Self(key.into())
+    }
+
+    /// Returns a key on which `dlock doctor` tries a lock.
+    pub(crate) fn of_trial(number: usize) -> Self {
+        Self(format!("{TRIAL_PREFIX}{number}"))
+    }
+
+    /// Returns whether dlock uses the key for itself, so that no list shows it and no pattern includes it.
+    pub(crate) fn is_hidden(&self) -> bool {
+        let is_numbered = |prefix| self.0.strip_prefix(prefix).is_some_and(|rest| rest.parse::<usize>().is_ok());
+        ID_KEYS.contains(&self.as_str()) || [TRIAL_PREFIX, ID_COPY_PREFIX].into_iter().any(is_numbered)
+    }
+
+    /// Returns the further keys under which Redis Cluster keeps the pauses of this one. Only the id of the store has any.
+    #[cfg(feature = "redis")]
+    pub(crate) fn copies_in_cluster(&self) -> impl Iterator<Item = Self> {
+        let count = if self.0 == ID_KEYS[0] { ID_COPIES } else { 0 };
+        (0..count).map(|number| Self(format!("{ID_COPY_PREFIX}{number}")))
+    }
+
+    /// Returns whether each node of a ring has a record of the key.
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_on_each_node(&self) -> bool {
+        *self == Self::pauses() || self.0 == ID_KEYS[1]
     }
 
     /// Returns the key as text.

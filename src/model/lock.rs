@@ -1,4 +1,4 @@
-//! The operations on a [`Record`]: acquire, renew, release, unlock and the fencing check.
+//! The operations on a [`Record`]: acquire, renew, release and the fencing check.
 //!
 //! Each operation first removes expired holders and waiters, then makes its change, then marks the waiters that could
 //! now take the key.
@@ -6,13 +6,12 @@
 use std::time::Duration;
 
 use super::history::{CommandExit, EventKind};
-use super::owner::OwnerInfo;
-use super::participants::{Holder, Level, Waiter};
+use super::participants::{Holder, Level, Step, Waiter};
 use super::queue::OFFER;
 use super::record::{Record, Ticket};
 use super::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
-    Unlocked, WaitMode,
+    WaitMode,
 };
 use super::terms::{Request, StoredTerms};
 use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
@@ -35,7 +34,7 @@ impl Record {
         if let Some(holder) =
             self.holders.iter().find(|holder| holder.levels.iter().any(|level| level.id == request.level))
         {
-            return AcquireResult::Granted(holder.grant(self.pauses_seen));
+            return AcquireResult::Granted(holder.grant(request.level, self.pauses_seen));
         }
         let again = request.proposal.is_some_and(|proposal| proposal.again);
         if again && self.hold(request.lease).is_some() {
@@ -56,6 +55,7 @@ impl Record {
         if self.has_unexpected_fence(request) {
             return AcquireResult::Refused(Refusal::Fence(self.fence));
         }
+        self.replace(now, request);
         self.grant_or_enqueue(now, request)
     }
 
@@ -108,12 +108,18 @@ impl Record {
         (!proposal.again && proposal.fence <= self.fence).then_some(Refusal::Fence(self.fence))
     }
 
-    fn grant(&mut self, now: Timestamp, request: &Request, waiter: Option<&Waiter>) -> Grant {
-        let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
+    /// Raises the fence for a grant, and returns the fencing token of that grant.
+    fn next_fence(&mut self, now: Timestamp, request: &AcquireRequest) -> Fence {
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
         let next = || Fence((self.fence.0 + 1).max(now.micros())).max(self.least_fence);
         let fence = request.proposal.map_or_else(next, |proposal| proposal.fence);
         self.fence = self.fence.max(fence);
+        fence
+    }
+
+    fn grant(&mut self, now: Timestamp, request: &Request, waiter: Option<&Waiter>) -> Grant {
+        let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
+        let fence = self.next_fence(now, request);
         let terms = &request.terms;
         let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));
         let holder = Holder {
@@ -138,7 +144,7 @@ impl Record {
         self.apply_terms(terms);
         self.counters.grants += 1;
         self.push_event(holder.event(EventKind::Granted, now, now.since(holder.asked_at), None));
-        let grant = holder.grant(self.pauses_seen);
+        let grant = holder.grant(request.level, self.pauses_seen);
         self.holders.push(holder);
         grant
     }
@@ -150,41 +156,55 @@ impl Record {
             return AcquireResult::Refused(Refusal::Lost);
         };
         holder.levels.push(Level::new(request.level, ticket, request.ttl.map(|ttl| now.after(ttl))));
-        AcquireResult::Granted(holder.grant(self.pauses_seen))
+        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
     }
 
     fn reenter(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
         if self.obstacle(request).is_some() {
             return AcquireResult::Refused(Refusal::Lost);
         }
-        let ticket = self.last_ticket + 1;
         let terms = &request.terms;
-        let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == request.lease && !holder.is_cooling())
+        let Some(index) =
+            self.holders.iter().position(|holder| holder.lease == request.lease && holder.is_open_to(terms))
         else {
             return AcquireResult::Refused(Refusal::Lost);
         };
-        if holder.revoked || terms.owner.as_deref().is_some_and(|owner| !holder.belongs_to(owner)) {
-            return AcquireResult::Refused(Refusal::Lost);
+        if let Some(refusal) = self.reentry_refusal(now, &self.holders[index], request) {
+            return AcquireResult::Refused(refusal);
         }
-        if request.if_fence.is_some_and(|expected| expected != self.fence) {
-            return AcquireResult::Refused(Refusal::Fence(self.fence));
+        let mut level = Level::new(request.level, self.next_ticket(), request.ttl.map(|ttl| now.after(ttl)));
+        if terms.is_step() {
+            let fence = self.next_fence(now, request);
+            let process = request.info.process.clone();
+            level.step =
+                Some(Box::new(Step { fence, process, sequence: terms.sequence, unknown: serde_json::Map::new() }));
+            if terms.sequence.is_some() {
+                self.holders[index].sequence_before = self.sequence;
+            }
         }
-        if !holder.mode.contains(request.mode) {
-            return AcquireResult::Refused(Refusal::Narrower(holder.mode));
-        }
-        if holder.levels.len() > request.max_reentry as usize {
-            return AcquireResult::Refused(Refusal::TooDeep(request.max_reentry));
-        }
-        holder.levels.push(Level::new(request.level, ticket, request.ttl.map(|ttl| now.after(ttl))));
+        self.apply_terms(terms);
+        let holder = &mut self.holders[index];
+        holder.levels.push(level);
         let at_least = (!request.min_hold.is_zero()).then(|| now.after(request.min_hold));
         holder.hold_until = holder.hold_until.max(at_least);
         if terms.owner.is_some() && !holder.attended {
             (holder.attended, holder.entered) = (true, true);
         }
-        let grant = holder.grant(self.pauses_seen);
-        self.last_ticket = ticket;
-        self.apply_terms(terms);
-        AcquireResult::Granted(grant)
+        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
+    }
+
+    /// Returns why a request does not fit the lease that it wants to enter.
+    fn reentry_refusal(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<Refusal> {
+        if self.has_unexpected_fence(request) {
+            return Some(Refusal::Fence(self.fence));
+        }
+        if !holder.mode.contains(request.mode) {
+            return Some(Refusal::Narrower(holder.mode));
+        }
+        if holder.levels.len() > request.max_reentry as usize {
+            return Some(Refusal::TooDeep(request.max_reentry));
+        }
+        self.proposal_refusal(now, request.proposal?)
     }
 
     pub(super) fn next_ticket(&mut self) -> Ticket {
@@ -216,11 +236,14 @@ impl Record {
 
     /// Removes a waiter from the queue, or a level from its lease. The end of the last level ends the lease.
     ///
-    /// `ending` is `None` if no command was run. The minimum hold time then does not apply. A repeated release of a success
-    /// for `--once-per` returns [`Released::Freed`].
+    /// `ending` is `None` if no command was run. The minimum hold time and the build number then do not count. A repeated
+    /// release of a success for `--once-per` returns [`Released::Freed`].
     pub fn release(&mut self, clock: &dyn Clock, level: LevelId, mut ending: Option<CommandExit>) -> Released {
         self.prune(clock, None);
         self.removed.retain(|removal| removal.lease != level);
+        if ending.is_none() {
+            self.take_back_sequence(level);
+        }
         let pauses_seen = ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.pauses_seen));
         let result = self.remove_level(clock.now(), level, ending, true);
         self.pauses_seen |= pauses_seen && !matches!(result, Released::Unqueued | Released::NotYours);
@@ -243,7 +266,7 @@ impl Record {
         else {
             return if self.has_recorded(id, ending.as_ref()) { Released::Freed } else { Released::NotYours };
         };
-        self.holders[index].retain_levels(|level| level.id != id);
+        self.fence.0 += u64::from(self.holders[index].retain_levels(|level| level.id != id));
         let event = self.note_ending(now, index, id, ending);
         let holder = &self.holders[index];
         if !holder.levels.is_empty() {
@@ -277,41 +300,6 @@ impl Record {
         }
         self.offer(clock.now());
         result
-    }
-
-    /// Unlocks `leases` on behalf of the user `by`, who is noted in the record.
-    ///
-    /// A lease with a running `dlock run` is revoked: its holder is asked to release it. With `force` it ends at once.
-    /// So does a lease without a running dlock, and one that is cooling.
-    pub fn unlock(&mut self, clock: &dyn Clock, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Unlocked {
-        self.prune(clock, None);
-        let now = clock.now();
-        let mut unlocked = Unlocked::default();
-        for lease in leases {
-            let Some(index) = self.holders.iter().position(|holder| holder.lease == *lease) else { continue };
-            let holder = &mut self.holders[index];
-            if force || !holder.attended || holder.is_cooling() {
-                let kind = if holder.pause.is_some() { EventKind::Resumed } else { EventKind::Evicted };
-                let event = holder.event(kind, now, now.since(holder.granted_at), None).by(by);
-                if holder.pause.is_none() {
-                    self.counters.evictions += 1;
-                    self.push_event(event.clone());
-                }
-                self.push_intervention(event);
-                self.end(index);
-                unlocked.ended += 1;
-            } else {
-                if !holder.revoked {
-                    holder.revoked = true;
-                    let event = holder.event(EventKind::Revoked, now, now.since(holder.granted_at), None).by(by);
-                    self.push_event(event.clone());
-                    self.push_intervention(event);
-                }
-                unlocked.told += 1;
-            }
-        }
-        self.offer(now);
-        unlocked
     }
 
     /// Checks the fence of another lock before a command uses the resource that `level` holds.
@@ -365,7 +353,7 @@ impl Record {
             let holder = &mut self.holders[index];
             let was_cooling = holder.is_cooling();
             let level_ends = holder.levels.iter().map(|level| level.until.unwrap_or(now)).max();
-            holder.retain_levels(|level| is_alive(level.until, level.ticket, Role::Holding));
+            self.fence.0 += u64::from(holder.retain_levels(|level| is_alive(level.until, level.ticket, Role::Holding)));
             if !holder.is_cooling() {
                 index += 1;
                 continue;
@@ -397,15 +385,17 @@ impl Record {
     /// Removes a holder and raises the fence, so that a fence that was read before does not match any more.
     ///
     /// A pause is not a lease, so its end leaves the fence as it is.
-    fn end(&mut self, index: usize) {
+    pub(super) fn end(&mut self, index: usize) {
         let holder = self.holders.remove(index);
         self.fence.0 += u64::from(holder.pause.is_none());
     }
 }
 
 impl Holder {
-    fn grant(&self, pauses_seen: bool) -> Grant {
+    /// Returns the grant of a level. A step has a fencing token of its own, which the runs nested in it share.
+    fn grant(&self, level: LevelId, pauses_seen: bool) -> Grant {
         let waited = self.granted_at.since(self.asked_at);
-        Grant { fence: self.fence, depth: self.levels.len(), waited, may_be_paused: !pauses_seen }
+        let of_step = self.steps().map(|step| step.fence).max().filter(|_| level != self.lease);
+        Grant { fence: of_step.unwrap_or(self.fence), depth: self.levels.len(), waited, may_be_paused: !pauses_seen }
     }
 }

@@ -8,6 +8,7 @@ mod event_log;
 mod forget;
 mod history;
 mod id;
+mod job_note;
 mod key;
 mod lazy;
 mod lock;
@@ -21,12 +22,14 @@ mod queue;
 mod record;
 mod refusal;
 mod refused_run;
+mod replace;
 mod request;
 mod schedule;
 mod success;
 mod terms;
 mod timestamp;
 mod unknown;
+mod unlock;
 
 pub(crate) use self::decision::Decision;
 pub use self::event_log::EventLog;
@@ -34,6 +37,7 @@ pub use self::forget::Forgotten;
 pub use self::history::{CommandExit, Event, EventKind};
 pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
+pub(crate) use self::job_note::{JobNote, Mark, Starts};
 pub use self::key::{Key, KeyError};
 pub use self::lazy::Lazy;
 pub use self::lock::MAX_CLOCK_SKEW;
@@ -52,8 +56,8 @@ pub use self::request::{
     Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{Attempt, MAX_AHEAD, Occurrence};
-pub(crate) use self::terms::{Request, Terms};
+pub(crate) use self::schedule::{Attempt, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence};
+pub(crate) use self::terms::{KeeperProcesses, Request, Terms};
 pub use self::timestamp::Timestamp;
 
 // The names that earlier versions had.

@@ -8,7 +8,7 @@ use super::owner::OwnerInfo;
 use super::record::Record;
 use super::terms::{Request, Terms};
 use super::unknown::Unknown;
-use super::{Clock, Holder, LeaseId, LevelState, Timestamp};
+use super::{Clock, Holder, LeaseId, LevelId, LevelState, Timestamp, Waiter};
 
 /// How long a record remembers a removed waiter that has not noticed it. The waiter may be frozen.
 const REMOVAL_KEPT: Duration = Duration::from_secs(86_400);
@@ -16,7 +16,7 @@ const REMOVAL_KEPT: Duration = Duration::from_secs(86_400);
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Obstacle {
-    /// This user has removed the waiter from the queue.
+    /// This user has removed the waiter from the queue, or has taken its place with `--replace`.
     Removed(Box<OwnerInfo>),
     /// The owner of the request has this lease already.
     Owned(Box<Holder>),
@@ -32,7 +32,7 @@ pub enum BuildState {
     HasHeld,
 }
 
-/// A waiter that a user has removed, and that has not released its level yet.
+/// A waiter that a user has removed, or a keeper whose lease a user has released. It has not released its level itself yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Removal {
     pub(crate) lease: LeaseId,
@@ -59,8 +59,18 @@ impl Record {
             return Some(Obstacle::Owned(Box::new(holder.clone())));
         }
         let own = terms.sequence?;
-        let waiting = self.queue.iter().filter_map(|waiter| waiter.terms().sequence).max();
-        self.superseding(own, waiting.max(self.sequence)?)
+        let rivals = self.queue.iter().map(Waiter::terms).filter(|other| self.may_supersede(other, terms));
+        self.superseding(own, rivals.filter_map(|other| other.sequence).max().max(self.sequence)?)
+    }
+
+    /// Returns whether a pause keeps out a request with these terms.
+    pub(crate) fn is_kept_out(&self, terms: &Terms) -> bool {
+        !terms.ignore_pause && self.pauses().next().is_some()
+    }
+
+    /// Returns whether one waiter may take the place of another. One that a pause keeps out does not hinder one that passes it.
+    pub(super) fn may_supersede(&self, one: &Terms, other: &Terms) -> bool {
+        !(self.is_kept_out(one) && other.ignore_pause)
     }
 
     /// Returns the obstacle that the build `newest` is to the build `own`, unless their numbers are in order.
@@ -81,17 +91,22 @@ impl Record {
 
     /// Removes a waiter on behalf of the user `by`, and refuses its further requests.
     ///
-    /// The waiter may be kept elsewhere. Returns `false`, and removes nothing, if it has got the key.
+    /// The waiter may be kept elsewhere. Returns `false`, and removes nothing, if it holds the key.
     pub fn remove_waiter(&mut self, clock: &dyn Clock, lease: LeaseId, by: &OwnerInfo) -> bool {
         self.prune(clock, None);
-        let (now, is_waiting) = (clock.now(), self.hold(lease).is_none());
+        let is_waiting = !self.hold(lease).is_some_and(Holder::has_first_level);
         if is_waiting {
-            self.queue.retain(|waiter| waiter.lease != lease);
-            self.removed.retain(|removal| removal.lease != lease && now < removal.at.after(REMOVAL_KEPT));
-            self.removed.push(Removal { lease, at: now, by: by.clone(), unknown: Unknown::new() });
+            self.note_removal(clock.now(), lease, by);
         }
-        self.offer(now);
+        self.offer(clock.now());
         is_waiting
+    }
+
+    /// Takes a waiter out of the queue, and notes who has done that.
+    pub(super) fn note_removal(&mut self, now: Timestamp, lease: LeaseId, by: &OwnerInfo) {
+        self.queue.retain(|waiter| waiter.lease != lease);
+        self.removed.retain(|removal| removal.lease != lease && now < removal.at.after(REMOVAL_KEPT));
+        self.removed.push(Removal { lease, at: now, by: by.clone(), unknown: Unknown::new() });
     }
 
     /// Returns the note that a user has removed this waiter.
@@ -114,7 +129,10 @@ impl Record {
     /// Sends away the waiters with a lower number than these terms.
     pub(super) fn dismiss_superseded(&mut self, terms: &Terms) {
         if let Some(number) = terms.sequence {
-            self.queue.retain(|waiter| waiter.terms().sequence.is_none_or(|other| other >= number));
+            let is_older = |other: &Terms| other.sequence.is_some_and(|other| other < number);
+            let mut queue = std::mem::take(&mut self.queue);
+            queue.retain(|waiter| !(is_older(waiter.terms()) && self.may_supersede(terms, waiter.terms())));
+            self.queue = queue;
         }
     }
 
@@ -123,21 +141,41 @@ impl Record {
         self.sequence = self.sequence.max(terms.sequence);
         if terms.sequence.is_some() {
             // The number has to stay, even if an earlier grant to the same build is taken back.
-            for holder in self.holders.iter_mut().filter(|holder| holder.terms().sequence == terms.sequence) {
+            let has_number = |holder: &Holder| {
+                holder.terms().sequence == terms.sequence || holder.steps().any(|step| step.sequence == terms.sequence)
+            };
+            for holder in self.holders.iter_mut().filter(|holder| has_number(holder)) {
                 holder.sequence_before = terms.sequence;
             }
         }
-        self.dismiss_superseded(terms);
+        // No pause keeps this request out, whatever its terms: a run may enter a lease during one.
+        self.dismiss_superseded(&Terms { ignore_pause: true, ..terms.clone() });
         if terms.owner.is_some() && terms.ttl_ms.is_some() {
             self.queue.retain(|waiter| waiter.terms().owner != terms.owner);
         }
     }
 
-    /// Restores the build number from before a grant that is taken back.
-    pub(super) fn take_back_sequence(&mut self, lease: LeaseId) {
-        let has_raised = |holder: &&Holder| holder.terms().sequence.is_some_and(|own| Some(own) == self.sequence);
-        if let Some(holder) = self.hold(lease).filter(|holder| holder.levels.len() == 1).filter(has_raised) {
-            self.sequence = holder.sequence_before;
+    /// Returns the build number without that of a grant which may still be taken back.
+    pub(crate) fn settled_sequence(&self) -> Option<u64> {
+        let has_raised = |holder: &&Holder| {
+            holder.terms().sequence.is_some() && !holder.is_cooling()
+                || holder.steps().any(|step| step.sequence.is_some())
+        };
+        self.holders.iter().find(has_raised).map_or(self.sequence, |holder| holder.sequence_before)
+    }
+
+    /// Restores the build number from before a grant or a step that is taken back.
+    pub(super) fn take_back_sequence(&mut self, id: LevelId) {
+        for holder in &self.holders {
+            let Some(level) = holder.levels.iter().find(|level| level.id == id) else { continue };
+            let own = match &level.step {
+                Some(step) => step.sequence,
+                None if id == holder.lease && holder.levels.len() == 1 => holder.terms().sequence,
+                None => None,
+            };
+            if own.is_some() && own == self.sequence {
+                self.sequence = holder.sequence_before;
+            }
         }
     }
 }

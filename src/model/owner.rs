@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::unknown::Unknown;
 
-/// The process and the user that hold a key or wait for it, as information for people.
+/// The process and the user that hold a key or wait for it, and the terms of their request.
 ///
 /// The arguments of the command are not part of it, because they may contain secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct OwnerInfo {
     /// The `ProcessIdentity` of a `dlock run`, as text. It tells a nested run who holds the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<String>,
-    /// Fields of newer versions of dlock.
+    /// The terms, such as the owner and the build number, and fields of newer versions of dlock.
     #[serde(flatten)]
     pub unknown: Unknown,
 }

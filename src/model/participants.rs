@@ -44,7 +44,7 @@ pub struct Holder {
     /// The number of its slot, from 1. Older versions assign none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) slot: Option<u32>,
-    /// The build number of the key before a grant to a build. It applies again if the grant is taken back.
+    /// The build number of the key before a grant to a build, or before its last step. It applies again if the grant is taken back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) sequence_before: Option<u64>,
     /// Whether the lease is attended only because a run of its owner is inside.
@@ -66,6 +66,24 @@ pub struct Level {
     /// When the level expires unless it is renewed. `None` if the store itself sees whether the holder is alive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
+    /// The run that has entered the lease of its owner with this level. Older versions note none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) step: Option<Box<Step>>,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// A run inside the lease of its owner.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Step {
+    /// Its own fencing token.
+    pub(crate) fence: Fence,
+    /// See [`OwnerInfo::process`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) process: Option<String>,
+    /// Its build number. On Redis the stored name decides the type, and that in [`Terms`] is text.
+    #[serde(rename = "build_number", default, skip_serializing_if = "Option::is_none")]
+    pub(super) sequence: Option<u64>,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -106,7 +124,7 @@ pub struct Waiter {
 
 impl Level {
     pub(super) fn new(id: LevelId, ticket: Ticket, until: Option<Timestamp>) -> Self {
-        Self { id, ticket, until, unknown: Unknown::new() }
+        Self { id, ticket, until, step: None, unknown: Unknown::new() }
     }
 }
 
@@ -127,8 +145,16 @@ impl Holder {
         self.ending.is_some()
     }
 
+    /// Returns the runs that have entered the lease for its owner: one, or none.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.levels.iter().filter_map(|level| level.step.as_deref())
+    }
+
     /// Removes levels. When the last run leaves the lease of an owner, an unlock that has waited for it takes effect.
-    pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) {
+    ///
+    /// Returns whether a step has ended. That raises the fence, like the end of a lease.
+    pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) -> bool {
+        let steps = self.steps().count();
         self.levels.retain(stays);
         if self.entered && self.levels.iter().all(|level| level.id == self.lease) {
             (self.attended, self.entered) = (false, false);
@@ -136,6 +162,7 @@ impl Holder {
                 self.levels.clear();
             }
         }
+        self.steps().count() < steps
     }
 
     /// Returns when the lease ends unless it is renewed.

@@ -105,6 +105,22 @@ impl Record {
     }
 }
 
+/// The field in [`OwnerInfo`] that marks an entry in the list of pauses until all its keys are paused.
+const UNFINISHED: &str = "unfinished";
+
+impl OwnerInfo {
+    /// Returns the description of a pause with or without the mark that it may not have reached all its keys.
+    pub(crate) fn of_unfinished_pause(mut self, is_unfinished: bool) -> Self {
+        self.unknown.remove(UNFINISHED);
+        self.unknown.extend(is_unfinished.then(|| (UNFINISHED.into(), true.into())));
+        self
+    }
+
+    pub(crate) fn is_of_unfinished_pause(&self) -> bool {
+        self.unknown.contains_key(UNFINISHED)
+    }
+}
+
 impl Holder {
     /// Returns the pause that this holder stands for, as it applies at the time `now`.
     #[must_use]

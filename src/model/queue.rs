@@ -39,6 +39,9 @@ impl Record {
 
     /// Returns the place in the queue to which these terms entitle a new request, or `None` if it has to go to the end.
     pub(super) fn place_ahead(&self, terms: &Terms) -> Option<usize> {
+        if terms.replace {
+            return Some(if terms.ignore_pause { 0 } else { self.passing() });
+        }
         let others = || self.queue.iter().map(Waiter::terms);
         if terms.ignore_pause && self.pauses().next().is_some() {
             return Some(others().take_while(|other| other.rank_in_pause() <= terms.rank_in_pause()).count());

@@ -19,7 +19,7 @@ use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
 use super::unknown::Unknown;
-use super::{Fence, Forgotten, Holder, Key, LeaseId, LevelId, LevelState, Schedule, Timestamp, Waiter};
+use super::{Fence, Forgotten, Holder, Key, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Timestamp, Waiter};
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
 pub const LAYOUT: u32 = 1;
@@ -67,6 +67,12 @@ pub struct Record {
     /// The end of the last scheduled run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) attempt: Option<Box<Event>>,
+    /// The starts of the job's command; see [`Record::valid_starts`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) starts: Option<Box<Starts>>,
+    /// The marks of the job, in the order of their last changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) marks: Vec<Mark>,
     /// The highest build number that has got the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sequence: Option<u64>,
@@ -162,6 +168,8 @@ impl Record {
             schedule: None,
             scheduled_success: None,
             attempt: None,
+            starts: None,
+            marks: Vec::new(),
             sequence: None,
             removed: Vec::new(),
             forgotten: None,

@@ -11,7 +11,7 @@ use super::unknown::Unknown;
 pub struct RefusedRun {
     /// When it was refused.
     pub at: Timestamp,
-    /// Why: `held`, `cooling`, `paused`, `waiters`, `done`, `clock`, `superseded` or `removed`.
+    /// Why: `held`, `cooling`, `paused`, `waiters`, `done`, `attempts`, `late`, `turn`, `clock`, `superseded` or `removed`.
     pub reason: String,
     /// The process and the user that asked for the key.
     pub info: OwnerInfo,

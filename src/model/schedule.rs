@@ -15,6 +15,9 @@ use super::{OwnerInfo, RefusedRun, Timestamp};
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
 pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 
+/// How far a change of the schedule or the zone may move a scheduled time. Further apart, two times are two runs.
+pub(crate) const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
+
 /// The name of the field that marks the owner and the exit of a scheduled run. Older versions keep it as unknown.
 const MARK: &str = "scheduled";
 
@@ -34,7 +37,26 @@ pub struct Schedule {
     /// The host that stored it.
     pub(crate) host: String,
     #[serde(flatten)]
+    pub(crate) limits: Limits,
+    #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+/// The limits for the starts of a job's command, for each scheduled time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    /// How often the command may start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attempts: Option<u32>,
+    /// For how many milliseconds after the scheduled time it may start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) start_within_ms: Option<u64>,
+}
+
+impl Limits {
+    pub(crate) fn start_within(self) -> Option<Duration> {
+        self.start_within_ms.map(Duration::from_millis)
+    }
 }
 
 /// The scheduled time that a run is for, and the one after it.
@@ -87,34 +109,79 @@ impl Record {
     pub(crate) fn due(&self, now: Timestamp) -> Option<Timestamp> {
         let schedule = self.schedule.as_ref()?;
         let is_valid = !schedule.at.is_far_ahead_of(now);
-        match self.valid_success(now) {
-            Some((_, done)) if done.time >= schedule.due || !is_valid => Some(done.next),
-            _ => (is_valid || schedule.due <= now).then_some(schedule.due),
+        if let Some((success, done)) = self.valid_success(now) {
+            // A host with another time or zone has stored its schedule while the run went on.
+            let is_shifted =
+                success.at > schedule.at && schedule.due < done.next && schedule.due.since(done.time) <= MAX_SHIFT;
+            if done.time >= schedule.due || is_shifted || !is_valid {
+                return Some(done.next);
+            }
         }
+        (is_valid || schedule.due <= now).then_some(schedule.due)
     }
 
     /// Returns whether the key has a schedule whose oldest time without a success has passed by more than `grace`.
     ///
-    /// A job is also overdue if that time is unknown, so that a wrong clock cannot silence the alarm.
+    /// A time that can get no success any more needs no grace. A job is also overdue if that time is unknown, so that a wrong
+    /// clock cannot silence the alarm.
     pub(crate) fn is_overdue(&self, now: Timestamp, grace: Duration) -> bool {
-        self.schedule.is_some() && self.due(now).is_none_or(|due| now.since(due) > grace)
+        let Some(due) = self.due(now) else { return self.schedule.is_some() };
+        let is_late = now.since(due) > grace;
+        if self.open_starts(now).is_some_and(|starts| starts.was_overdue) {
+            return true;
+        }
+        match self.running_attempt() {
+            Some(holder) => is_late && !self.is_timely_first_attempt(holder, now),
+            None => is_late || self.is_beyond_limits(now),
+        }
+    }
+
+    /// Returns whether the limits of the schedule allow no further start for the oldest time without a success.
+    pub(crate) fn is_beyond_limits(&self, now: Timestamp) -> bool {
+        let (Some(schedule), Some(due)) = (&self.schedule, self.due(now)) else { return false };
+        let starts = self.open_starts(now).filter(|starts| due.since(starts.time) <= MAX_SHIFT);
+        let is_exhausted = starts.zip(schedule.limits.attempts).is_some_and(|(starts, limit)| starts.count >= limit);
+        let is_closed = schedule.limits.start_within().is_some_and(|window| now.since(due) > window);
+        is_closed || is_exhausted && due <= now
+    }
+
+    /// Returns whether a holder is the first attempt since the job was due, and is within its `--max-run`.
+    fn is_timely_first_attempt(&self, holder: &Holder, now: Timestamp) -> bool {
+        let Some(starts) = self.valid_starts(now).filter(|starts| starts.fence == holder.fence) else { return false };
+        let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
+        starts.count == 1 && starts.passed_over == 0 && now.since(holder.granted_at) <= max_run
+    }
+
+    /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.
+    pub(crate) fn running_attempt(&self) -> Option<&Holder> {
+        self.holders.iter().find(|holder| holder.info.is_scheduled() && !holder.is_cooling())
+    }
+
+    /// Returns the end of the last scheduled run, unless that has succeeded.
+    pub(crate) fn last_failure(&self, now: Timestamp) -> Option<&Event> {
+        let succeeded = self.valid_success(now).map(|(success, _)| success.fence);
+        self.last_attempt_end().filter(|end| !end.is_success() && Some(end.fence) > succeeded)
     }
 
     /// Returns the last attempt of a scheduled run.
-    pub(crate) fn last_attempt(&self) -> Option<Attempt<'_>> {
-        let is_running = |holder: &&Holder| holder.info.is_scheduled() && !holder.is_cooling();
-        if let Some(holder) = self.holders.iter().find(is_running) {
+    pub(crate) fn last_attempt(&self, now: Timestamp) -> Option<Attempt<'_>> {
+        if let Some(holder) = self.running_attempt() {
             return Some(Attempt::Running(holder));
         }
         let ended = self.last_attempt_end();
-        // The run whose minimum hold time has refused others says more than they do.
-        let is_later = |run: &&RefusedRun| run.reason != "cooling" && ended.is_none_or(|end| run.at > end.at);
+        // A run says more than the refusals that it has caused.
+        let effects: &[&str] = if self.last_failure(now).is_some() {
+            &["cooling", "attempts", "late", "turn", "done"]
+        } else {
+            &["cooling"]
+        };
+        let is_later = |run: &&RefusedRun| !effects.contains(&&*run.reason) && ended.is_none_or(|end| run.at > end.at);
         let refused = self.refused.iter().rfind(|run| run.info.is_scheduled() && is_later(run));
         refused.map(Attempt::Refused).or(ended.map(Attempt::Ended))
     }
 
     /// Returns the end of the last scheduled run. Older versions note an expiry only in the events.
-    pub(crate) fn last_attempt_end(&self) -> Option<&Event> {
+    fn last_attempt_end(&self) -> Option<&Event> {
         self.events
             .iter()
             .filter(|event| event.ends_attempt())
@@ -125,7 +192,7 @@ impl Record {
 
 impl Event {
     /// Returns whether this is the end of a scheduled run that was not left out.
-    pub(super) fn ends_attempt(&self) -> bool {
+    pub(crate) fn ends_attempt(&self) -> bool {
         self.info.is_scheduled()
             && (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
     }

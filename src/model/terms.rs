@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::AcquireRequest;
 use super::owner::OwnerInfo;
 use super::participants::{Holder, Waiter};
+use super::{AcquireRequest, Key, LevelId, Timestamp};
 
 /// The name of the field in [`OwnerInfo`].
 const FIELD: &str = "terms";
@@ -22,6 +22,27 @@ pub(super) const TERMS_START: &str = r#""terms":{"#;
 
 /// The field in [`OwnerInfo`] that marks the request of a keeper.
 const KEEPER: &str = "keeper";
+
+/// The field in [`OwnerInfo`] for [`KeeperProcesses`].
+const KEEPER_PROCESSES: &str = "keeper_processes";
+
+/// A keeper and the process that it guards, each as the text of its `ProcessIdentity`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KeeperProcesses {
+    pub(crate) keeper: String,
+    pub(crate) guarded: String,
+}
+
+/// The field in [`OwnerInfo`] with the main key and the number of a build, in its request for a further key of `--also`.
+const BUILD_OF: &str = "build_of";
+
+/// The build that a request belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Build<'a> {
+    /// The key for which the number counts, if that is not the requested one.
+    pub(crate) main: Option<&'a str>,
+    pub(crate) number: u64,
+}
 
 /// What a request demands besides its mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,10 +67,28 @@ pub(crate) struct Terms {
     /// Whether the request passes a pause, and the waiters that the pause keeps out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignore_pause: bool,
+    /// Whether the request goes first in the queue, and asks the holders to stop. It has `first`, too, for older versions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replace: bool,
+    /// The time from which holders may have asked for the key without being replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spares_since: Option<Timestamp>,
+    /// The levels of the runs around a nested run in the lease of an owner. It enters only while one of them is there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) inside: Vec<LevelId>,
 }
 
 /// The terms of a request without any.
-static NO_TERMS: Terms = Terms { sequence: None, owner: None, ttl_ms: None, first: false, ignore_pause: false };
+static NO_TERMS: Terms = Terms {
+    sequence: None,
+    owner: None,
+    ttl_ms: None,
+    first: false,
+    ignore_pause: false,
+    replace: false,
+    spares_since: None,
+    inside: Vec::new(),
+};
 
 /// The terms of a holder or a waiter, once they were needed. Most changes of a long queue need few of them.
 #[derive(Clone, Default)]
@@ -104,6 +143,11 @@ impl Terms {
         self.ttl_ms.map(Duration::from_millis)
     }
 
+    /// Returns whether a re-entry with these terms is that of a run into the lease of its owner.
+    pub(crate) const fn is_step(&self) -> bool {
+        self.owner.is_some() && self.ttl_ms.is_none()
+    }
+
     /// Returns the rank of a waiter while the key is paused. A lower rank stands further ahead.
     pub(super) const fn rank_in_pause(&self) -> u8 {
         match (self.ignore_pause, self.first) {
@@ -126,8 +170,32 @@ impl OwnerInfo {
     }
 
     /// Marks the request as one of a keeper, which holds a lease for the process of `dlock acquire --while`.
-    pub(crate) fn set_keeper(&mut self) {
+    pub(crate) fn set_keeper(&mut self, processes: Option<KeeperProcesses>) {
         self.unknown.insert(KEEPER.into(), true.into());
+        self.unknown.extend(processes.map(|processes| (KEEPER_PROCESSES.into(), serde_json::json!(processes))));
+    }
+
+    /// Returns the processes of a keeper's request. Version 0.3.0 does not name them.
+    pub(crate) fn keeper_processes(&self) -> Option<KeeperProcesses> {
+        KeeperProcesses::deserialize(self.unknown.get(KEEPER_PROCESSES)?).ok()
+    }
+
+    /// Marks a request for a further key of `--also` as one of a build that needs the key `main`.
+    ///
+    /// The build number does not count for the further key, which other pipelines may use, too.
+    pub(crate) fn set_build_of(&mut self, main: &Key) {
+        if let Some(number) = self.parse_terms().sequence {
+            self.change_terms(|terms| terms.sequence = None);
+            self.unknown.insert(BUILD_OF.into(), serde_json::json!([main, number]));
+        }
+    }
+
+    /// Returns the build of the request, if it has a number.
+    pub(crate) fn build(&self) -> Option<Build<'_>> {
+        match self.unknown.get(BUILD_OF) {
+            Some(build) => Some(Build { main: Some(build[0].as_str()?), number: build[1].as_u64()? }),
+            None => Some(Build { main: None, number: self.parse_terms().sequence? }),
+        }
     }
 
     /// Changes the terms of the request.
@@ -177,11 +245,20 @@ impl Holder {
         terms.owner.as_deref() == Some(owner) && terms.ttl_ms.is_some() && self.has_first_level() && !self.revoked
     }
 
+    /// Returns whether a request with these terms may enter this lease, if it fits.
+    pub(super) fn is_open_to(&self, terms: &Terms) -> bool {
+        if self.is_cooling() || self.revoked {
+            return false;
+        }
+        let is_inside = terms.inside.is_empty() || self.levels.iter().any(|level| terms.inside.contains(&level.id));
+        is_inside && terms.owner.as_deref().is_none_or(|owner| self.belongs_to(owner))
+    }
+
     /// Returns whether this holder keeps out a request with these terms in any mode.
     pub(crate) fn excludes(&self, terms: &Terms) -> bool {
         if self.pause.is_some() {
             return !terms.ignore_pause;
         }
-        terms.owner.is_some() && self.terms().owner == terms.owner
+        terms.replace && self.revoked || terms.owner.is_some() && self.terms().owner == terms.owner
     }
 }

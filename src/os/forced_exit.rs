@@ -18,15 +18,16 @@ use super::sys;
 pub(crate) const END_REQUESTS: [Signal; 4] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT];
 
 /// The time from such a signal to the forced exit, in microseconds.
-const DELAY: libc::suseconds_t = 950_000;
+const DELAY: i32 = 950_000;
 
 /// The part of that time which dlock may spend on requests.
 const REQUEST_TIME: Duration = Duration::from_millis(850);
 
 const DISARMED: i32 = 0;
 const ARMED: i32 = -1;
+const ARMED_FOR_SECOND: i32 = -2;
 
-/// [`DISARMED`], [`ARMED`], or the number of the signal that has started the timer.
+/// [`DISARMED`], [`ARMED`], [`ARMED_FOR_SECOND`], or the number of the signal that has started the timer.
 static STATE: AtomicI32 = AtomicI32::new(DISARMED);
 
 /// When the last signal has started the timer, in milliseconds since boot.
@@ -35,6 +36,11 @@ static STARTED: AtomicU64 = AtomicU64::new(0);
 /// Lets the next request to end start the timer.
 pub(crate) fn arm() {
     STATE.store(ARMED, Ordering::SeqCst);
+}
+
+/// Lets the request after the next one start the timer.
+pub(crate) fn arm_for_second() {
+    STATE.store(ARMED_FOR_SECOND, Ordering::SeqCst);
 }
 
 /// Leaves it to dlock how to react to signals, also to those that have arrived.
@@ -59,6 +65,7 @@ pub(super) fn register(signal: Signal, note: impl Fn() + Send + Sync + 'static) 
             STARTED.store(now.try_into().unwrap_or(u64::MAX), Ordering::SeqCst);
             start_timer();
         }
+        let _ = STATE.compare_exchange(ARMED_FOR_SECOND, ARMED, Ordering::SeqCst, Ordering::SeqCst);
     };
     // SAFETY: the handler only uses atomic values and plain system calls.
     unsafe { signal_hook::low_level::register(signal as i32, handler) }.map(drop)
@@ -72,7 +79,7 @@ fn start_timer() {
         }
     }
     let never = libc::timeval { tv_sec: 0, tv_usec: 0 };
-    let timer = libc::itimerval { it_interval: never, it_value: libc::timeval { tv_usec: DELAY, ..never } };
+    let timer = libc::itimerval { it_interval: never, it_value: libc::timeval { tv_usec: DELAY.into(), ..never } };
     set_handler(libc::SIGALRM, on_alarm);
     // SAFETY: `timer` is valid, and the old value is not wanted.
     unsafe { libc::setitimer(libc::ITIMER_REAL, &raw const timer, ptr::null_mut()) };

@@ -5,11 +5,13 @@ pub mod clock;
 pub(crate) mod forced_exit;
 pub(crate) mod mutex;
 pub mod process;
+pub(crate) mod progress;
 pub mod signal;
 #[cfg(test)]
 pub(crate) mod simulated_time;
 pub mod stdio;
 pub mod sys;
+pub(crate) mod time_limit;
 mod time_source;
 pub(crate) mod timer;
 pub mod user_file;

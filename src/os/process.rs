@@ -6,6 +6,7 @@ use std::io::Read;
 use std::str::FromStr;
 use std::sync::{LazyLock, Mutex};
 
+use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 
@@ -72,14 +73,20 @@ impl SignalMask {
     }
 }
 
+/// The flag of a thread of the kernel.
+const PF_KTHREAD: u32 = 0x0020_0000;
+
 /// What `/proc/PID/stat` says about a process.
 #[derive(Debug)]
 pub struct Stat {
     name: String,
     is_dead: bool,
+    is_asleep: bool,
+    is_of_kernel: bool,
     /// The id of the parent process.
     pub parent: i32,
     start: u64,
+    status: Option<i32>,
 }
 
 impl Stat {
@@ -93,8 +100,11 @@ impl Stat {
         Some(Self {
             name: name.into(),
             is_dead: matches!(*fields.first()?, "Z" | "X"),
+            is_asleep: *fields.first()? == "S",
+            is_of_kernel: fields.get(6)?.parse::<u32>().ok()? & PF_KTHREAD != 0,
             parent: fields.get(1)?.parse().ok()?,
             start: fields.get(19)?.parse().ok()?,
+            status: fields.get(49).and_then(|status| status.parse().ok()),
         })
     }
 
@@ -102,6 +112,52 @@ impl Stat {
     pub(crate) fn start_if_alive(&self) -> Option<u64> {
         (!self.is_dead).then_some(self.start)
     }
+
+    /// Returns the status for wait(2) if this is the zombie of the process with the time `start`.
+    pub(crate) fn status_of_zombie(&self, start: u64) -> Option<i32> {
+        self.status.filter(|_| self.is_dead && self.start == start)
+    }
+
+    /// Returns whether the process waits for an event.
+    pub(crate) const fn is_asleep(&self) -> bool {
+        self.is_asleep
+    }
+
+    /// Returns whether the process is a thread of the kernel, which no signal ends.
+    pub(crate) const fn is_of_kernel(&self) -> bool {
+        self.is_of_kernel
+    }
+}
+
+/// Returns whether the process that had the id `pid` and the time `start` has ended.
+///
+/// With the option `hidepid`, `/proc` hides the processes of other users, and those that run a setuid program. They have not ended.
+pub(crate) fn has_ended(pid: i32, start: u64) -> bool {
+    match Stat::read(pid) {
+        Some(found) => found.start_if_alive() != Some(start),
+        None => !exists(pid),
+    }
+}
+
+/// Returns whether a process has this id, even if `/proc` does not show it.
+pub(crate) fn exists(pid: i32) -> bool {
+    pid > 0 && sys::kill(Pid::from_raw(pid), 0) != Err(Errno::ESRCH)
+}
+
+/// Returns the text of the [`ProcessIdentity`] of a live process. It has 0 for a boot id that is hidden.
+pub(crate) fn unique_name(pid: i32) -> Option<String> {
+    let start = Stat::read(pid)?.start_if_alive()?;
+    Some(ProcessIdentity::in_boot(pid, start, boot_id().unwrap_or_default())?.to_string())
+}
+
+/// Returns the ids of this process and of its ancestors.
+pub(crate) fn lineage() -> impl Iterator<Item = i32> {
+    lineage_of(Pid::this().as_raw())
+}
+
+/// Returns the ids of a process and of its ancestors.
+pub(crate) fn lineage_of(pid: i32) -> impl Iterator<Item = i32> {
+    std::iter::successors(Some(pid), |pid| Some(Stat::read(*pid)?.parent).filter(|parent| *parent > 0))
 }
 
 impl ProcessIdentity {
@@ -113,9 +169,12 @@ impl ProcessIdentity {
     }
 
     fn with_start(pid: i32, start: u64) -> Option<Self> {
+        Self::in_boot(pid, start, boot_id()?)
+    }
+
+    fn in_boot(pid: i32, start: u64, [a, b, c, d, ..]: [u8; 16]) -> Option<Self> {
         let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
         let namespace = namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
-        let [a, b, c, d, ..] = boot_id()?;
         Some(Self { pid, start, namespace, boot: u32::from_be_bytes([a, b, c, d]) })
     }
 
@@ -131,7 +190,7 @@ impl ProcessIdentity {
     pub fn has_ended(&self) -> Option<bool> {
         // The start time of this identity does not matter.
         let here = Self::with_start(self.pid, self.start)?;
-        (here == *self).then(|| Stat::read(self.pid).is_none_or(|stat| stat.is_dead || stat.start != self.start))
+        (here == *self).then(|| has_ended(self.pid, self.start))
     }
 }
 
@@ -167,6 +226,26 @@ static HELPERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 pub(crate) fn spawn_helper(command: &mut std::process::Command) -> std::io::Result<std::process::Child> {
     let mut helpers = lock(&HELPERS);
     command.spawn().inspect(|child| helpers.push(child.id()))
+}
+
+/// Kills a helper program and its descendants, which would keep the standard error of dlock open.
+///
+/// A process group of its own would do that, too, but would keep the program from the terminal.
+#[cfg(feature = "http")]
+pub(crate) fn kill_helper(helper: &mut std::process::Child) -> std::io::Result<()> {
+    // The id of a child that has ended may be that of another process, and `/proc` may be that of another namespace.
+    let is_own_proc = fs::read_link("/proc/self").is_ok_and(|id| id.as_os_str() == &*std::process::id().to_string());
+    if is_own_proc && helper.try_wait()?.is_none() {
+        let ids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let parents: Vec<(i32, i32)> = ids.filter_map(|pid| Some((pid, Stat::read(pid)?.parent))).collect();
+        let mut pending = vec![helper.id().cast_signed()];
+        while let Some(next) = pending.pop() {
+            pending.extend(parents.iter().filter(|(_, parent)| *parent == next).map(|(pid, _)| *pid));
+            // It may have ended, or have become another user.
+            let _ = nix::sys::signal::kill(Pid::from_raw(next), Signal::SIGKILL);
+        }
+    }
+    helper.kill()
 }
 
 /// Returns whether a child of this process is a helper program.

@@ -102,6 +102,24 @@ pub fn with_signals_blocked<T>(operation: impl FnOnce() -> io::Result<T>) -> io:
     result
 }
 
+/// Runs `operation`, and lets INT, TERM and HUP take effect only after it. It gets a function that tells whether one has come.
+///
+/// That has no effect if another thread takes these signals.
+#[cfg(feature = "kubernetes")]
+pub(crate) fn with_end_deferred<T>(operation: impl FnOnce(&dyn Fn() -> bool) -> T) -> io::Result<T> {
+    use crate::process::{SignalMask, read_proc};
+    let previous_mask = SigSet::thread_get_mask()?;
+    let ends = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter();
+    let deferred: SigSet = ends.filter(|end| !previous_mask.contains(*end) && !sys::is_ignored(*end)).collect();
+    deferred.thread_block()?;
+    let result = operation(&|| {
+        let pending = SignalMask::parse(&read_proc("self/status").unwrap_or_default(), "ShdPnd");
+        deferred.iter().any(|end| pending.contains(end))
+    });
+    previous_mask.thread_set_mask()?;
+    Ok(result)
+}
+
 /// Starts a thread that leaves all signals to the current one.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     with_signals_blocked(|| thread::Builder::new().name(name.into()).spawn(work)).map(drop)

@@ -25,8 +25,9 @@ pub(crate) fn now() -> Option<Duration> {
 
 /// Lets other tasks run until this time has passed.
 pub(super) fn sleep(span: Duration) {
+    // All tasks share one thread, but not its time limit.
     #[expect(deprecated, reason = "the code that sleeps does not know of the simulation, and so has no scope")]
-    generator::yield_with(span);
+    super::time_limit::apply(None, || generator::yield_with(span));
 }
 
 /// Returns the next random number, by `SplitMix64` (Steele, Lea and Flood, 2014).

@@ -4,7 +4,7 @@
 use std::ffi::{CStr, OsStr, OsString};
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -332,6 +332,18 @@ pub fn wait(pid: Option<Pid>, flags: WaitPidFlag) -> Result<Option<(Pid, WaitSta
         WaitStatus::Continued
     };
     Ok((pid != 0).then_some((Pid::from_raw(pid), change)))
+}
+
+/// Returns the status for wait(2) of any process whose parent has fetched it. Linux tells that since version 6.15.
+pub(crate) fn exit_status(process: BorrowedFd<'_>) -> Option<i32> {
+    let exit = u64::from(libc::PIDFD_INFO_EXIT);
+    // SAFETY: the struct consists of integers, and has the size that the request names.
+    unsafe {
+        let mut info: libc::pidfd_info = MaybeUninit::zeroed().assume_init();
+        info.mask = exit;
+        let result = libc::ioctl(process.as_raw_fd(), libc::PIDFD_GET_INFO, &raw mut info);
+        (result == 0 && info.mask & exit != 0).then_some(info.exit_code)
+    }
 }
 
 /// Takes ownership of a file descriptor that was received from a socket.

@@ -1,4 +1,4 @@
-//! Stores that keep leases: directories, Redis, SQL databases, NATS and etcd.
+//! Stores that keep leases: directories, Redis, SQL databases, NATS, etcd, S3 and Kubernetes.
 //!
 //! The lock code uses the [`Store`] trait. Most backends implement [`RecordBackend`] instead: they keep one record for
 //! each key and replace it atomically. [`RecordStore`] turns such a backend into a `Store`. It applies the lock rules
@@ -39,8 +39,8 @@ pub use self::api::listing::{Inspected, Listing, Scope};
 pub use self::api::observer::{Changed, Observer};
 pub use self::api::record_backend::RecordBackend;
 pub use self::api::record_store::RecordStore;
-pub(crate) use self::api::retry;
 pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
+pub(crate) use self::api::{parallel, retry};
 #[cfg(feature = "redis")]
 pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]

@@ -50,7 +50,7 @@ fn a_user_with_the_printed_permissions_can_use_all_commands() {
         // Current versions do not tell every user their status.
         let done = locks.run(&["doctor"]);
         assert!(done.status.code() <= Some(1), "{done:#?}");
-        locks.run(&["setup"]).is(0, "", "");
+        locks.run(&["setup"]).store_id();
     });
 }
 

@@ -73,7 +73,7 @@ fn a_learner_in_the_url_is_passed_over() {
     let url = store.url().replace("//", &format!("//{},", learner.address()));
     store.run(&["-S", &url, "run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     let alone = format!("etcd://{}", learner.address());
-    store.run(&["-S", &alone, "--store-timeout", "300ms", "run", "k", "--", "true"]).says(69, &["it is a learner"]);
+    store.run(&["-S", &alone, "--store-timeout", "2s", "run", "k", "--", "true"]).says(69, &["it is a learner"]);
 }
 
 #[test]

@@ -105,10 +105,12 @@ fn the_recorded_end_of_a_lease_counts_unless_the_clock_was_far_off() {
         let ended = |ahead: Duration| {
             store.run(&["acquire", "k", "--ttl", "5"]);
             let life = store.etcd().life("k").expect("it is held");
+            let start = Instant::now();
             let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the time is after 1970");
             let end = format!("{} 5000000", (since + ahead).as_micros());
             store.etcd().etcdctl(&["put", &format!("{}.end", life.path), &end]);
             store.etcd().etcdctl(&["lease", "revoke", &format!("{:x}", life.lease)]);
+            start
         };
         let run = |options: &[&str]| store.run(&[&["run", "k"], options, &["--", "echo", "in"]].concat());
         ended(Duration::from_secs(3600));
@@ -117,12 +119,11 @@ fn the_recorded_end_of_a_lease_counts_unless_the_clock_was_far_off() {
         ended(Duration::from_secs(7));
         run(&["-n"]).says(75, &["'k' is held by"]);
         store.run(&["unlock", "k", "--force"]);
-        ended(Duration::from_secs(4));
-        let start = Instant::now();
+        let start = ended(Duration::from_secs(4));
         run(&["-n"]).says(75, &["'k' is held by"]);
         run(&["-w", "30"]).is(0, "in\n", "");
         let waited = start.elapsed();
-        assert!(waited > Duration::from_secs(3), "{waited:?}");
+        assert!(waited > Duration::from_millis(3900), "{waited:?}");
         assert_shorter!(waited, Duration::from_secs(10));
     });
 }

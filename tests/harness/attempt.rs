@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
-use std::{panic, process, thread};
+use std::{mem, panic, process, thread};
 
 use nix::sys::prctl;
 
@@ -40,6 +40,8 @@ pub(crate) struct Notes {
     pub(crate) evidence: Evidence,
     /// Whether the test has shared holders or slots.
     pub(crate) shares_keys: bool,
+    /// Whether the test has finished a round since the last check of its limit.
+    pub(crate) has_advanced: bool,
     /// The guardians to watch, each with the time of its timer at the last check.
     pub(crate) guardians: BTreeMap<i32, Option<Instant>>,
     /// The URLs of the stores.
@@ -85,7 +87,7 @@ pub(crate) fn run(name: &str, body: fn(), limit: Duration, is_repeat: bool) -> E
     let mut waited = Duration::ZERO;
     while waited < limit && end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         attempt.check_guardians();
-        waited += INTERVAL;
+        waited = if mem::take(&mut attempt.notes().has_advanced) { Duration::ZERO } else { waited + INTERVAL };
     }
     attempt.check_guardians();
     let end = if waited >= limit {

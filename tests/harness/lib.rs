@@ -33,6 +33,15 @@ const MAX_REPEATS: usize = 2;
 /// The time after which an attempt counts as hanging, unless `DLOCK_TEST_LIMIT` names another one.
 const LIMIT: Duration = Duration::from_secs(240);
 
+/// Lets the limit of this test begin again. A test with a fixed, large number of rounds calls this after each of them.
+///
+/// Such a test takes as long as the machine needs, but hangs only if one round does.
+pub fn finish_round() {
+    if let Some(attempt) = Attempt::current() {
+        attempt.notes().has_advanced = true;
+    }
+}
+
 /// Runs the body of a test. The attribute [`macro@test`] calls this.
 ///
 /// # Panics

@@ -1,4 +1,17 @@
 //! Decides whether a failed test is repeated.
+//!
+//! It is repeated only if a stall since its start can explain the failure:
+//!
+//! - A test that hangs is never repeated, and shows its processes and the ends of its servers' logs. It hangs if it has
+//!   not ended within its limit, if `wait_for` or a sequence has given up, or if dlock has given up after 10 s or more
+//!   against the expectation.
+//! - Overlapping holders, a falling fence or build number, and a doubled job need a standstill of all processors. It
+//!   must last as long as the shortest lease of the test, or include a time at which a guardian had to stop a command.
+//! - A run that got a key that should be busy needs the same, or a standstill that can have freed the key: a holder
+//!   gives up after 4/9 of its lease, and a short `--min-hold` or pause runs out.
+//! - Waiters in another order, and a sequence that differs from its reference, need a stall of half a second.
+//! - A step that took too long needs stalls during that step that add up to half of the excess.
+//! - Any stall explains any other failure.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -77,11 +90,9 @@ impl Evidence {
             Kind::Grant => standstills.iter().any(|standstill| {
                 self.outlasts_lease(standstill, GIVING_UP) || self.uses_up_busy_time(standstill, violation.at)
             }),
-            Kind::Order => stalls
-                .0
-                .iter()
-                .flatten()
-                .any(|stall| stall.start < violation.at && stall.end - stall.start >= MISSED_TURN),
+            Kind::Order => {
+                stalls.all().any(|stall| stall.start < violation.at && stall.end - stall.start >= MISSED_TURN)
+            }
             // A request that a stall has made time out is sent again, so a stall can cost twice its length.
             Kind::Delay { start, by } => 2 * stalls.time_within(&(start..violation.at)) >= by,
             Kind::Hang => false,
@@ -117,7 +128,8 @@ mod tests {
     }
 
     fn stalls(processors: [&[(u64, u64)]; 2]) -> Stalls {
-        Stalls(processors.map(|stalls| stalls.iter().map(|(from, to)| at(*from)..at(*to)).collect()).into())
+        let processors = processors.map(|stalls| stalls.iter().map(|(from, to)| at(*from)..at(*to)).collect());
+        Stalls { processors: processors.into(), disk: Vec::new() }
     }
 
     /// Returns the evidence of a test with a lease of one second that sees a violation after ten seconds.
@@ -189,6 +201,15 @@ mod tests {
         assert!(is_repeated(&[(6000, 6300)], &[(8000, 8300)]));
         assert!(!is_repeated(&[(6000, 6300)], &[(6000, 6300)]), "one stall of two processors counts once");
         assert!(!is_repeated(&[(1000, 5300)], &[]), "most of it was before the step");
+    }
+
+    #[test]
+    fn a_slow_disk_explains_a_failure_but_no_broken_rule() {
+        let slow = Stalls { disk: vec![at(1000)..at(6000)], ..stalls([&[], &[]]) };
+        assert_eq!(judge(&Evidence::default(), &slow), Verdict::Repeat(Duration::from_secs(5)));
+        for kind in [Kind::Exclusion, Kind::Grant, Kind::Hang] {
+            assert_eq!(judge(&evidence(kind), &slow), Verdict::Violation("overlap"));
+        }
     }
 
     #[test]

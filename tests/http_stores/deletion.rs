@@ -14,11 +14,27 @@ on_both![
 ];
 
 fn a_holder_stops_before_a_waiter_starts(store: &Store) {
+    delete_under_a_waiter(store, Fate::Forward);
+}
+
+#[cfg(feature = "kubernetes")]
+#[test]
+fn a_waiter_on_kubernetes_whose_watch_is_silent_creates_the_lease_again() {
+    crate::support::kubernetes::on_a_share(|store| {
+        delete_under_a_waiter(store, Fate::Delay(std::time::Duration::from_secs(30)));
+    });
+}
+
+fn delete_under_a_waiter(store: &Store, watch: Fate) {
     // The waiter's first write joins the queue. The server refuses its first attempt to create the record again.
     let (journal, mut writes) = (Journal::new(store), 0);
     let proxy = Proxy::before(store, move |kind| {
         writes += usize::from(kind == Kind::Write);
-        if kind == Kind::Write && writes == 2 { Fate::Refuse(503) } else { Fate::Forward }
+        match kind {
+            Kind::Write if writes == 2 => Fate::Refuse(503),
+            Kind::Watch => watch,
+            _ => Fate::Forward,
+        }
     });
     let script = journal.visit("first", "trap 'echo stopping' TERM; echo ready; until read -r line; do :; done");
     let mut holder = store.holding("k", &["--ttl", "10m", "-k", "60"], &script);

@@ -18,6 +18,8 @@ on_both![
     a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
     each_request_of_a_run_obeys_retry_after,
     a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease,
+    a_free_key_is_not_reported_as_busy_after_throttling,
+    a_waiter_that_is_throttled_when_it_leaves_ends_in_time,
     a_holder_obeys_retry_after_only_while_its_lease_has_time,
     a_passing_error_in_a_long_listing_is_retried_for_its_request,
     waiters_leave_one_write_a_second_to_the_holder_and_time_out,
@@ -152,6 +154,26 @@ fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
     let status = store.status("k");
     assert_eq!(status["held"], false);
     assert!(store.run(&["history", "k"]).stdout.contains("released"), "the write has not arrived yet: {status}");
+}
+
+fn a_free_key_is_not_reported_as_busy_after_throttling(store: &Store) {
+    let mut is_first = true;
+    let proxy = Proxy::before(store, move |kind| match kind {
+        _ if std::mem::take(&mut is_first) => Fate::RetryAfter(1),
+        Kind::Write => Fate::Delay(Duration::from_secs(2)),
+        _ => Fate::Forward,
+    });
+    store
+        .run(&["run", "-S", &proxy.url, "-w", "2s", "--once-per", "1h", "k", "--", "true"])
+        .says(69, &["gave up after 2s"]);
+}
+
+fn a_waiter_that_is_throttled_when_it_leaves_ends_in_time(store: &Store) {
+    assert!(store.run(&["acquire", "k"]).status.success());
+    let proxy = faulty(store, Fate::Refuse(429), |write| write > 1);
+    let started = Instant::now();
+    store.run(&["run", "-S", &proxy.url, "-w", "2s", "k", "--", "true"]).says(75, &["gave up after 2s"]);
+    assert_within!(started, Duration::from_millis(3400));
 }
 
 fn a_holder_obeys_retry_after_only_while_its_lease_has_time(store: &Store) {

@@ -5,12 +5,13 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{await_renewal, hold_at, run_at};
 use crate::support::address::PORT;
 use crate::support::kubernetes::{GUEST_TOKEN, TOKEN, on_a_share};
-use crate::support::{DLOCK, Running, Store, command, finish, wait_for};
+use crate::support::{DLOCK, Running, Store, await_number, command, finish, is_alive, wait_for};
 
 /// Returns the URL of the store for a user with these settings.
 fn url_of(store: &Store, user: &Value) -> String {
@@ -69,7 +70,7 @@ fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates(
                 pod.env("KUBERNETES_SERVICE_HOST", &place.api.host).env("KUBERNETES_SERVICE_PORT", PORT.to_string()),
             )
         };
-        in_pod(&["setup"]).finish().is(0, "", "");
+        in_pod(&["setup"]).finish().store_id();
         let mut holder = in_pod(&["run", "--ttl", "6", "k", "--", "sh", "-c", "echo ready; cat"]);
         holder.await_line("ready");
         fs::write(store.path("next"), TOKEN)
@@ -210,5 +211,57 @@ fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
         await_renewal(store);
         await_renewal(store);
         holder.finish().is(0, "", "");
+    });
+}
+
+#[test]
+fn a_plugin_gets_more_time_than_the_store_and_its_children_end_with_it() {
+    on_a_share(|store| {
+        let slow = url_with_plugin(store, r#"sleep 3; status="\"token\": \"$GOOD\"""#);
+        for args in [&["run", "-w", "1s", "k", "--", "true"][..], &["overdue"], &["wait", "k"]] {
+            finish(store.dlock(&["--store-timeout", "2s"]).args(args).env("DLOCK_STORE", &slow)).is(0, "", "");
+        }
+        assert_eq!(runs_of_plugin(store), 3);
+        let stuck = url_with_plugin(store, "sh -c 'echo $$ >child; exec sleep 600'");
+        for args in [&["run", "k", "--", "true"][..], &["status"]] {
+            let run = Running::start(store.dlock(args).env("DLOCK_STORE", &stuck));
+            let child = await_number(&store.path("child"));
+            fs::remove_file(store.path("child")).expect("it is there");
+            run.signal(Signal::SIGTERM);
+            run.finish().died_of(Signal::SIGTERM);
+            wait_for("the end of the child", || !is_alive(child));
+        }
+    });
+}
+
+#[test]
+fn a_nested_run_stays_in_its_cluster_and_namespace_or_refuses() {
+    on_a_share(|store| {
+        let place = store.kubernetes();
+        place.url_with("other", &json!({ "server": "https://127.0.0.1:1" }), &json!({}));
+        fs::write(store.path("url"), "kubernetes://").expect("a file");
+        let nested = |step: &str| {
+            url_of(store, &json!({ "token": TOKEN }));
+            let script = format!("{step}; \"$0\" run -n k -- echo in");
+            let mut outer = store.dlock(&["run", "k", "--", "sh", "-c", &script, DLOCK]);
+            outer.env_remove("DLOCK_STORE").env("DLOCK_STORE_FILE", "url").env("KUBECONFIG", "user");
+            finish(outer.current_dir(store.path("")))
+        };
+        nested("export KUBECONFIG=other").is(0, "in\n", "");
+        nested(&format!("sed -i s/{}/default/ user", place.namespace)).is(0, "in\n", "");
+        nested("mv user own; export KUBECONFIG=own").is(0, "in\n", "");
+        nested("cp other user").says(78, &["the enclosing run locks at https://"]);
+    });
+}
+
+#[test]
+fn the_doctor_names_the_origins_of_the_server_the_namespace_and_the_login() {
+    on_a_share(|store| {
+        let url =
+            url_of(store, &json!({ "token": TOKEN })).replace(&format!("//{}", store.kubernetes().namespace), "//");
+        let facts = &crate::doctor::read(&store.run(&["doctor", "--json", "-S", &url]))["facts"];
+        for name in ["server_from", "namespace_from", "credentials_from"] {
+            assert!(facts[name].as_str().is_some_and(|from| from.contains("line 1 of '")), "{facts:#}");
+        }
     });
 }

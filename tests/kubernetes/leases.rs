@@ -72,3 +72,27 @@ fn a_late_write_does_not_bring_a_deleted_lease_back() {
         assert_eq!(holders, [1, 0], "the change is applied again, to an empty record");
     });
 }
+
+#[test]
+fn holders_leave_room_for_a_pause() {
+    on_a_share(|store| {
+        let note = "x".repeat(1000);
+        let acquire = || store.run(&["acquire", "-w", "1s", "-s", "k", "--ttl", "10m", "--note", &note]);
+        let refused = std::iter::repeat_with(acquire).take(300).find(|done| !done.status.success());
+        refused.expect("the Lease has a limit").says(69, &["no room for another client"]);
+        store.run(&["pause", "k", "--for", "1m", "--note", &note]).says(0, &["still held"]);
+    });
+}
+
+#[test]
+fn all_keys_take_one_list() {
+    on_a_share(|store| {
+        (0..10).for_each(|key| store.run(&["run", &key.to_string(), "--", "true"]).is(0, "", ""));
+        for verb in [&["status", "--all"][..], &["status", "--all", "1*"], &["overdue"], &["metrics"]] {
+            let proxy = crate::support::http_proxy::Proxy::before(store, |_| crate::support::http_proxy::Fate::Forward);
+            store.run(&[verb, &["-S", &proxy.url]].concat());
+            // A name that is no key may still be paused.
+            assert_eq!(proxy.requests().len(), 1 + usize::from(verb.contains(&"1*")), "{verb:?}");
+        }
+    });
+}

@@ -47,3 +47,15 @@ fn a_run_survives_a_restart_of_the_server_and_ends_in_time_without_one() {
     assert!(tree.await_set_end(&store) < end);
     tree.dlock.finish().says(76, &["lost 'k'"]);
 }
+
+#[test]
+fn a_host_with_a_wrong_clock_runs_and_still_reads_while_writes_fail() {
+    on_a_share(|store| {
+        let clock = crate::support::wall_clock::WallClock::new(store);
+        let proxy = Proxy::before(store, |kind| if kind == Kind::Write { Fate::Refuse(500) } else { Fate::Forward });
+        let run = |args: &[&str]| crate::support::finish(clock.shift(&mut store.dlock(args), 30));
+        run(&["run", "k", "--", "true"]).is(0, "", "");
+        run(&["wait", "-S", &proxy.url, "k"]).is(0, "", "");
+        assert_eq!(run(&["status", "-S", &proxy.url, "k"]).status.code(), Some(1));
+    });
+}

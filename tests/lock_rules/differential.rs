@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Fence, Holder, Key, LeaseId, MAX_EVENTS, OwnerInfo, Record, Timestamp,
-    WAITER_TTL, WaitMode, Waiter,
+    AcquireRequest, AcquireResult, Ending, Fence, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
+    Timestamp, WAITER_TTL, WaitMode, Waiter,
 };
 use dlock::store::{RecordBackend, Store};
 use proptest::prelude::*;
@@ -31,6 +31,12 @@ enum SharedStep {
     Schedule(u64),
     /// A scheduled run requests the key, and ends with one of [`endings`] if it gets it. Without one, it stays.
     ScheduledRun(Option<Index>),
+    /// A holder or a waiter records an attempt, or else a level that has ended.
+    Start(Index),
+    /// A level is released before its command has started.
+    GiveUp(Index),
+    /// A run raises one of twenty marks to this rank.
+    Mark(u8, u64),
 }
 
 /// How the tickets of a store compare with those of the model.
@@ -39,6 +45,8 @@ pub(crate) enum Tickets {
     Equal,
     /// Redis keeps its queue in the order of the tickets, so waiters exchange them when one moves forward.
     Rotated,
+    /// On a node of a quorum, an inner level that a client restores may take the ticket of a waiter, too.
+    Restored,
 }
 
 impl Tickets {
@@ -64,9 +72,10 @@ impl Tickets {
         if self == Self::Equal {
             return;
         }
-        // On a node of a quorum, an inner level may take the ticket of a waiter, too.
-        for level in holders.iter_mut().flat_map(|holder| &mut holder.levels) {
-            level.ticket = 0;
+        for holder in holders {
+            let lease = holder.lease;
+            let has_waited = |level: &&mut Level| level.id == lease || self == Self::Restored;
+            holder.levels.iter_mut().filter(has_waited).for_each(|level| level.ticket = 0);
         }
         for waiter in queue {
             waiter.ticket = 0;
@@ -99,6 +108,9 @@ fn shared_step(operation: impl Strategy<Value = Step> + 'static) -> impl Strateg
         3 => pause_step(Duration::ZERO).prop_map(SharedStep::Operation),
         1 => (0..2u64).prop_map(SharedStep::Schedule),
         3 => proptest::option::weighted(0.8, any::<Index>()).prop_map(SharedStep::ScheduledRun),
+        2 => any::<Index>().prop_map(SharedStep::Start),
+        2 => any::<Index>().prop_map(SharedStep::GiveUp),
+        3 => (prop_oneof![0..2u8, 0..20u8], 8..12u64).prop_map(|(name, rank)| SharedStep::Mark(name, rank)),
         1 => Just(SharedStep::Operation(Step::Forget)),
     ]
 }
@@ -123,7 +135,7 @@ fn endings() -> [Option<Ending>; 4] {
     [None, ending(0), ending(3), from_json(json!({ "exit": 127, "not_started": true, "scheduled": scheduled }))]
 }
 
-/// Executes a step of a job with a schedule on the model and on the store. `number` is unique in the sequence.
+/// Executes a step that the rules of the model leave out, such as one of a job, on the model and on the store. `number` is unique in the sequence.
 fn execute_for_job(
     simulation: &mut Simulation,
     store: &dyn Store,
@@ -135,8 +147,10 @@ fn execute_for_job(
     let key = record.key.clone();
     match step {
         SharedStep::Schedule(due) => {
-            let fields =
-                json!({ "expression": "*/5 é", "zone": "", "utc_offset": -60, "due": due, "at": now, "host": "" });
+            let fields = json!({
+                "expression": "*/5 é", "zone": "", "utc_offset": -60, "due": due, "at": now, "host": "",
+                "attempts": 3, "start_within_ms": 10_800_000,
+            });
             let schedule = from_json(fields);
             record.set_schedule(&schedule);
             store.set_schedule(&key, &schedule).expect("it answers");
@@ -150,6 +164,27 @@ fn execute_for_job(
                 let answer = store.release(&key, request.level, ending.clone(), WITHIN).expect("it answers");
                 prop_assert_eq!(record.release(&now, request.level, ending), answer);
             }
+        }
+        SharedStep::Start(index) => {
+            let held = record.holders.iter().flat_map(|holder| &holder.levels).map(|level| level.id);
+            let others = record.queue.iter().map(|waiter| waiter.lease).chain([one_of_the_past(0).level]);
+            let level = *index.get(&held.chain(others).collect::<Vec<_>>());
+            let starts = json!({
+                "time": now, "count": number, "fence": record.fence, "programs": 7, "passed_over": 1, "missed": 2,
+            });
+            let note = from_json(json!({ "start": { "level": level, "starts": starts } }));
+            prop_assert_eq!(record.note_job(&now, &note), store.note_job(&key, &note, WITHIN).expect("it answers"));
+        }
+        SharedStep::GiveUp(index) => {
+            let held = record.holders.iter().filter(|holder| holder.pause.is_none()).flat_map(|holder| &holder.levels);
+            let level = *index.get(&held.map(|level| level.id).chain([one_of_the_past(0).level]).collect::<Vec<_>>());
+            let answer = store.release(&key, level, None, WITHIN).expect("it answers");
+            prop_assert_eq!(record.release(&now, level, None), answer);
+        }
+        SharedStep::Mark(name, rank) => {
+            let note =
+                from_json(json!({ "mark": { "name": format!("*/{name} é"), "rank": rank * 100_000_000_000_001 } }));
+            prop_assert_eq!(record.note_job(&now, &note), store.note_job(&key, &note, WITHIN).expect("it answers"));
         }
         SharedStep::Operation(_) | SharedStep::ClockBack(_) => panic!("{step:?} is no step of a job"),
     }
@@ -214,6 +249,7 @@ fn agree_on(
 ) {
     let sequences = proptest::collection::vec(step, 1..100);
     let outcome = TestRunner::new(property::config(cases)).run(&(any::<bool>(), sequences), |(has_past, steps)| {
+        harness::finish_round();
         clear();
         let mut simulation = Simulation::new(0, Fence(0));
         let key = simulation.record.key.clone();
@@ -232,7 +268,11 @@ fn agree_on(
         for (index, step) in steps.iter().enumerate() {
             let step = match step {
                 SharedStep::Operation(step) => step,
-                SharedStep::Schedule(_) | SharedStep::ScheduledRun(_) => {
+                SharedStep::Schedule(_)
+                | SharedStep::ScheduledRun(_)
+                | SharedStep::Start(_)
+                | SharedStep::GiveUp(_)
+                | SharedStep::Mark(..) => {
                     set_clock(simulation.world.now);
                     execute_for_job(&mut simulation, store, step, index, tickets)?;
                     continue;

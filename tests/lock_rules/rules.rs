@@ -165,7 +165,10 @@ fn reentry_keeps_fence_mode_and_grant_time(t: &Transition) -> bool {
     };
     let matches_grant = |hold: &Holder| {
         let since = t.current.queue.iter().find(|w| w.lease == hold.lease).map_or(hold.asked_at, |w| w.asked_at);
-        (*fence, *depth, *waited) == (hold.fence, hold.levels.len(), hold.granted_at.since(since))
+        // A run inside the lease of its owner has a fence of its own, which nested runs share.
+        let of_steps = hold.levels.iter().filter_map(|level| serde_json::json!(level)["step"]["fence"].as_u64());
+        let own = of_steps.max().filter(|_| request.level != request.lease).unwrap_or(hold.fence.0);
+        (fence.0, *depth, *waited) == (own, hold.levels.len(), hold.granted_at.since(since))
     };
     kept && t.after.hold(request.lease).is_some_and(|hold| has_level(hold, request.level) && matches_grant(hold))
 }

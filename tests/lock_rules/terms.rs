@@ -9,6 +9,8 @@ use dlock::model::{
 };
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 
 use super::world::{Operation, Transition};
@@ -30,6 +32,7 @@ pub(crate) struct Terms {
     pub(crate) is_for_owner: bool,
     pub(crate) first: bool,
     pub(crate) ignore_pause: bool,
+    pub(crate) replace: bool,
     /// Whether a keeper holds the lease, as after `dlock acquire --while`.
     pub(crate) keeper: bool,
 }
@@ -43,6 +46,7 @@ impl Terms {
             is_for_owner: terms["ttl_ms"].is_u64(),
             first: terms["first"] == true,
             ignore_pause: terms["ignore_pause"] == true,
+            replace: terms["replace"] == true,
             keeper: info.unknown.contains_key("keeper"),
         }
     }
@@ -55,6 +59,7 @@ impl Terms {
             ("ttl_ms", self.is_for_owner.then(|| json!(2_000))),
             ("first", self.first.then_some(json!(true))),
             ("ignore_pause", self.ignore_pause.then_some(json!(true))),
+            ("replace", self.replace.then_some(json!(true))),
         ];
         info.unknown.extend(self.keeper.then(|| ("keeper".into(), json!(true))));
         if fields.iter().any(|(_, value)| value.is_some()) {
@@ -68,10 +73,10 @@ impl Terms {
 pub(crate) fn terms() -> impl Strategy<Value = Terms> {
     use proptest::{bool::weighted as chance, option::weighted as maybe};
     let owner = maybe(0.4, select(&OWNERS[..]).prop_map(String::from));
-    (maybe(0.3, select(&NUMBERS[..])), owner, any::<bool>(), chance(0.3), chance(0.3)).prop_map(
-        |(sequence, owner, acquires, first, ignore_pause)| {
+    (maybe(0.3, select(&NUMBERS[..])), owner, any::<bool>(), chance(0.3), chance(0.3), chance(0.15)).prop_map(
+        |(sequence, owner, acquires, first, ignore_pause, replace)| {
             let is_for_owner = acquires && owner.is_some();
-            Terms { sequence, owner, is_for_owner, first, ignore_pause, keeper: false }
+            Terms { sequence, owner, is_for_owner, first: first || replace, ignore_pause, replace, keeper: false }
         },
     )
 }
@@ -97,7 +102,7 @@ pub(crate) fn step() -> BoxedStrategy<Step> {
     });
     // A run with `--or` requests a key without waiting for it.
     let of_pool = params().prop_map(|params| {
-        let terms = Terms { sequence: None, is_for_owner: false, first: false, ..params.terms };
+        let terms = Terms { sequence: None, is_for_owner: false, first: false, replace: false, ..params.terms };
         RequestParams { patience: WaitMode::None, if_fence: None, attended: true, terms, ..params }
     });
     let new = prop_oneof![3 => params().boxed(), 2 => of_keeper.boxed(), 1 => of_pool.boxed()];
@@ -129,6 +134,9 @@ const RULES: &[(&str, rules::Rule)] = rules::rules![
     only_force_ends_a_lease_with_a_run_inside,
     only_force_takes_a_lease_from_its_keeper,
     a_request_that_does_not_wait_blocks_nothing,
+    each_run_of_an_owner_gets_a_higher_fence,
+    a_new_request_stops_exactly_the_holders_that_it_replaces,
+    a_replacement_starts_after_the_holders_have_ended,
 ];
 
 /// Returns a field that the model keeps private.
@@ -195,6 +203,7 @@ fn only_an_urgent_request_passes_a_waiter(t: &Transition) -> bool {
     let may_pass = |lease, own: &Terms, other: &Waiter| {
         let others = Terms::of(&other.info);
         was_at(lease) < was_at(other.lease)
+            || own.replace
             || own.first && !others.first
             || is_paused(&t.after) && own.ignore_pause && !others.ignore_pause
     };
@@ -221,8 +230,12 @@ fn a_pause_does_not_delay_a_request_that_ignores_it(t: &Transition) -> bool {
 }
 
 fn no_superseded_build_waits(t: &Transition) -> bool {
-    let waiting = || t.after.queue.iter().filter_map(|waiter| Terms::of(&waiter.info).sequence);
-    waiting().all(|number| Some(number) >= waiting().max().max(sequence(&t.after)))
+    let waiting = || t.after.queue.iter().map(|waiter| Terms::of(&waiter.info));
+    waiting().filter(|own| own.sequence.is_some()).all(|own| {
+        // A pause may have kept the newer build out.
+        let rivals = waiting().filter(|other| other.ignore_pause || !own.ignore_pause);
+        own.sequence >= rivals.filter_map(|other| other.sequence).max().max(sequence(&t.after))
+    })
 }
 
 fn only_a_grant_raises_the_build_number(t: &Transition) -> bool {
@@ -239,7 +252,9 @@ fn a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned(t: &Transit
     if request.level != request.lease || t.current.hold(request.lease).is_some() {
         return true;
     }
-    let highest = t.current.queue.iter().map(|waiter| Terms::of(&waiter.info).sequence).max().flatten();
+    let waiting = t.current.queue.iter().map(|waiter| Terms::of(&waiter.info));
+    let rivals = waiting.filter(|other| other.ignore_pause || !terms.ignore_pause || !is_paused(&t.current));
+    let highest = rivals.filter_map(|other| other.sequence).max();
     let is_superseded = terms.sequence.is_some() && terms.sequence < highest.max(sequence(&t.before));
     let removed = stored(&t.before, "removed");
     let is_removed = removed.as_array().into_iter().flatten().any(|removal| removal["lease"] == json!(request.lease));
@@ -252,7 +267,9 @@ fn a_waiter_only_leaves_for_a_reason(t: &Transition) -> bool {
         let own = Terms::of(&waiter.info);
         let is_dismissed = request(t).is_some_and(|(_, terms, result)| {
             let is_granted = matches!(result, AcquireResult::Granted(_));
-            let is_superseded = own.sequence.is_some() && own.sequence < terms.sequence;
+            let is_older = own.sequence.is_some() && own.sequence < terms.sequence;
+            let is_hindered = !is_granted && own.ignore_pause && !terms.ignore_pause && is_paused(&t.current);
+            let is_superseded = (is_older || own.replace && terms.replace) && !is_hindered;
             is_superseded && (is_granted || matches!(result, AcquireResult::Queued(_)))
                 || is_granted && terms.is_for_owner && terms.owner == own.owner
         });
@@ -267,8 +284,12 @@ fn a_waiter_only_leaves_for_a_reason(t: &Transition) -> bool {
 
 fn a_removed_waiter_stays_out_until_it_releases(t: &Transition) -> bool {
     let Operation::Remove(lease, is_removed) = t.operation else { return true };
-    if t.current.hold(lease).is_some() {
+    if matches!(t.current.standing(lease), LevelState::Holding { .. }) {
         return !is_removed && t.after == t.before.clone().seen(&t.world);
+    }
+    // `dlock release` leaves this note for a keeper, also if the rest of the lease goes on.
+    if let Some(was) = t.current.hold(lease) {
+        return is_removed && t.after.hold(lease) == Some(was);
     }
     let request = crate::support::ask::ask(lease, Duration::from_secs(1));
     let is_refused = |record: &mut Record| record.acquire(&t.world, &request) == AcquireResult::Refused(Refusal::Lost);
@@ -311,7 +332,34 @@ fn a_request_that_does_not_wait_blocks_nothing(t: &Transition) -> bool {
     let mut others = t.current.queue.iter().filter(|waiter| waiter.lease != request.lease);
     t.after.standing(request.level) == LevelState::Gone
         && others.all(|waiter| t.after.standing(waiter.lease) != LevelState::Gone)
-        && (t.after.fence, sequence(&t.after)) == (t.current.fence, sequence(&t.current))
+        && (t.after.fence, sequence(&t.after)) == (t.before.clone().seen(&t.world).fence, sequence(&t.current))
+}
+
+fn each_run_of_an_owner_gets_a_higher_fence(t: &Transition) -> bool {
+    let Some((request, terms, AcquireResult::Granted(grant))) = request(t) else { return true };
+    let is_step = request.level != request.lease && terms.owner.is_some() && !terms.is_for_owner;
+    !is_step || grant.fence > t.current.fence && grant.fence == t.after.fence
+}
+
+fn a_new_request_stops_exactly_the_holders_that_it_replaces(t: &Transition) -> bool {
+    let Some((request, terms, result)) = request(t) else { return true };
+    let is_admitted = matches!(result, AcquireResult::Granted(_) | AcquireResult::Queued(_));
+    let is_passing = terms.ignore_pause || !is_paused(&t.current);
+    let may_wait = request.patience != WaitMode::None && request.if_fence.is_none();
+    let replaces = terms.replace && request.level == request.lease && is_admitted && is_passing && may_wait;
+    let is_new = t.current.standing(request.lease) == LevelState::Gone;
+    leases(&t.current).filter(|was| !was.revoked).all(|was| {
+        let number = Terms::of(&was.info).sequence;
+        let is_due = replaces && (terms.sequence.is_none() || number.is_some() && number < terms.sequence);
+        let is_stopped = t.after.hold(was.lease).is_none_or(|is| is.revoked);
+        // A waiter spares the holders that came after it.
+        is_stopped == is_due || is_due && !is_new
+    })
+}
+
+fn a_replacement_starts_after_the_holders_have_ended(t: &Transition) -> bool {
+    let is_replacement = grant(t).is_some_and(|(request, terms)| terms.replace && request.level == request.lease);
+    !is_replacement || leases(&t.after).all(|holder| !holder.revoked)
 }
 
 /// The build numbers that were granted, and were neither forgotten nor taken back.
@@ -371,4 +419,36 @@ fn a_build_number_stays_if_one_of_two_grants_is_taken_back() {
     let first = simulation.record.holders[0].lease;
     simulation.record.withdraw(&simulation.world, first);
     assert_eq!((simulation.record.holders.len(), sequence(&simulation.record)), (1, Some(5)));
+}
+
+/// Returns the steps that give an owner a lease in this mode, and let a run of that owner enter it as this build.
+fn entering(mode: Mode, number: u64) -> [Step; 2] {
+    let of_owner = Terms { owner: Some(OWNERS[0].into()), ..Terms::default() };
+    let with = |terms| RequestParams { mode, max_reentry: 1, terms, ..RequestParams::default() };
+    let first = any::<Index>().new_tree(&mut TestRunner::deterministic()).expect("an index").current();
+    [
+        Step::Acquire(0, with(Terms { is_for_owner: true, ..of_owner.clone() })),
+        Step::Enter(first, with(Terms { sequence: Some(number), ..of_owner })),
+    ]
+}
+
+#[test]
+fn a_build_number_stays_if_a_step_with_it_is_taken_back_beside_a_grant() {
+    let [acquire, enter] = entering(Mode::Shared, 5);
+    let terms = Terms { sequence: Some(5), ..Terms::default() };
+    let other = Step::Acquire(1, RequestParams { mode: Mode::Shared, terms, ..RequestParams::default() });
+    let mut simulation = check(&[acquire, enter, other]).expect("all get the key");
+    let step = simulation.record.holders[0].levels[1].id;
+    simulation.record.withdraw(&simulation.world, step);
+    assert_eq!((simulation.record.holders.len(), sequence(&simulation.record)), (2, Some(5)));
+}
+
+#[test]
+fn a_step_during_a_pause_supersedes_an_older_build_that_passes_the_pause() {
+    let [acquire, enter] = entering(Mode::Exclusive, 2);
+    let terms = Terms { sequence: Some(1), ignore_pause: true, ..Terms::default() };
+    let older = Step::Acquire(1, RequestParams { terms, patience: WaitMode::Attended, ..RequestParams::default() });
+    let steps = [acquire, Step::Pause(0, Duration::from_secs(1), None), older, enter];
+    assert_eq!(check(&steps[..3]).expect("the build waits").record.queue.len(), 1);
+    assert_eq!(check(&steps).expect("the run enters").record.queue.len(), 0);
 }

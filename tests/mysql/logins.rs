@@ -47,7 +47,7 @@ fn a_holder_without_tls_logs_in_again_after_a_restart() {
     }
     let mut store = Store::on_own_mysql(Server::start(&[]));
     // A login with TLS puts the hash of the password into the cache of MySQL. A restart empties it.
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let plain = as_user(&store, "dlock:pass%20word", "ssl-mode=DISABLED");
     let holder = plain.holding("k", &["--ttl", "60"], "echo ready; cat >/dev/null; exit 7");
     let before = lease_end(&store);

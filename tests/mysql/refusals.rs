@@ -66,11 +66,30 @@ fn a_read_only_server_grants_no_locks() {
     let store = Store::on_own_mysql(Server::start(&[]));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     store.mysql_sql("SET GLOBAL read_only = 1");
-    store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["read-only"]);
-    assert_eq!(store.run(&["status", "k"]).status.code(), Some(1), "reading is allowed");
+    store.run(&["run", "--store-timeout", "2s", "k", "--", "true"]).says(69, &["read-only"]);
+    for args in [&["status"][..], &["status", "k"], &["wait", "k"], &["overdue"]] {
+        store.run(&[args, &["--store-timeout", "2s"]].concat()).says(69, &["read-only"]);
+    }
     assert!(store.run(&["doctor"]).stdout.contains("the server is read-only"));
     store.mysql_sql("SET GLOBAL read_only = 0");
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
+}
+
+#[test]
+fn a_table_grants_keys_only_while_their_names_are_unique() {
+    if !has_mysql() {
+        return;
+    }
+    let store = Store::on_mysql();
+    store.run(&["setup"]).store_id();
+    let holder = store.hold("held");
+    for change in ["DROP PRIMARY KEY", "ADD id INT AUTO_INCREMENT PRIMARY KEY", "ADD UNIQUE (name, version)"] {
+        store.mysql_sql(&format!("ALTER TABLE $T {change}"));
+        store.run(&["run", "k", "--", "true"]).says(78, &["has no primary key on 'name'"]);
+    }
+    holder.finish().is(0, "", "");
+    store.mysql_sql("ALTER TABLE $T DROP id, ADD UNIQUE one_row (name)");
+    store.run(&["run", "-n", "held", "--", "true"]).is(0, "", "");
 }
 
 #[test]

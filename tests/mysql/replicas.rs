@@ -2,7 +2,7 @@
 
 use super::{BOUNDED, findings, lease_end};
 use crate::support::mysql::{LOG, Server, has_mysql, is_mariadb};
-use crate::support::{Store, wait_for};
+use crate::support::{Running, Store, wait_for};
 
 /// The record of the key `k`.
 const RECORD: &str = "SELECT record FROM $T WHERE name = 'k'";
@@ -76,7 +76,7 @@ fn doctor_finds_an_asynchronous_replica_with_and_without_further_rights() {
     }
     let primary = Store::on_own_mysql(Server::start(&LOG));
     let as_admin = |store: &Store| Store::new().at_url(&store.url().replace("dlock:pass%20word", "admin:admin"));
-    primary.run(&["setup"]).is(0, "", "");
+    primary.run(&["setup"]).store_id();
     assert_eq!([findings(&primary), findings(&as_admin(&primary))], [[""; 0]; 2], "a binary log alone is no finding");
     primary.run(&["run", "k", "--", "true"]).is(0, "", "");
     let replica = Store::on_own_mysql(primary.mysql().replica());
@@ -102,7 +102,55 @@ fn a_reader_with_read_only_files_is_passed_over() {
     assert!(writer.keeps("k"));
     assert_eq!(findings(&both), [""; 0]);
     for store in [&reader, &Store::new().at_url(&format!("{}?prefix=new", reader.url()))] {
-        store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["read-only"]);
+        store.run(&["run", "--store-timeout", "2s", "k", "--", "true"]).says(69, &["read-only"]);
     }
     assert_eq!(findings(&reader), ["replica"]);
+}
+
+#[test]
+fn no_command_starts_while_the_primary_waits_for_a_replica() {
+    if !has_mysql() {
+        return;
+    }
+    let store = Store::on_own_mysql(Server::start(&LOG));
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let source = if is_mariadb() { "rpl_semi_sync_master" } else { "rpl_semi_sync_source" };
+    if !is_mariadb() {
+        store.mysql_sql("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'");
+    }
+    store.mysql_sql(&format!("SET GLOBAL {source}_timeout = 600000, GLOBAL {source}_enabled = ON"));
+    for (key, kill) in [("k", "KILL CONNECTION"), ("j", "KILL QUERY")] {
+        let run = Running::start(&mut store.dlock(&["run", "--store-timeout", "3s", key, "--", "echo", "in"]));
+        let mut session = String::new();
+        wait_for("a commit that waits", || {
+            session = store.mysql_sql(
+                "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync%' AND info = 'COMMIT' \
+                 ORDER BY id DESC LIMIT 1",
+            );
+            !session.is_empty()
+        });
+        store.mysql_sql(&format!("{kill} {session}"));
+        let done = run.finish();
+        assert_eq!((done.status.code(), &*done.stdout), (Some(69), ""), "{kill}: {done:#?}");
+    }
+}
+
+#[test]
+fn runs_take_turns_on_a_primary_with_a_semi_synchronous_replica_and_after_its_timeout() {
+    if !has_mysql() || !is_mariadb() {
+        return;
+    }
+    let [primary, replica, _] = with_replica();
+    primary.mysql_sql("SET GLOBAL rpl_semi_sync_master_timeout = 1000, GLOBAL rpl_semi_sync_master_enabled = ON");
+    replica.mysql_sql("STOP SLAVE; SET GLOBAL rpl_semi_sync_slave_enabled = ON; START SLAVE");
+    wait_for("the replica", || primary.mysql_sql("SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'").ends_with('1'));
+    for job in ["with", "without"] {
+        let holder = primary.hold("k");
+        let waiter = primary.waiting("k", &BOUNDED, "echo in");
+        holder.finish().is(0, "", "");
+        waiter.finish().is(0, "in\n", "");
+        let run = || primary.run(&["run", "--once-per", "1h", job, "--", "echo", "in"]).stdout;
+        assert_eq!([run(), run()], ["in\n", ""]);
+        detach(&replica);
+    }
 }

@@ -17,7 +17,8 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     }
     let mut store = Store::on_own_mysql(Server::start(&["innodb-flush-log-at-trx-commit=1"]));
     let journal = Journal::new(&store);
-    let holder = store.holding("k", &["--ttl", "12"], "echo ready; cat >/dev/null; exit 7");
+    // The lease has to outlast the restart, for which MySQL takes more than ten seconds on a busy machine.
+    let holder = store.holding("k", &["--ttl", "45"], "echo ready; cat >/dev/null; exit 7");
     let waiters = ["a", "b", "c"].map(|name| store.waiting("k", &BOUNDED, &journal.visit(name, ":")));
     let before = lease_end(&store);
     store.mysql_mut().kill();
@@ -141,7 +142,7 @@ fn holders_leave_half_of_the_connections_to_others() {
         return;
     }
     let store = Store::on_own_mysql(Server::start(&["max-connections=40"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let mut holders: Vec<_> = (0..60)
         .map(|number| store.holding(&number.to_string(), &["--ttl", "12"], "echo ready; cat >/dev/null"))
         .collect();
@@ -163,7 +164,7 @@ fn holders_keep_their_connections_while_an_application_takes_all_others() {
         return;
     }
     let store = Store::on_own_mysql(Server::start(&["max-connections=30"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     // The application has the login of dlock.
     let connect = || {
         let mut client =
@@ -203,7 +204,7 @@ fn more_waiters_than_connections_all_get_the_key() {
         return;
     }
     let store = Store::on_own_mysql(Server::start(&["max-connections=20"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     // The waiters take more time than dlock gives to an unreachable server.
     let run = || Running::start(&mut store.dlock(&["--store-timeout", "2", "run", "k", "--", "sleep", "0.1"]));
     let runs: Vec<Running> = std::iter::repeat_with(run).take(60).collect();

@@ -49,7 +49,7 @@ fn a_table_without_transactions_is_reported_and_still_has_one_holder() {
         return;
     }
     let store = Store::on_own_mysql(Server::start(&[]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     assert_eq!(findings(&store), [""; 0]);
     store.mysql_sql("ALTER TABLE dlock ENGINE = MyISAM");
     assert_eq!(findings(&store), ["table-engine"]);

@@ -40,7 +40,7 @@ fn a_user_with_the_printed_permissions_can_use_all_commands_but_create_no_bucket
         finds(&report, "error", &["no bucket 'dlock' yet, and does not report its time without one"]);
         assert_eq!(report.status.code(), Some(78));
         assert_eq!(read(&admin.run(&["doctor", "--json"]))["error"], Value::Null);
-        admin.run(&["setup"]).is(0, "", "");
+        admin.run(&["setup"]).store_id();
         let holder = locks.holding("k", &["--ttl", "3"], "echo ready; sleep 60");
         let waiter = locks.waiting("k", &["-w", "60"], "echo in");
         assert_eq!(locks.run(&["status"]).status.code(), Some(0));

@@ -6,7 +6,7 @@ use crate::support::{Done, Store, has, wait_for};
 
 fn doctor(store: &Store, query: &str) -> Done {
     let url = format!("{}{query}", store.url());
-    store.run(&["-S", &url, "setup"]).is(0, "", "");
+    store.run(&["-S", &url, "setup"]).store_id();
     store.run(&["-S", &url, "doctor", "--json"])
 }
 
@@ -70,7 +70,7 @@ fn doctor_counts_replicas_and_names_those_that_are_down() {
     }
     let single = Store::on_nats_cluster(shared_cluster(NATS));
     let url = single.url().replace("&replicas=3", "");
-    single.run(&["-S", &url, "setup"]).is(0, "", "");
+    single.run(&["-S", &url, "setup"]).store_id();
     let findings = read(&single.run(&["-S", &url, "doctor", "--json"]))["findings"].to_string();
     assert!(findings.contains("has only one copy in a cluster of several servers"), "{findings}");
     let old = Store::on_nats_cluster(shared_cluster(NATS_2_9));

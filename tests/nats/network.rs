@@ -14,7 +14,7 @@ const WRITE: &str = "Nats-Expected-Last-Subject-Sequence";
 fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| {
         let near = Store::on_nats(program);
-        near.run(&["setup"]).is(0, "", "");
+        near.run(&["setup"]).store_id();
         let proxy = Proxy::to(&shared_server(program).host);
         let far = Store::new().at_url(&proxy.url(near.url()));
         // Lose the reply to the acquire request.
@@ -46,7 +46,7 @@ fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
         return;
     }
     let near = Store::on_nats(NATS);
-    near.run(&["setup"]).is(0, "", "");
+    near.run(&["setup"]).store_id();
     let server = shared_server(NATS);
     let proxy = Proxy::to(&server.host);
     let far = Store::new().at_url(&proxy.url(near.url()).replace('?', &format!(",{}:6390?", server.host)));
@@ -63,7 +63,7 @@ fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
         return;
     }
     let near = Store::on_nats(NATS);
-    near.run(&["setup"]).is(0, "", "");
+    near.run(&["setup"]).store_id();
     let proxy = Proxy::to(&shared_server(NATS).host);
     let far = Store::new().at_url(&proxy.url(near.url()));
     let holder = far.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
@@ -87,7 +87,7 @@ fn a_request_that_the_client_gave_up_is_not_executed_when_the_server_resumes() {
         return;
     }
     let store = Store::on_own_nats(Server::start(NATS, ""));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     store.nats().freeze();
     store.run(&["run", "--store-timeout", "0.3", "k", "--", "true"]).says(69, &["did not answer in time"]);
     store.nats().thaw();

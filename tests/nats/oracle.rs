@@ -11,7 +11,7 @@ use crate::support::{Store, has, wait_for};
 
 fn a_bucket_agrees_with_the_model(store: &Store, cases: u32) {
     let bucket = ledger(store.url());
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &|| forget(store), cases);
 }
 
@@ -24,7 +24,7 @@ fn forget(store: &Store) {
 fn a_long_queue_in_a_bucket_agrees_with_the_model() {
     if has(NATS) {
         let store = Store::on_nats(NATS);
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         long_queue::agree(&|| ledger(store.url()), NatsBackend::set_clock, Clients::Separate, &|| forget(&store));
     }
 }

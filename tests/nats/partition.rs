@@ -46,7 +46,7 @@ impl Partition {
         let (cluster, routes) = Cluster::start_apart(program);
         let hosts = cluster.hosts();
         let mut store = Store::on_own_nats_cluster(cluster);
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         let names: Vec<String> = store.nats_mut().iter().map(Server::name).collect();
         let leader = store.bucket().leader();
         let victim =

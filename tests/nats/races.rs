@@ -15,7 +15,7 @@ use crate::support::{Running, Store, has, wait_for};
 fn one_of_eight_racing_clients_gets_the_key() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         race(&|| Box::new(ledger(store.url())), rounds(150), &|| {});
     });
 }
@@ -24,7 +24,7 @@ fn one_of_eight_racing_clients_gets_the_key() {
 fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         race(&|| Box::new(ledger(store.url())), rounds(60), &|| store.bucket().delete("key.k"));
     });
 }
@@ -74,7 +74,7 @@ fn one_of_eight_racing_clients_gets_the_key_during_an_upgrade() {
         return;
     }
     let mut store = Store::on_own_nats_cluster(Cluster::start(NATS_2_9));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     store.bucket().await_copies();
     let holder = store.holding("long", &["--ttl", "30", "-k", "1"], "echo ready; cat >/dev/null; exit 7");
     let leader = store.bucket().leader();

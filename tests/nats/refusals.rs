@@ -217,7 +217,7 @@ fn a_waiter_that_does_not_fit_into_the_record_is_refused_and_the_holder_continue
     if !has(NATS) {
         return;
     }
-    let store = Store::on_own_nats(Server::start(NATS, "max_payload: 40KB"));
+    let store = Store::on_own_nats(Server::start(NATS, "max_payload: 16KB"));
     let holder = store.holding("k", &["--ttl", "10"], "echo ready; cat >/dev/null; exit 7");
     let note = "n".repeat(900);
     let mut waiters = Vec::new();

@@ -24,7 +24,7 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
         const DELAY: Duration = Duration::from_millis(300);
         const TTL: Duration = Duration::from_secs(10);
         let store = Store::on_nats(program);
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         let proxy = Proxy::to(&shared_server(program).host);
         let (near, far) = (ledger(store.url()), ledger(&proxy.url(store.url())));
         proxy.delay(DELAY);
@@ -60,7 +60,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
         return;
     }
     let store = Store::on_nats_cluster(shared_cluster(NATS));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let year = &humantime::format_rfc3339_seconds(SystemTime::now()).to_string()[..4];
     let year: u32 = year.parse().expect("a year");
     let mut fence = None;

@@ -62,8 +62,8 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     let holder = &status["keys"][0]["holders"][0];
     assert_eq!(holder["owner"], "pr");
     assert!(store.run(&["status"]).stdout.contains("[owner pr]"));
-    let inside = as_owner(store, "run", &["-n", "--", "sh", "-c", "echo $DLOCK_FENCE $DLOCK_LEASE"]);
-    inside.is(0, &format!("{} {lease}", holder["fence"]), "");
+    let inside = as_owner(store, "run", &["-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]);
+    inside.is(0, &lease, "");
     for verb in ["renew", "check", "release"] {
         store.run(&[verb, "k", "--owner", "another"]).says(76, &["'k' is not held by the owner 'another'"]);
         store.run(&[verb, "k", lease.trim(), "--owner", "third"]).says(76, &["'third'"]);

@@ -27,6 +27,8 @@ struct Step {
     condition: String,
     script: String,
     owner: String,
+    /// The `DLOCK_STORE_ID` of its job.
+    store_id: Option<String>,
 }
 
 /// Returns the steps of each recipe that contains these words, or `None` if YAML cannot be parsed here.
@@ -39,7 +41,7 @@ fn recipes(words: &str) -> Option<Vec<Vec<Step>>> {
     }
     for block in blocks_in(&text, "groovy").iter().filter(|block| block.contains(words)) {
         let script = block.split("sh '").nth(1).and_then(|rest| rest.split_once("'\n")).expect("a step").0.into();
-        recipes.push(vec![Step { condition: String::new(), script, owner: String::new() }]);
+        recipes.push(vec![Step { condition: String::new(), script, owner: String::new(), store_id: None }]);
     }
     Some(recipes)
 }
@@ -51,14 +53,20 @@ fn steps(recipe: &[(Value, Value)]) -> Vec<Step> {
     if let Some(job) = part("jobs").and_then(|jobs| jobs.as_object()?.values().next()) {
         let owner = text(&job["env"]["DLOCK_OWNER"]);
         let steps = job["steps"].as_array().expect("steps").iter().filter(|step| step["run"].is_string());
-        let step =
-            |step: &Value| Step { condition: text(&step["if"]), script: text(&step["run"]), owner: owner.clone() };
+        let step = |step: &Value| Step {
+            condition: text(&step["if"]),
+            script: text(&step["run"]),
+            owner: owner.clone(),
+            store_id: None,
+        };
         return steps.map(step).collect();
     }
     let owner = part("variables").map(|variables| text(&variables["DLOCK_OWNER"])).unwrap_or_default();
     let step = |(_, job): &(Value, Value)| {
         let script = job["script"].as_array()?.iter().map(text).collect::<Vec<_>>().join("\n");
-        Some(Step { condition: text(&job["when"]), script, owner: owner.clone() })
+        let store_id = job["variables"]["DLOCK_STORE_ID"].as_str().map(Into::into);
+        let condition = text(&job["when"]) + &text(&job["rules"][0]["if"]);
+        Some(Step { condition, script, owner: owner.clone(), store_id })
     };
     recipe.iter().filter_map(step).collect()
 }
@@ -66,6 +74,9 @@ fn steps(recipe: &[(Value, Value)]) -> Vec<Step> {
 impl Step {
     /// Returns the shell of this step in the pipeline with this number. Its jobs print their names and that number.
     fn shell(&self, store: &Store, number: u32) -> Command {
+        if let Some(id) = &self.store_id {
+            finish(store.dlock(&["setup", "-q"]).env("DLOCK_STORE_ID", id)).store_id();
+        }
         let folder = store.path(&format!("pipeline-{number}"));
         fs::create_dir_all(&folder).expect("a folder");
         // A child writes the programs: a file that this process has open for writing could not be executed.
@@ -79,10 +90,15 @@ impl Step {
         shell.args(["-e", "step"]).current_dir(&folder).env("DLOCK_STORE", store.url());
         shell.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
         shell.envs(["GITHUB_RUN_NUMBER", "CI_PIPELINE_IID", "BUILD_NUMBER"].map(|name| (name, number.to_string())));
-        if let Some((start, _)) = self.owner.split_once('$') {
-            shell.env("DLOCK_OWNER", format!("{start}{number}"));
-        }
+        shell.env("DLOCK_OWNER", self.owner_in(number, 0)).envs(self.store_id.iter().map(|id| ("DLOCK_STORE_ID", id)));
         shell
+    }
+
+    /// Returns the owner in a pipeline or pull request with this number, and in this leg of its matrix.
+    fn owner_in(&self, number: u32, leg: u32) -> String {
+        let names = ["${{ github.run_id }}", "${{ github.event.number }}", "$CI_PIPELINE_ID"];
+        let owner = names.iter().fold(self.owner.clone(), |owner, name| owner.replace(name, &number.to_string()));
+        owner.replace("${{ github.job }}", "test").replace("${{ strategy.job-index }}", &leg.to_string())
     }
 
     /// Runs this step to its end. Returns its exit code and its output.
@@ -171,15 +187,83 @@ fn no_other_pipeline_comes_between_the_steps() {
 fn a_pull_request_keeps_its_system_over_many_pushes() {
     let Some(recipes) = recipes("pull_request") else { return };
     let store = Store::on(Server::start(REDIS, &[]));
-    let event = |number, comparison: &str| {
-        let steps = recipes[0].iter().filter(|step| step.condition.contains(comparison));
-        let mut ends = steps.map(|step| step.run(&store, number));
-        ends.find(|(code, output)| *code != Some(0) || !output.is_empty()).unwrap_or((Some(0), String::new()))
+    let event = |request: u32, number: u32, comparison: &str| {
+        let step = recipes[0].iter().find(|step| step.condition.contains(comparison)).expect("a step");
+        let done = Running::start(step.shell(&store, number).env("DLOCK_OWNER", step.owner_in(request, 0))).finish();
+        (done.status.code().expect("it exits"), done.stdout)
     };
-    let (push, close) = (|number| event(number, "!= 'closed'"), |number| event(number, "== 'closed'").0);
-    assert_eq!([push(1), push(1)], [1, 1].map(|_| (Some(0), "deploy 1\n".into())));
-    assert_eq!((push(2).0, close(2), push(2).0), (Some(75), Some(0), Some(75)));
-    assert_eq!((close(1), push(2)), (Some(0), (Some(0), "deploy 2\n".into())));
+    let push = |request, number| event(request, number, "!= 'closed'");
+    let close = |request, number| event(request, number, "== 'closed'").0;
+    let deploys = |number: u32| (0, format!("deploy {number}\n"));
+    assert_eq!(
+        [push(1, 1), push(2, 2), push(1, 4), push(1, 3)],
+        [deploys(1), (75, String::new()), deploys(4), (0, String::new())]
+    );
+    assert_eq!((close(3, 5), push(2, 2).0), (0, 75));
+    // A push that comes after the close does not take the system again, and the other request can be run again.
+    assert_eq!((close(1, 7), push(1, 6), push(2, 2)), (0, (0, String::new()), deploys(2)));
+    assert!(page("ci").contains("[opened, reopened,"));
+    assert_eq!((close(2, 8), push(1, 9)), (0, deploys(9)));
+}
+
+#[test]
+fn the_legs_of_a_matrix_do_not_share_a_lease() {
+    let Some(recipes) = recipes("github.run_id") else { return };
+    let (store, steps) = (Store::on(Server::start(REDIS, &[])), &recipes[0]);
+    assert_eq!(steps[0].run(&store, 1).0, Some(0));
+    let other_leg = |step: &Step| Running::start(step.shell(&store, 1).env("DLOCK_OWNER", step.owner_in(1, 1)));
+    let waiter = other_leg(&steps[0]);
+    store.await_waiting("staging", 1);
+    cancel(waiter);
+    assert!(other_leg(&steps[steps.len() - 1]).finish().status.success());
+    assert_rule_eq!(store.status("staging")["held"], true);
+}
+
+#[test]
+fn gitlab_deploys_only_the_default_branch_and_never_without_its_store() {
+    let Some(recipes) = recipes("CI_PIPELINE_IID") else { return };
+    let (store, step) = (Store::on(Server::start(REDIS, &[])), &recipes[0][0]);
+    assert_eq!(step.condition, "$CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH");
+    let done = finish(step.shell(&store, 1).env_remove("DLOCK_STORE").env("HOME", store.dir.path()));
+    assert_eq!((done.status.code(), &*done.stdout), (Some(78), ""), "{done:#?}");
+}
+
+#[test]
+fn no_older_build_deploys_over_a_hotfix() {
+    let block = blocks_in(&page("ci"), "sh").into_iter().find(|block| block.contains("hotfix")).expect("the recipe");
+    let (store, [pause, hotfix]) = (Store::new(), [0, 1].map(|line| block.lines().nth(line).expect("two lines")));
+    let run = |line: &str| finish(&mut store.dlock_of("sh", &["-c", &line.replacen("dlock", DLOCK, 1)]));
+    run(pause).is(0, "", "");
+    let older = store.waiting("deploy/prod", &["--sequence", "41"], "echo older");
+    run(hotfix).is(0, "deploying the hotfix\n", "");
+    older.finish().says(75, &["superseded by build 42"]);
+}
+
+#[test]
+fn a_block_of_flock_holds_its_key_in_the_background() {
+    let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
+    let store = Store::new();
+    let block = block.trim_end().replace("dlock ", &format!("{DLOCK} ")).replace("report", "echo ready; cat <&3");
+    let mut script = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec 3<&0; {block} &")]));
+    script.await_line("ready");
+    wait_for("the end of the script", || script.has_ended());
+    store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
+    script.finish().is(0, "", "");
+    assert_eq!(store.status("block")["held"], false);
+}
+
+#[test]
+fn a_block_of_flock_holds_its_key_for_its_command_after_a_kill() {
+    let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
+    let store = Store::new();
+    let block = block.replace("dlock ", &format!("{DLOCK} ")).replace("report", "echo \"$pid\"; cat");
+    let mut script = Running::start(&mut store.dlock_of("bash", &["-c", &format!("{block}\n:")]));
+    let pid = script.read_line().and_then(|pid| pid.parse().ok()).expect("the process of the block");
+    let assert_held = || store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
+    assert_held();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGTERM).expect("it runs");
+    wait_for("the end of the script", || script.has_ended());
+    assert_held();
 }
 
 #[test]

@@ -15,6 +15,8 @@ on_stores_and_quorum![
     a_build_that_never_got_the_key_does_not_count_after_it_has_left,
     a_build_that_a_pause_keeps_from_a_new_key_does_not_count,
     a_build_inside_its_lease_finishes_although_a_newer_one_waits,
+    a_paused_build_does_not_supersede_one_that_passes_the_pause,
+    a_build_that_gives_up_on_a_further_key_does_not_count,
 ];
 
 on_file_and_redis![
@@ -97,6 +99,25 @@ fn a_build_inside_its_lease_finishes_although_a_newer_one_waits(store: &Store) {
     step(&["run", "--", "true"], "5").says(75, &["build 5 is superseded by build 6"]);
     store.run(&["release", "k", "--owner", "pr"]).is(0, "", "");
     all_succeed([newer]);
+}
+
+fn a_paused_build_does_not_supersede_one_that_passes_the_pause(store: &Store) {
+    let journal = Journal::new(store);
+    store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
+    let paused = join(store, &journal, "11", &["--sequence", "11"]);
+    start(store, &journal, "10", &["--ignore-pause", "--sequence", "10"]).finish().is(0, "", "");
+    store.run(&["resume", "k"]).is(0, "", "");
+    all_succeed([paused]);
+    journal.assert_order(&["10", "11"]);
+}
+
+fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
+    build(store, "4").is(0, "", "");
+    let holder = store.hold("z");
+    store.run(&["run", "k", "--also", "z", "-w", "1s", "--sequence", "6", "--", "true"]).says(75, &["'z' is held by"]);
+    holder.finish().is(0, "", "");
+    build(store, "3").says(75, &["superseded by build 4"]);
+    build(store, "5").is(0, "", "");
 }
 
 fn a_superseded_build_is_in_the_report_and_the_history(store: &Store) {

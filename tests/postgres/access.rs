@@ -50,7 +50,7 @@ fn dlock_supports_all_authentication_methods_of_the_server() {
         return;
     }
     let store = Store::on_own_postgres(strict());
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     store.sql("GRANT ALL ON TABLE, TABLE_life TO PUBLIC");
     let server = store.postgres();
     let host = format!("{}:6390", server.host);

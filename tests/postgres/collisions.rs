@@ -103,7 +103,7 @@ fn session_settings_do_not_affect_locks() {
     let near = Store::on_postgres();
     let url = format!("{}&options={}", near.url(), options.replace(' ', "%20").replace('=', "%3D"));
     let store = Store::new().at_url(&url);
-    near.run(&["setup"]).is(0, "", "");
+    near.run(&["setup"]).store_id();
     std::fs::write(store.path("n"), "0\n").expect("a file");
     let script = "read n <n; echo $((n + 1)) >n";
     thread::scope(|scope| {

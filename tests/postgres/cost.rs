@@ -42,8 +42,8 @@ fn an_uncontended_run_reads_its_record_once_and_uses_one_connection() {
     store.run(&["run", "k", "--", "sleep", "0.2"]).is(0, "", "");
     let begin = ["BEGIN ISOLATION", "SELECT set_config('lock_timeout',"];
     let read = ["SELECT record", "SELECT (floor(extract(epoch"];
-    let write = ["UPDATE \"dlock\"", "SELECT count(pg_notify(channel,", "COMMIT"];
-    let expected = [&begin[..], &read, &write, &begin, &write].concat();
+    let end = ["SELECT count(pg_notify(channel,", "COMMIT"];
+    let expected = [&begin[..], &read, &["INSERT INTO"], &end, &begin, &["UPDATE \"dlock\""], &end].concat();
     assert_eq!(statements(&store)[before..], expected);
     assert_eq!(connections(&store) - connected, 1);
 }

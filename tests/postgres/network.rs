@@ -24,7 +24,7 @@ fn behind() -> (Store, Proxy, Store) {
 fn check_with_fault(which: usize, fault: Fault) {
     let (near, proxy, far) = behind();
     let case = format!("commit {which}, {fault:?}");
-    near.run(&["setup"]).is(0, "", "");
+    near.run(&["setup"]).store_id();
     let script = "echo ready; echo $DLOCK_FENCE; cat >/dev/null; exit 7";
     if which < 2 {
         proxy.inject(which, fault);

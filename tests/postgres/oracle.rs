@@ -9,7 +9,7 @@ use crate::support::postgres::{has_pooler, has_postgres};
 
 fn a_table_agrees_with_the_model(store: &Store, cases: u32) {
     let table = connect(store);
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     agree(&table, &|now| table.backend().set_clock(Some(now)), &|| forget(store), cases);
 }
 
@@ -26,7 +26,7 @@ fn forget(store: &Store) {
 fn a_long_queue_in_a_table_agrees_with_the_model() {
     if has_postgres() {
         let store = Store::on_postgres();
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         long_queue::agree(&|| connect(&store), PostgresBackend::set_clock, Clients::Shared, &|| forget(&store));
     }
 }

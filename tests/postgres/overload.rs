@@ -16,7 +16,7 @@ fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began()
         return;
     }
     let store = Store::on_own_postgres(Server::start(&["log_connections=on"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let connections = || store.postgres().log().matches("connection received").count();
     for mode in ["prefer", "disable"] {
         let url = format!("{}?sslmode={mode}", store.postgres().url());
@@ -63,7 +63,7 @@ fn holders_keep_their_connections_while_an_application_takes_all_others() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&["max_connections=30"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     // The application has the user of dlock.
     let connect = || {
         let mut client = store.postgres().session();
@@ -102,7 +102,7 @@ fn holders_keep_their_connections_while_an_application_takes_all_others() {
 fn all_succeed(count: usize, run: impl Fn(&Store, usize) -> Running) {
     if has_postgres() {
         let store = Store::on_own_postgres(Server::start(&["max_connections=100"]));
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         let runs: Vec<Running> = (0..count).map(|number| run(&store, number)).collect();
         let failed: Vec<_> = runs.into_iter().map(Running::finish).filter(|done| !done.status.success()).collect();
         assert!(failed.is_empty(), "{} of {count} failed, the first with {:#?}", failed.len(), failed[0]);

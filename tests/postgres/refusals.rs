@@ -58,7 +58,7 @@ fn dlock_retries_if_the_server_has_no_free_connection() {
         return;
     }
     let store = Store::on_postgres();
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let user = user(&store);
     store.sql(&format!("CREATE ROLE {user} LOGIN CONNECTION LIMIT 0; GRANT ALL ON TABLE, TABLE_life TO {user}"));
     let limited = as_user(&store, &user);
@@ -95,7 +95,7 @@ fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     shared_server().ask(&script);
     shared_server().ask(&script);
     super::works(&limited);
-    limited.run(&["setup"]).is(0, "", "");
+    limited.run(&["setup"]).store_id();
     limited.run(&["history", "k"]);
     assert!(!limited.run(&["doctor"]).stdout.contains("user '"));
     store.sql(&format!("REVOKE UPDATE ON TABLE FROM {user}"));
@@ -117,7 +117,7 @@ fn concurrent_first_runs_create_the_table_once() {
         }
     });
     assert_eq!(store.sql("SELECT record->'counters'->>'grants' FROM TABLE"), "12");
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn an_invalid_or_newer_record_is_reported_and_not_changed() {
         return;
     }
     let store = Store::on_postgres();
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     for (record, words) in [
         (r#"{"layout": 99, "key": "k"}"#, "written by a newer version of dlock (layout 99)"),
         (r#"{"layout": 1}"#, "is not a valid dlock record"),
@@ -204,7 +204,7 @@ fn a_server_without_room_for_notifications_still_grants_locks() {
         return;
     }
     let store = Store::on_postgres();
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let user = user(&store);
     // These functions hide those of the server. As with a full queue, the error comes with the commit.
     store.sql(&format!(
@@ -243,7 +243,7 @@ fn doctor_counts_the_connections_of_all_users() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&[]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     store.sql("CREATE ROLE app LOGIN; GRANT ALL ON TABLE, TABLE_life TO app");
     let _holders = ["a", "b", "c", "d", "e"].map(|key| store.hold(key));
     let report = as_user(&store, "app").run(&["doctor", "--json"]).stdout;
@@ -259,10 +259,9 @@ fn a_user_without_a_schema_gets_instructions() {
         return;
     }
     let store = Store::on_postgres();
-    store.run(&["setup"]).is(0, "", "");
     let user = user(&store);
     let schema = format!("s_{user}");
-    store.sql(&format!("CREATE ROLE {user} LOGIN; CREATE SCHEMA {schema}; GRANT ALL ON TABLE, TABLE_life TO {user}"));
+    store.sql(&format!("CREATE ROLE {user} LOGIN; CREATE SCHEMA {schema}"));
     let path_is = |path: &str| store.sql(&format!("ALTER ROLE {user} SET search_path = {path}"));
     let limited = as_user(&store, &user);
     for path in ["''", "nothing", &schema] {
@@ -273,6 +272,8 @@ fn a_user_without_a_schema_gets_instructions() {
         let report = limited.run(&["doctor"]).stdout;
         assert!(report.contains("no schema for user") && !report.contains("dlock setup"), "{report}");
     }
+    store.run(&["setup"]).store_id();
+    store.sql(&format!("GRANT ALL ON TABLE, TABLE_life TO {user}"));
     // A schema in the URL is used, and the printed statements grant access to it.
     let named = Store::new().at_url(&limited.url().replace("prefix=", &format!("prefix={schema}.")));
     named.run(&["run", "k", "--", "true"]).says(77, &["permission denied for schema", "'dlock setup --print'"]);

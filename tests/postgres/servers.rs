@@ -114,9 +114,11 @@ fn a_standby_grants_no_locks_until_it_is_promoted() {
     let standby = Server::standby_of(store.postgres());
     let store_at = |url: &str| Store::new().at_url(url);
     let alone = store_at(&standby.url());
-    alone.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["standby"]);
+    alone.run(&["run", "--store-timeout", "2s", "k", "--", "true"]).says(69, &["standby"]);
     wait_for("the standby to catch up", || standby.try_ask("SELECT key FROM dlock").is_ok_and(|keys| keys == "k"));
-    assert_eq!(alone.run(&["status", "k"]).status.code(), Some(1), "reading is allowed");
+    for args in [&["status"][..], &["status", "k"], &["wait", "k"], &["overdue"], &["history", "k"]] {
+        alone.run(&[args, &["--store-timeout", "2s"]].concat()).says(69, &["standby"]);
+    }
     let doctor = alone.run(&["doctor"]);
     assert!(doctor.stdout.contains("the server is a standby"), "{doctor:#?}");
     // The base backup has the key before the standby connects for the changes.
@@ -127,7 +129,7 @@ fn a_standby_grants_no_locks_until_it_is_promoted() {
     let holder = both.holding("k", &["--ttl", "9"], "echo ready; cat >/dev/null; exit 7");
     let waiter = both.waiting("k", &BOUNDED, "echo $DLOCK_FENCE");
     let (before, end) = (fence_of(&both), lease_end(&both));
-    let seen = || alone.status("k")["queue"].as_array().is_some_and(|queue| queue.len() == 1);
+    let seen = || standby.ask("SELECT json_array_length(record->'queue') FROM dlock WHERE key = 'k'") == "1";
     wait_for("the standby to have both clients", seen);
     store.postgres_mut().kill();
     standby.ask("SELECT pg_promote()");
@@ -169,7 +171,7 @@ fn more_waiters_than_connections_all_get_the_key() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&["max_connections=20"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     // The waiters take more time than dlock gives to an unreachable server.
     let run = || Running::start(&mut store.dlock(&["--store-timeout", "2", "run", "k", "--", "sleep", "0.1"]));
     let runs: Vec<Running> = std::iter::repeat_with(run).take(60).collect();
@@ -183,7 +185,7 @@ fn a_crowd_that_starts_at_once_leaves_connections_to_others() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&["max_connections=60"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let run = || Running::start(&mut store.dlock(&["run", "k", "--", "sleep", "0.05"]));
     let runs: Vec<Running> = std::iter::repeat_with(run).take(200).collect();
     let mut used: Vec<u32> = Vec::new();
@@ -204,7 +206,7 @@ fn holders_leave_half_of_the_connections_to_others() {
         return;
     }
     let store = Store::on_own_postgres(Server::start(&["max_connections=40"]));
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let mut holders: Vec<_> = (0..60)
         .map(|number| store.holding(&number.to_string(), &["--ttl", "12"], "echo ready; cat >/dev/null"))
         .collect();

@@ -47,6 +47,14 @@ fn check_finding(options: &[&str], severity: &str, words: &[&str]) {
     });
 }
 
+/// Checks that `dlock doctor` has a warning with these words, and that the only other finding is the failure of its trial.
+#[track_caller]
+fn finds_and_fails(server: &Server, words: &str) {
+    let report = read(&Store::new().run(&["doctor", "--json", "--store-timeout", "2s", "-S", &server.url()]));
+    let has_both = has_finding(&report, "warning", words) && has_finding(&report, "warning", "cannot acquire a key");
+    assert!(has_both && report["findings"][2].is_null(), "{report:#}");
+}
+
 /// Checks that there are no findings, and returns the report.
 #[track_caller]
 pub(super) fn is_sound(url: &str) -> Value {
@@ -93,16 +101,20 @@ pub(super) fn received_only_reads(server: &Server, besides: &[&str]) {
     // The client library of the tests sends HELLO.
     let harmless =
         ["time", "info", "config", "config|get", "client", "client|setinfo", "hello", "zrangebyscore", "hgetall"];
-    let harmless = harmless.iter().chain(besides).copied().collect();
+    // The read of the id is a script.
+    let of_id = ["evalsha", "eval", "hmget", "zrange"];
+    let harmless = harmless.iter().chain(&of_id).chain(besides).copied().collect();
     assert!(asked.is_subset(&harmless) && asked.contains("time"), "{asked:?}");
 }
 
 #[test]
-fn doctor_sends_no_commands_that_change_the_server() {
+fn doctor_changes_only_the_key_of_its_trial() {
     on_each(&[], |server| {
         read(&doctor(&server.url()));
-        received_only_reads(server, &[]);
-        assert_eq!(server.keys(), Vec::<String>::new());
+        read(&doctor(&server.url()));
+        let mut records = server.keys();
+        records.retain(|name| name.contains('{'));
+        assert!(!records.is_empty() && records.iter().all(|name| name.contains("{dlock:doctor:0}")), "{records:?}");
     });
 }
 
@@ -130,10 +142,11 @@ fn doctor_finds_an_eviction_policy_that_affects_locks() {
         finds(&doctor(&server.url()), "warning", &["maxmemory-policy is 'allkeys-lru'", "once maxmemory is set"]);
         server.ask(&["CONFIG", "SET", "maxmemory", "100mb"]);
         finds(&doctor(&server.url()), "warning", &["when it uses more than 102400 KiB"]);
+        server.ask(&["FLUSHALL"]);
         server.ask(&["SET", "x", "y", "EX", "1000"]);
         server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
         wait_for("a key to be evicted", || says(server, "evicted_keys:1"));
-        finds(&doctor(&server.url()), "warning", &["keys evicted so far: 1"]);
+        finds_and_fails(server, "keys evicted so far: 1");
     });
 }
 
@@ -143,7 +156,7 @@ fn doctor_finds_a_server_at_its_memory_limit() {
         server.ask(&["CONFIG", "SET", "maxmemory", "100mb"]);
         assert_eq!(read(&doctor(&server.url()))["findings"], serde_json::json!([]));
         server.ask(&["CONFIG", "SET", "maxmemory", "850kb"]);
-        finds(&doctor(&server.url()), "warning", &["KiB of 850 KiB (maxmemory) in use"]);
+        finds_and_fails(server, "KiB of 850 KiB (maxmemory) in use");
     });
 }
 
@@ -331,6 +344,9 @@ fn doctor_finds_a_redis_whose_scripts_ignore_min_replicas_to_write() {
         with_version(info, "redis_version:", "6.2.7")
     }
     on_each(&["--min-replicas-to-write", "1"], |server| {
+        server.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+        let _replica = Server::start(server.program(), &["--replicaof", &server.host, &PORT.to_string()]);
+        wait_for("a replica", || says(server, "min_slaves_good_slaves:1"));
         if server.program() != VALKEY {
             let report = finds_with_faults(
                 server,

@@ -232,6 +232,8 @@ fn doctor_finds_problems_of_single_cluster_nodes() {
         finds_of_all_and_of_one(&url, "warning", "maxmemory-policy is 'allkeys-lru'", &masters, evicts);
 
         cluster.nodes[4].kill();
+        finds_among(&url, "warning", "NOREPLICAS");
+        cluster.nodes[1].ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
         let replica = format!("{}:{PORT}", cluster.nodes[4].host);
         finds(&doctor(&url), "note", &["this machine cannot query 1 replica", &replica]);
         let others = (0..6).filter(|number| *number != 4).map(|number| &cluster.nodes[number]);

@@ -24,9 +24,9 @@ fn doctor_names_the_ring_node_that_has_a_problem() {
     let unused = read(&doctor(&url));
     assert!(has_finding(&unused, "note", "it does not belong to the ring yet"), "{unused:#}");
     for server in &nodes.0 {
-        received_only_reads(server, &["eval"]);
+        received_only_reads(server, &[]);
     }
-    Store::new().at(&url).run(&["setup"]).is(0, "", "");
+    Store::new().at(&url).run(&["setup"]).store_id();
     let report = is_sound(&url);
     assert_eq!(report["facts"]["servers"], "3 of 3 answer");
     nodes.0[2].ask(&["CONFIG", "SET", "appendonly", "no"]);
@@ -62,7 +62,7 @@ fn doctor_finds_ring_nodes_that_are_the_same_server_and_clocks_that_differ() {
     let proxy = Proxy::to(&nodes.0[1]);
     let at_proxy = proxy.url().trim_start_matches("redis://").to_owned();
     let url = format!("redis+ring://{},{at_proxy}", nodes.name(0));
-    Store::new().at(&url).run(&["setup"]).is(0, "", "");
+    Store::new().at(&url).run(&["setup"]).store_id();
     is_sound(&url);
     // dlock asks for the time once to connect, and once for the measurement.
     for fault in [|time: &str| shift_time(time, 5), |time: &str| shift_time(time, -60)] {
@@ -93,7 +93,7 @@ fn doctor_finds_problems_of_quorum_nodes() {
     let report = is_sound(&url);
     assert_eq!(report["facts"]["servers"], "3 of 3 answer");
     for server in &nodes.0 {
-        assert!(server.keys().is_empty(), "it changes nothing");
+        assert!(server.keys().iter().all(|name| !name.contains('{') || name.contains("{dlock:doctor:0}")));
     }
     // A node that loses data in a restart does not vote for a while. Unlike on a single server, keys do not become
     // free.

@@ -306,7 +306,7 @@ fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
         store.server().freeze();
         let end = SystemTime::now() + Duration::from_secs(4);
         assert!(store.await_end_of_tree() < end, "the tree outlived its lease");
-        assert_eq!(tree.dlock.finish().status.code(), Some(76));
+        tree.dlock.finish().says(76, &["lost 'k'"]);
         store.server().thaw();
     });
 }

@@ -42,9 +42,9 @@ enum Poll {
     Pass(u32),
 }
 
-/// Generates the terms of the four clients: none at all in half of the sequences. A quorum refuses `--first`.
+/// Generates the terms of the four clients: none at all in half of the sequences. A quorum refuses `--first` and `--replace`.
 fn clients() -> impl Strategy<Value = Vec<Terms>> {
-    let terms = terms().prop_map(|terms| Terms { first: false, ..terms });
+    let terms = terms().prop_map(|terms| Terms { first: false, replace: false, ..terms });
     prop_oneof![Just(vec![Terms::default(); 4]), proptest::collection::vec(terms, 4)]
 }
 
@@ -90,7 +90,8 @@ fn votes_agree(program: &'static str) {
     let ttl = Duration::from_secs(2);
     let sequences = (clients(), proptest::collection::vec(poll(), 1..200));
     let outcome = TestRunner::new(property::config(2 * CASES)).run(&sequences, |(clients, polls)| {
-        let tickets = if clients.iter().any(|terms| terms.ignore_pause) { Tickets::Rotated } else { Tickets::Equal };
+        let tickets = if clients.iter().any(|terms| terms.ignore_pause) { Tickets::Restored } else { Tickets::Equal };
+        harness::finish_round();
         server.ask(&["FLUSHALL"]);
         let mut record = Record::new(key.clone());
         let mut now = Timestamp::from_micros(1_700_000_000_000_000);

@@ -42,6 +42,11 @@ fn resume_can_be_repeated_on_a_ring() {
             store.run(&["resume", &pattern, "--store-timeout", "100ms"]).says(69, &["connection refused"]);
         }
         nodes.0[down].start_again();
+        if down == 1 {
+            // The only node that still has the pause misses the first request.
+            crate::support::wait_for("the node to load its data", || store.run(&["status"]).stderr.is_empty());
+            nodes.0[down].ask(&["CLIENT", "PAUSE", "6000", "ALL"]);
+        }
         store.run(&["resume", &pattern]).is(0, "", "");
         assert_eq!(keys.iter().find(|key| try_key(&store, key) != Some(0)), None);
     }

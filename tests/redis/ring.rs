@@ -218,7 +218,7 @@ fn setup_names_held_keys_that_would_move_and_keeps_the_leases_of_others() {
             fence = old.run(&["fence", &first]).stdout;
         }
     };
-    installed.is(0, "", "");
+    installed.store_id();
     // The history of a key is available on its new node.
     new.run(&["fence", &first]).is(0, &fence, "");
     assert!(new.run(&["history", &first]).stdout.contains("released"));
@@ -295,7 +295,7 @@ fn keys_stay_exclusive_while_setup_changes_the_node_list() {
             wait_for("runs", || ran[0].load(Ordering::Relaxed) >= before + count);
         };
         more(20);
-        new.run(&["setup"]).is(0, "", "");
+        new.run(&["setup"]).store_id();
         let refused = ran[1].load(Ordering::Relaxed);
         wait_for("clients with the old node list", || ran[1].load(Ordering::Relaxed) > refused);
         fs::write(&url, new.url()).expect("a file");
@@ -336,7 +336,7 @@ fn an_expired_lease_is_recorded_on_the_new_node_of_its_key() {
     let lease = old.run(&["acquire", "k", "--ttl", "500ms", "--json"]).stdout;
     let lease: serde_json::Value = serde_json::from_str(&lease).expect("it is JSON");
     wait_for("the lease to end", || old.run(&["status", "k"]).status.code() == Some(1));
-    new.run(&["setup"]).is(0, "", "");
+    new.run(&["setup"]).store_id();
     let fence = lease["fence"].as_u64().expect("a number");
     new.run(&["fence", "k"]).is(0, &format!("{}\n", fence + 1), "");
     assert!(new.run(&["history", "k"]).stdout.contains("expired"));
@@ -367,7 +367,7 @@ fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     let waiter = Running::start(&mut new.dlock(&["run", "k", "--", "echo", "in"]));
     holder.close_stdin();
     holder.finish().is(0, "", "");
-    setup.finish().is(0, "", "");
+    setup.finish().store_id();
     waiter.finish().is(0, "in\n", "");
     try_run(&old, "k").says(78, &["it was removed from its ring, whose nodes are now '"]);
 }
@@ -385,7 +385,7 @@ fn the_next_setup_completes_one_that_was_killed() {
     super::await_beat(&old);
     try_run(&old, "free").says(69, &["if no 'dlock setup' is running any more, run it again"]);
     holder.finish().is(0, "", "");
-    new.run(&["setup"]).is(0, "", "");
+    new.run(&["setup"]).store_id();
     try_run(&new, "k").is(0, "in\n", "");
 }
 
@@ -401,7 +401,7 @@ fn setup_repeats_requests_whose_replies_were_lost() {
     for step in ["look", "close", "keep", "open"] {
         nodes.0.iter().for_each(|server| drop(server.ask(&["FLUSHALL"])));
         proxy.inject(step, Fault::Torn);
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         assert!(proxy.fault_occurred(), "{step}");
         for number in 0..4 {
             try_run(&store, &format!("k{number}")).is(0, "in\n", "");
@@ -446,7 +446,7 @@ fn each_ring_node_can_have_its_own_password_and_the_acl_rule_is_sufficient() {
         }
         let [a, b, c] = [0, 1, 2].map(|number| nodes.name(number));
         let store = Store::new().at(&format!("redis+ring://app:{SECRET}@{a},{b},own:0ther@{c}"));
-        store.run(&["setup"]).is(0, "", "");
+        store.run(&["setup"]).store_id();
         works(&store);
         let wrong = Store::new().at(&format!("redis+ring://app:{SECRET}@{a},{b},{c}"));
         let done = wrong.run(&["setup"]);

@@ -1,5 +1,8 @@
 //! Redis keeps a key with a schedule until it is forgotten, also when nodes change.
 
+use std::time::Duration;
+
+use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{REDIS, Server, ServerList};
 use crate::support::{Done, Store, has, wait_for};
 
@@ -72,7 +75,7 @@ fn schedules_move_with_their_keys_in_a_ring() {
         job(&one, key, "false").is(1, "", "");
     }
     for ring in [&two, &one, &two] {
-        ring.run(&["setup", "-q"]).is(0, "", "");
+        ring.run(&["setup", "-q"]).store_id();
         assert_eq!(overdue(ring), keys.len());
         for key in &keys {
             assert_eq!(nodes.0.iter().filter(|node| expire(node, key) == [false; 2]).count(), 1, "{key}");
@@ -81,6 +84,114 @@ fn schedules_move_with_their_keys_in_a_ring() {
     for key in &keys {
         two.run(&["forget", key, "--yes"]).is(0, "", "");
     }
-    one.run(&["setup", "-q"]).is(0, "", "");
+    one.run(&["setup", "-q"]).store_id();
     assert_eq!(overdue(&one), 0);
+}
+
+#[test]
+fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    let run = |line: &str| store.run(&format!("run -q --ttl 3s {line}").split(' ').collect::<Vec<_>>());
+    run("old --sequence 9 -- true").is(0, "", "");
+    store.run(&["forget", "old", "--yes"]).is(0, "", "");
+    run("old --sequence 5 -- true").is(0, "", "");
+    let lines =
+        ["done --once-per year", "recent --once-per 1d", "used --once-per year --attempts 1", "build --sequence 7"];
+    for line in lines {
+        let code = line.starts_with("used");
+        run(&format!("{line} -- {}", !code)).is(code.into(), "", "");
+    }
+    let parts = [("done", "scheduled_success"), ("recent", "success"), ("used", "starts"), ("build", "sequence")];
+    for node in &nodes.0 {
+        node.ask(&["FLUSHALL"]);
+        wait_for("the past on the empty node", || {
+            store.run(&["status", "--all"]);
+            parts.iter().chain(&[("old", "sequence")]).all(|(key, field)| has_field(node, key, field))
+        });
+    }
+    for line in lines {
+        run(&format!("{} -- true", line.replace('7', "6"))).is(75, "", "");
+    }
+    assert_eq!(store.status("old")["sequence"], 5);
+    let alarm = store.run(&["overdue"]).stdout;
+    assert!(alarm.lines().count() == 2 && alarm.contains("exit 1  1 of 1"), "{alarm}");
+}
+
+fn has_field(node: &Server, key: &str, field: &str) -> bool {
+    node.try_ask(&["HEXISTS", &format!("dlock:{{{key}}}:record"), field]).ok() == Some(1)
+}
+
+#[test]
+fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 3, &[]);
+    let far = Proxy::to(&nodes.0[2]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]).replace(&nodes.0[2].host, far.host()));
+    job(&store, "k", "true").is(0, "", "");
+    store.run(&["run", "build", "--sequence", "9", "--", "true"]).is(0, "", "");
+    for (line, key, field) in [
+        ("status --all", "k", "scheduled_success"),
+        ("run k --once-per year -- true", "k", "scheduled_success"),
+        ("run build --sequence 5 -- true", "build", "sequence"),
+    ] {
+        // A busy machine may make the node later than the run waits for.
+        wait_for(&format!("'{line}' to restore the node"), || {
+            nodes.0[2].ask(&["FLUSHALL"]);
+            for _ in 0..20 {
+                far.inject("look", Fault::Late(Duration::from_millis(100)));
+            }
+            store.run(&line.split(' ').collect::<Vec<_>>());
+            has_field(&nodes.0[2], key, field)
+        });
+    }
+}
+
+#[test]
+fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_number() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    let run = |line: &str| store.run(&format!("run -q --ttl 3s {line}").split(' ').collect::<Vec<_>>());
+    run("recent --once-per 1d -- true").is(0, "", "");
+    run("build --sequence 7 -- true").is(0, "", "");
+    run("done --once-per year -- true").is(0, "", "");
+    for node in &nodes.0 {
+        node.ask(&["FLUSHALL"]);
+        run("build -- true").is(0, "", "");
+        wait_for("the past on the empty node", || {
+            store.run(&["status", "--all"]);
+            [("recent", "success"), ("build", "sequence"), ("done", "scheduled_success")]
+                .iter()
+                .all(|(key, field)| has_field(node, key, field))
+        });
+    }
+    run("recent --once-per 1d -- true").is(75, "", "");
+    run("build --sequence 6 -- true").is(75, "", "");
+    nodes.0[2].ask(&["ACL", "SETUSER", "default", "-evalsha", "-eval"]);
+    store.run(&["forget", "done", "--yes"]).is(0, "", "");
+    nodes.0[2].ask(&["ACL", "SETUSER", "default", "+@all"]);
+    store.run(&["status", "--all"]);
+    run("done --once-per year -- false").is(1, "", "");
+}
+
+#[test]
+fn a_newer_record_hides_no_other_key_on_a_server_without_the_script() {
+    if !has(REDIS) {
+        return;
+    }
+    let store = Store::on(Server::start(REDIS, &[]));
+    for key in ["a", "b"] {
+        job(&store, key, "false").is(1, "", "");
+    }
+    store.server().ask(&["HSET", "dlock:{a}:record", "layout", "99"]);
+    store.server().ask(&["SCRIPT", "FLUSH"]);
+    assert_eq!(overdue(&store), 1);
 }

@@ -29,9 +29,13 @@ on_all_stores![
     each_version_shows_the_refusals_and_unlock_notes_of_the_other,
     a_holder_of_the_released_version_survives_all_commands_of_the_new_one,
     both_versions_show_the_same_fence_and_history,
+    the_released_version_works_on_a_store_with_an_id_and_keeps_it,
 ];
 
-on_all_ordered_stores![both_versions_use_the_same_queue_and_can_share_a_key];
+on_all_ordered_stores![
+    both_versions_use_the_same_queue_and_can_share_a_key,
+    a_holder_of_the_released_version_is_replaced
+];
 
 on_stores_and_quorum![
     each_version_enters_the_lease_of_an_owner_of_the_other_in_turn,
@@ -241,6 +245,18 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     });
 }
 
+fn a_holder_of_the_released_version_is_replaced(store: &Store) {
+    let Some(binary) = released() else { return };
+    let old = Version { store, binary };
+    let holder = old.hold("k", &["--sequence", "1"]);
+    store.await_listening(&holder);
+    let waiter = old.wait("k", &[]);
+    store.run(&["run", "k", "--replace", "--sequence", "2", "--", "echo", "newer"]).is(0, "newer\n", "");
+    holder.finish().says(76, &["was unlocked by"]);
+    waiter.finish().is(0, "in\n", "");
+    assert!(old.run(&["history", "k"]).stdout.contains("unlocked by"));
+}
+
 fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let inner = format!("echo $DLOCK_FENCE; {} run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
@@ -309,6 +325,32 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
         first.run(&["run", key, "--once-per", "1h", "--", "true"]).is(0, "", "");
         job(first, "true").is(0, "", "");
     });
+}
+
+fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
+    let Some(released) = released() else { return };
+    let old = |args: &[&str]| finish(store.dlock_of(released, args).env("DLOCK_STORE_ID", "other"));
+    let setup = store.run(&["setup"]);
+    old(&["status"]).is(1, "", "");
+    for args in
+        [&["run", "k", "--", "true"][..], &["pause", "*", "--for", "1h"], &["resume", "*"], &["setup"], &["overdue"]]
+    {
+        old(args).is(0, "", "");
+    }
+    finish(store.dlock(&["run", "k", "--", "true"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
+    use crate::support::redis::{REDIS, ServerList};
+    let Some(released) = released().filter(|_| crate::support::has(REDIS)) else { return };
+    let nodes = ServerList::start(REDIS, 3, &[]);
+    let [before, after] = [&[0, 1][..], &[1, 2]].map(|numbers| Store::new().at_url(&nodes.url("ring", numbers)));
+    let setup = before.run(&["setup"]);
+    finish(&mut after.dlock_of(released, &["setup"])).is(0, "", "");
+    assert_eq!(after.run(&["setup"]).store_id(), setup.store_id());
+    finish(after.dlock(&["overdue"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
 }
 
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {

@@ -36,6 +36,15 @@ fn as_json([key, secret, token]: &[String; 3], end: &str) -> String {
     fields.to_string()
 }
 
+/// Returns a session as STS gives it for a web identity.
+fn as_xml([key, secret, token]: &[String; 3], end: &str) -> String {
+    format!(
+        "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{key}</AccessKeyId>\
+         <SecretAccessKey>{secret}</SecretAccessKey><SessionToken>{token}</SessionToken><Expiration>{end}</Expiration>\
+         </Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
+    )
+}
+
 fn write(store: &Store, name: &str, text: &str) {
     let path = store.path(name);
     fs::create_dir_all(path.parent().expect("a folder")).and_then(|()| fs::write(path, text)).expect("a file");
@@ -52,11 +61,7 @@ fn services(keys: [String; 3]) -> Front {
                 "expiration": 32_000_000_000_000_u64 } })
                 .to_string()
             }
-            "/" => format!(
-                "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{key}\
-                 </AccessKeyId><SecretAccessKey>{secret}</SecretAccessKey><SessionToken>{token}</SessionToken><Expiration>\
-                 {FAR}</Expiration></Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
-            ),
+            "/" => as_xml(&keys, FAR),
             _ => as_json(&keys, FAR),
         };
         answer(200, &body)
@@ -83,12 +88,6 @@ fn each_source_comes_before_the_later_ones_and_the_printed_policy_is_enough() {
     };
     check("instance role", &[("AWS_EC2_METADATA_DISABLED", "false")]);
     check("container role", &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("{at}/container"))]);
-    write(&store, "token", "header.claims.signature");
-    let file = store.path("token").display().to_string();
-    check(
-        "web identity",
-        &[("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/ci"), ("AWS_WEB_IDENTITY_TOKEN_FILE", &file)],
-    );
     write(&store, "session", &as_json(&keys, FAR));
     let config = format!("[default]\ncredential_process = cat {}\n", store.path("session").display());
     write(&store, ".aws/config", &config);
@@ -105,6 +104,12 @@ fn each_source_comes_before_the_later_ones_and_the_printed_policy_is_enough() {
         &format!("[ci]\naws_access_key_id={key}\naws_secret_access_key={secret}\naws_session_token={token}"),
     );
     check("profile", &[("AWS_PROFILE", "ci")]);
+    write(&store, "token", "header.claims.signature");
+    let file = store.path("token").display().to_string();
+    check(
+        "web identity",
+        &[("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/ci"), ("AWS_WEB_IDENTITY_TOKEN_FILE", &file)],
+    );
     check("variables", &[("AWS_ACCESS_KEY_ID", key), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_SESSION_TOKEN", token)]);
 }
 
@@ -132,6 +137,8 @@ fn credentials_are_replaced_during_a_run_when_they_expire_or_are_refused() {
     let mut holder = Running::start(&mut without_file(store, &["run", "k", "--", "sh", "-c", "echo ready; cat"]));
     holder.await_line("ready");
     offer(1, FAR);
+    // The command may save a login of its own.
+    write(store, ".aws/credentials", "[default]\naws_access_key_id = other\naws_secret_access_key = other\n");
     wait_for("the second session", || *lock(&used) == sessions[1][2]);
     offer(2, FAR);
     sessions[1][2].clone_into(&mut lock(&refused));
@@ -157,4 +164,78 @@ fn refusals_name_the_cause_and_no_secret() {
         write(&store, ".aws/config", &format!("[default]\ncredential_process = {program}\n"));
         run(["", "", ""]).says(77, &["credential_process"]);
     }
+}
+
+/// Returns a command that logs in with a web identity at this stand-in.
+fn with_web_identity(store: &Store, sts: &Front, args: &[&str]) -> Command {
+    write(store, "token", "header.claims.signature");
+    let mut command = without_file(store, args);
+    command.env("AWS_ENDPOINT_URL_STS", sts.endpoint()).env("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/ci");
+    command.env("AWS_WEB_IDENTITY_TOKEN_FILE", store.path("token"));
+    command
+}
+
+/// Starts a stand-in for STS that gives these answers in turn, and then refuses the token.
+fn sts_with(answers: Vec<Vec<u8>>) -> Front {
+    let answers = Mutex::new(answers.into_iter());
+    Front::start(move |_| lock(&answers).next().unwrap_or_else(|| error(400, "ExpiredTokenException")))
+}
+
+#[test]
+fn passing_errors_of_the_source_are_retried_and_one_refusal_drops_no_credentials() {
+    let refusals = Arc::new(Mutex::new(Vec::new()));
+    let pending = Arc::clone(&refusals);
+    let Some(it) = Fronted::new(move |request, host| lock(&pending).pop().unwrap_or_else(|| request.forward(host)))
+    else {
+        return;
+    };
+    let granted = answer(200, &as_xml(&least_session(it.server, &it.store), FAR));
+    let sts = sts_with(vec![error(400, "IDPCommunicationError"), answer(429, ""), answer(503, ""), granted]);
+    let args = ["run", "--ttl", "9", "k", "--", "sh", "-c", "echo ready; cat"];
+    let mut holder = Running::start(&mut with_web_identity(&it.store, &sts, &args));
+    holder.await_line("ready");
+    for refusal in [error(403, "AccessDenied"), error(403, "InvalidAccessKeyId")] {
+        lock(&refusals).push(refusal);
+        wait_for("the refusal", || lock(&refusals).is_empty());
+        it.take_requests();
+        wait_for("a renewal", || it.take_requests().iter().any(|request| request.starts_with("PUT")));
+    }
+    holder.finish().is(0, "", "");
+    finish(&mut with_web_identity(&it.store, &sts, &RUN)).says(77, &["web identity (AWS_WEB_IDENTITY_TOKEN_FILE)"]);
+}
+
+#[test]
+fn a_run_warns_of_credentials_that_end_and_cannot_be_renewed() {
+    let Some(server) = shared_server() else { return };
+    let store = Store::on_s3(server);
+    let keys @ [key, secret, token] = &least_session(server, &store);
+    let soon = std::time::SystemTime::now() + std::time::Duration::from_secs(280);
+    let soon = humantime::format_rfc3339_seconds(soon).to_string();
+    let variables = [("AWS_ACCESS_KEY_ID", key), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_SESSION_TOKEN", token)];
+    let done = finish(without_file(&store, &RUN).envs(variables).env("AWS_CREDENTIAL_EXPIRATION", &soon));
+    assert!(done.stdout == "ran\n" && done.stderr.contains("the credentials for S3 end in"), "{done:#?}");
+    let sts = sts_with(vec![answer(200, &as_xml(keys, &soon))]);
+    let mut holder = Running::start(&mut with_web_identity(&store, &sts, &["run", "k", "--", "cat"]));
+    holder.await_message("the credentials for S3 end in");
+    holder.finish().is(0, "", "");
+    let sts = sts_with(vec![answer(200, &as_xml(keys, "2020-01-01T00:00:00Z"))]);
+    finish(&mut with_web_identity(&store, &sts, &RUN)).says(77, &["have expired"]);
+}
+
+#[test]
+fn a_file_that_cannot_be_used_is_named_with_its_line_unless_nothing_depends_on_it() {
+    let Some(server) = shared_server() else { return };
+    let store = Store::on_s3(server);
+    write(&store, ".aws/config", "[default]\nregion = eu-west-1\nmarker\n");
+    let mut without_server = without_file(&store, &RUN);
+    without_server.env("DLOCK_STORE", "s3://locks").env_remove("AWS_ENDPOINT_URL");
+    // A request would go to this proxy, and not to AWS.
+    without_server.env("HTTPS_PROXY", server.endpoint());
+    for (mut command, code) in [(without_server, 78), (without_file(&store, &RUN), 77)] {
+        let done = finish(&mut command);
+        assert!(done.stderr.contains("line 3 of '") && !done.stderr.contains("marker"), "{done:#?}");
+        assert_eq!(done.status.code(), Some(code));
+    }
+    let done = finish(store.dlock(&RUN).env("HOME", store.dir.path()));
+    assert!(done.stdout == "ran\n" && done.stderr.contains("line 3 of '"), "{done:#?}");
 }

@@ -67,14 +67,15 @@ fn the_grace_counts_from_the_oldest_time_without_a_success() {
     at("02T03:59", "overdue").is(0, "", "");
     assert!(at("02T04:01", "metrics").stdout.contains("dlock_overdue{key=\"k\"} 1\n"));
     at("02T04:01", "overdue --grace 2h").is(0, "", "");
-    at("04T03:00", "run k --schedule 0_3_*_*_* -- false").is(1, "", "");
+    at("04T03:00", "run k --schedule 0_3_*_*_* -- false")
+        .says(1, &["has missed 2 scheduled times", "2025-03-02T03:00"]);
     let late = at("04T03:01", "overdue");
     assert!(
         late.status.code() == Some(1) && late.stdout.contains("\nk    2025-03-02 03:00:00+00  exit 1"),
         "{late:#?}"
     );
     // The new schedule has had no time since the success.
-    at("04T03:02", "run -q -E 0 k --schedule @monthly -- false").says(0, &["but had '0 3 * * *'"]);
+    at("04T03:02", "run -q -E 0 k --schedule @monthly -- true").says(0, &["but had '0 3 * * *'"]);
     at("31T23:00", "overdue").is(0, "", "");
 }
 
@@ -113,4 +114,44 @@ fn a_directory_keeps_a_schedule_until_it_is_forgotten() {
     store.run(&["forget", "k", "--yes"]).is(0, "", "");
     clean_up();
     assert!(!store.keeps("k"));
+}
+
+#[test]
+fn a_name_that_matches_no_job_is_an_alarm() {
+    let store = Store::new();
+    store.run(&["overdue", "nightly"]).says(1, &["no key 'nightly' has a schedule in"]);
+    run_job(&store, "nightly", "", "true").is(0, "", "");
+    store.run(&["run", "plain", "--", "true"]).is(0, "", "");
+    store.run(&["overdue", "nightly", "n*"]).is(0, "", "");
+    store.run(&["overdue", "-q", "nightly", "plain"]).says(1, &["no key 'plain' has a schedule"]);
+    assert_eq!(assert_schema("overdue", &store.run(&["overdue", "--json", "x*"]).stdout)["unknown"], json!(["x*"]));
+}
+
+#[test]
+fn only_a_first_attempt_within_its_max_run_is_not_overdue() {
+    let store = Store::new();
+    let hold =
+        |key, options: &[&str]| store.holding(key, &[&[&*yearly()], options].concat(), "echo ready; cat; exit 37");
+    let first = hold("k", &["--max-run", "1h"]);
+    store.run(&["overdue"]).is(0, "", "");
+    assert!(store.run(&["metrics"]).stdout.contains("dlock_overdue{key=\"k\"} 0\n"));
+    first.finish().is(37, "", "");
+    let _running = [hold("k", &["--max-run", "1h", "--attempts", "3"]), hold("unlimited", &[])];
+    assert_eq!(overdue(&store, &[]), json!([["k", "running", null], ["unlimited", "running", null]]));
+    let text = store.run(&["overdue", "k"]).stdout;
+    assert!(text.contains("exit 37, then still running  2 of 3"), "{text}");
+    let schedule = &store.status("k")["schedule"];
+    assert_eq!([&schedule["attempts"], &schedule["max_attempts"], &schedule["last_failure"]["exit"]], [2, 3, 37]);
+}
+
+#[test]
+fn a_job_that_no_host_has_tried_since_it_was_due_is_not_called_done() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
+    for time in ["01T03:00", "01T23:00"] {
+        at(time, "run -q -E 0 k --schedule 0_3_*_*_* -- true").is(0, "", "");
+    }
+    let text = at("02T08:00", "overdue").stdout;
+    assert!(text.contains("no host has tried") && !text.contains("done"), "{text}");
 }

@@ -10,7 +10,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::shift_to;
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Running, Store, finish, on_stores_and_quorum, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, finish, on_stores_and_quorum, wait_for};
 
 on_stores_and_quorum![a_monthly_job_succeeds_once_a_month, an_hourly_job_succeeds_in_every_real_hour];
 
@@ -64,11 +64,11 @@ impl<'a> Fleet<'a> {
             }
             Fate::IsKilled => {
                 run.write_line("kill -9 $$");
-                run.finish().died_of(Signal::SIGKILL);
+                without_missed_times(run).died_of(Signal::SIGKILL);
             }
             Fate::Fails => {
                 run.write_line("exit 3");
-                run.finish().is(3, "", "");
+                without_missed_times(run).is(3, "", "");
             }
         }
         self.end_job(now);
@@ -77,7 +77,7 @@ impl<'a> Fleet<'a> {
     fn end_job(&mut self, now: Timestamp) {
         if let Some((mut run, scheduled, _)) = self.running.take_if(|(.., end)| *end <= now) {
             run.write_line("exit 0");
-            run.finish().is(0, "", "");
+            without_missed_times(run).is(0, "", "");
             self.successes.push(scheduled);
         }
     }
@@ -90,12 +90,20 @@ impl<'a> Fleet<'a> {
     }
 }
 
+/// Waits for the end of a run, and removes its report of an outage. [`super::life`] checks those reports.
+fn without_missed_times(run: Running) -> Done {
+    let mut done = run.finish();
+    done.stderr = done.stderr.split_inclusive('\n').filter(|line| !line.contains("has missed")).collect();
+    done
+}
+
 /// Lets three hosts try a job around each of its `times`, but not during `outage`. Checks that each has one success.
 fn simulate(store: &Store, options: &str, times: &[Timestamp], outage: &std::ops::Range<Timestamp>) {
     let mut fleet = Fleet::new(store, &format!("dlock run -n -q -E 0 {options} --time-zone Europe/Berlin nightly"));
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));
     let mut below = move |limit: u32| random.next_u32() % limit;
     for time in times.iter().filter(|time| !outage.contains(time)) {
+        harness::finish_round();
         // The first attempts of two hosts come before the scheduled time, by their clocks.
         let mut rounds_since_success = 0;
         for round in i32::from(*time == times[0])..6 {
@@ -157,7 +165,7 @@ fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
 #[test]
 fn the_line_of_the_readme_runs_each_night_once() {
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
-    let line = readme.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -- "));
+    let line = readme.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -c "));
     let (line, _) = line.expect("the README has a line for many hosts");
     let nights: Vec<Timestamp> = (1..=5).map(|day| in_berlin(date(2025, 6, day).at(3, 0, 0, 0))).collect();
     // How many hours the job takes, and how many hours after three o'clock a run without the schedule succeeds.

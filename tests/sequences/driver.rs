@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step, Terms};
+use super::steps::{Ending, IfFence, KEYS, Limits, Mode, Name, Once, Request, Run, SLOTS, Step, Terms, Window};
 use crate::support::{Done, Running, Store, child_of, command, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
@@ -85,7 +85,12 @@ impl<'a> Driver<'a> {
                 let done = self.subcommand(step);
                 return has_code(&done, done.stderr.contains("has no success").into());
             }
-            (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => self.launch(client, run, parent, waits),
+            (&Expected::Launch { client, parent, waits }, Step::Run(run, _)) => {
+                self.launch(client, run, parent, (!waits).then_some("-n"));
+            }
+            (&Expected::Launch { client, .. }, &Step::Replace(request)) => {
+                self.launch(client, &Run { request, ..Run::default() }, None, Some("--replace"));
+            }
             (Expected::FindsNoKey, Step::Run(run, _)) => {
                 let or = self.name(run.or.expect("the run has a pool"));
                 return has_code(&self.call(&format!("run -n {} --or {or} -- true", self.options(&run.request))), 75);
@@ -169,10 +174,11 @@ impl<'a> Driver<'a> {
         self.call("run other -- true")
     }
 
-    fn launch(&mut self, client: Client, run: &Run, parent: Option<Client>, waits: bool) {
+    fn launch(&mut self, client: Client, run: &Run, parent: Option<Client>, patience: Option<&str>) {
+        let limits = if run.once == Some(Once::Schedule) { run.limits } else { Limits::default() };
         let words = [
             Some(format!("run {}", self.options(&run.request))),
-            (!waits).then(|| "-n".into()),
+            patience.map(Into::into),
             run.also.map(|key| format!("--also {}", self.name(key))),
             run.or.map(|key| format!("--or {}", self.name(key))),
             run.once.map(|once| match once {
@@ -180,6 +186,10 @@ impl<'a> Driver<'a> {
                 // Blanks separate the words of the line, and tabs the fields of the schedule.
                 Once::Schedule => crate::schedule::yearly().replace(' ', "\t"),
             }),
+            limits.attempts.map(|count| format!("--attempts {count}")),
+            limits
+                .window
+                .map(|window| format!("--start-within {}", if window == Window::Open { "400d" } else { LONG })),
             run.background.then(|| "--wait-for-background".into()),
         ];
         let line = words.into_iter().flatten().collect::<Vec<_>>().join(" ");
@@ -275,6 +285,8 @@ impl<'a> Driver<'a> {
         let done = self.finish(client);
         let exit = match code(&done) {
             75 if done.stderr.contains(r#""code":"done""#) => Exit::LeftOut,
+            75 if done.stderr.contains(r#""reason":"attempts""#) => Exit::NoAttempt,
+            75 if done.stderr.contains(r#""reason":"late""#) => Exit::TooLate,
             1.. if expected == Exit::Failure => Exit::Failure,
             code => Exit::Code(code),
         };

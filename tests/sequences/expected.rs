@@ -51,6 +51,10 @@ pub(super) enum Exit {
     Code(i32),
     /// `--once-per` or `--schedule` has left the command out.
     LeftOut,
+    /// `--attempts` has left it out.
+    NoAttempt,
+    /// `--start-within` has left it out.
+    TooLate,
     /// Any code but 0.
     Failure,
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step};
+use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step, Terms, Window};
 
 const USAGE: i32 = 64;
 const BUSY: i32 = 75;
@@ -20,6 +20,7 @@ struct Lease {
     levels: Vec<Client>,
     min_hold: bool,
     owner: Option<Name>,
+    sequence: Option<u64>,
     /// Whether `dlock acquire` has begun the lease.
     is_of_script: bool,
     has_keeper: bool,
@@ -48,7 +49,10 @@ pub(super) struct Reference {
     pauses: BTreeMap<Name, BTreeSet<Name>>,
     /// The options for which each key has succeeded.
     succeeded: BTreeSet<(Name, Once)>,
-    scheduled: BTreeSet<Name>,
+    /// The keys with a schedule, each with whether the store has known it while its window was open.
+    scheduled: BTreeMap<Name, bool>,
+    /// How often the command of a scheduled run has started for each key.
+    starts: BTreeMap<Name, u32>,
     /// The highest build number that has got each key.
     sequences: BTreeMap<Name, u64>,
     expected: Vec<Expected>,
@@ -65,9 +69,14 @@ impl Reference {
     pub(super) fn apply(&mut self, step: &Step) -> Vec<Expected> {
         let mut changed = self.clone();
         changed.change(step);
-        // If both keys of a pool become free, their speed decides which one its waiter gets. So that waiter leaves first.
+        // Speed decides which key the waiter of a pool gets if both become free, and whether a run has seen the lease of its
+        // owner before that ends. So such a waiter leaves first.
+        let loses_lease = |run: &OpenRun| {
+            let request = run.options.request;
+            run.options.or.is_none() && self.owned(request).is_some() && changed.owned(request).is_none()
+        };
         if let Some(waiter) = changed.waiter().map(|index| &changed.runs[index])
-            && changed.free_keys(waiter).len() > 1
+            && (changed.free_keys(waiter).len() > 1 || loses_lease(waiter))
             && let Some(index) = self.waiter()
         {
             self.end(index, Ending::Success);
@@ -91,6 +100,9 @@ impl Reference {
                     self.end(index, ending);
                 }
             }
+            // The order of two waiters would depend on their speed, and a waiter may or may not notice a short pause.
+            Step::Replace(_) | Step::ShortPause(_) if self.waiter().is_some() => {}
+            Step::Replace(request) => self.replace(request),
             Step::Acquire(request) => self.acquire(request, false),
             Step::Keep(request) => self.acquire(request, true),
             Step::EndProcess { process } => {
@@ -101,6 +113,7 @@ impl Reference {
                 }
             }
             Step::Release { lease } => self.release(lease),
+            Step::ReleaseFor { key, owner } if self.is_kept_for(key, owner) => self.expected.push(Expected::Exit(LOST)),
             Step::ReleaseFor { key, owner } => {
                 if let Some(script) = self.find_for(key, owner) {
                     self.leave(script);
@@ -113,8 +126,6 @@ impl Reference {
                 self.pauses.insert(pattern, KEYS.into_iter().filter(|key| matches(pattern, key)).collect());
                 self.expected.push(Expected::Exit(0));
             }
-            // A waiter may or may not notice a short pause.
-            Step::ShortPause(_) if self.waiter().is_some() => {}
             Step::ShortPause(pattern) => {
                 self.pauses.remove(pattern);
                 let (view, patterns) = (self.view(), self.patterns());
@@ -125,6 +136,7 @@ impl Reference {
             Step::Forget(key) => {
                 self.succeeded.retain(|(other, _)| *other != key);
                 self.scheduled.remove(key);
+                self.starts.remove(key);
                 self.sequences.remove(key);
                 self.expected.push(Expected::Forgets);
             }
@@ -133,8 +145,10 @@ impl Reference {
                 self.expected.push(Expected::Exit(if is_free { 0 } else { BUSY }));
             }
             Step::Overdue(pattern) => {
-                let is_late = |key: &Name| matches(pattern, key) && !self.succeeded.contains(&(key, Once::Schedule));
-                self.expected.push(Expected::Exit(self.scheduled.iter().any(is_late).into()));
+                let mut jobs = self.scheduled.iter().filter(|(key, _)| matches(pattern, key)).peekable();
+                let is_alarm = jobs.peek().is_none()
+                    || jobs.any(|(key, is_due)| *is_due && !self.succeeded.contains(&(key, Once::Schedule)));
+                self.expected.push(Expected::Exit(is_alarm.into()));
             }
             Step::CleanUp => self.expected.push(Expected::Exit(0)),
             Step::Status => self.expected.push(Expected::Shows(self.view())),
@@ -161,8 +175,8 @@ impl Reference {
         self.expected.push(Expected::Launch { client, parent: run.ancestors.last().copied(), waits });
         if options.once.is_some() && self.enclosing(options.request.key, &run.ancestors).is_some() {
             self.expected.push(Expected::Exits(client, Exit::Code(USAGE)));
-        } else if self.is_done(options) {
-            self.expected.push(Expected::Exits(client, Exit::LeftOut));
+        } else if let Some(exit) = self.left_out(options) {
+            self.expected.push(Expected::Exits(client, exit));
         } else if is_free {
             self.start(run);
             if let Some(ending) = ending {
@@ -191,6 +205,9 @@ impl Reference {
         }
         for key in run.options.keys() {
             self.grant(run.client, Request { key, ..run.options.request }, &run.ancestors);
+        }
+        if run.options.once == Some(Once::Schedule) {
+            *self.starts.entry(run.options.request.key).or_default() += 1;
         }
         self.expected.push(Expected::Starts(run.client, run.options.request.key));
         self.runs.push(OpenRun { awaits: None, ..run });
@@ -243,8 +260,8 @@ impl Reference {
             self.grant(client, request, &[]);
         }
         self.leave(client);
-        if self.is_done(options) {
-            self.expected.push(Expected::Exits(client, Exit::LeftOut));
+        if let Some(exit) = self.left_out(options) {
+            self.expected.push(Expected::Exits(client, exit));
         } else {
             self.start(run);
         }
@@ -252,7 +269,7 @@ impl Reference {
 
     fn acquire(&mut self, request: Request, has_keeper: bool) {
         let client = self.new_client();
-        if let Some(index) = self.owned(request).filter(|_| has_keeper) {
+        if let Some(index) = self.owned(request).filter(|index| has_keeper || self.leases[*index].has_keeper) {
             // A process shares no lease with another one, whose end would end it.
             let code = if self.leases[index].has_keeper { BUSY } else { USAGE };
             return self.expected.push(Expected::Acquire { client, code, same_as: None });
@@ -286,6 +303,33 @@ impl Reference {
         script
     }
 
+    /// Returns whether a keeper holds the lease of an owner. Only its own script may release that by name.
+    fn is_kept_for(&self, key: Name, owner: Name) -> bool {
+        let request = Request { key, terms: Terms { owner: Some(owner), ..Terms::default() }, ..Request::default() };
+        self.owned(request).is_some_and(|index| self.leases[index].has_keeper)
+    }
+
+    fn replace(&mut self, request: Request) {
+        let (client, Request { key, terms, .. }) = (self.new_client(), request);
+        self.expected.push(Expected::Launch { client, parent: None, waits: true });
+        if self.is_refused(request) {
+            return self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
+        }
+        if terms.ignore_pause || self.pauses_of(key).is_empty() {
+            let is_older =
+                |lease: &Lease| terms.sequence.is_none() || lease.sequence.is_some() && lease.sequence < terms.sequence;
+            self.stop(|lease| lease.key == key && is_older(lease));
+        }
+        let run =
+            OpenRun { client, options: Run { request, ..Run::default() }, ancestors: Vec::new(), awaits: Some(key) };
+        if self.admits(key, request, &[]) {
+            return self.start(run);
+        }
+        self.runs.push(run);
+        self.expected.push(Expected::Reaches(self.view()));
+        self.end(self.runs.len() - 1, Ending::Success);
+    }
+
     fn remove_waiter(&mut self) {
         let Some((client, key)) = KEYS.into_iter().find_map(|key| Some((self.queued(key)?.client, key))) else {
             return;
@@ -304,8 +348,14 @@ impl Reference {
     }
 
     fn unlock(&mut self, key: Name) {
-        let ended: Vec<Lease> = self.leases.extract_if(.., |lease| lease.key == key).collect();
-        self.expected.push(Expected::Exit(ended.is_empty().into()));
+        let is_free = self.on(key).next().is_none();
+        self.expected.push(Expected::Exit(is_free.into()));
+        self.stop(|lease| lease.key == key);
+    }
+
+    /// Ends leases, and the runs and processes that rely on them.
+    fn stop(&mut self, is_ended: impl Fn(&Lease) -> bool) {
+        let ended: Vec<Lease> = self.leases.extract_if(.., |lease| is_ended(lease)).collect();
         let is_stopped =
             |run: &mut OpenRun| run.awaits.is_none() && ended.iter().any(|lease| lease.levels.contains(&run.client));
         for run in self.runs.extract_if(.., is_stopped).collect::<Vec<_>>() {
@@ -371,7 +421,11 @@ impl Reference {
             Some(index) if self.leases[index].levels.len() == 1 => !self.may_enter(index, request),
             Some(_) => self.is_superseded(request, None),
             None => {
-                self.is_superseded(request, self.queued(request.key).and_then(|run| run.options.request.terms.sequence))
+                // A waiter that a pause keeps out does not supersede a run that passes the pause.
+                let passes_pause = request.terms.ignore_pause && !self.pauses_of(request.key).is_empty();
+                let waiter = self.queued(request.key).map(|run| run.options.request.terms);
+                let rival = waiter.filter(|waiter| waiter.ignore_pause || !passes_pause);
+                self.is_superseded(request, rival.and_then(|rival| rival.sequence))
             }
         }
     }
@@ -406,6 +460,7 @@ impl Reference {
                 levels: vec![client],
                 min_hold,
                 owner,
+                sequence: terms.sequence,
                 is_of_script,
                 has_keeper: self.processes.contains(&client),
             });
@@ -425,10 +480,27 @@ impl Reference {
         self.leases.iter().position(|lease| lease.key == key && ancestors.iter().any(|run| lease.levels.contains(run)))
     }
 
-    /// Returns whether a run is left out. The check stores its schedule.
-    fn is_done(&mut self, run: Run) -> bool {
-        self.scheduled.extend((run.once == Some(Once::Schedule)).then_some(run.request.key));
-        run.once.is_some_and(|once| self.succeeded.contains(&(run.request.key, once)))
+    /// Returns how a run exits if it is left out. The check stores its schedule.
+    fn left_out(&mut self, run: Run) -> Option<Exit> {
+        let (key, once, is_late) = (run.request.key, run.once?, run.limits.window == Some(Window::Closed));
+        if once == Once::Schedule {
+            *self.scheduled.entry(key).or_default() |= !is_late;
+        }
+        if self.succeeded.contains(&(key, once)) {
+            return Some(Exit::LeftOut);
+        }
+        // A run may wait for the result of an attempt. That begins with the grant, even if its run waits for another key.
+        let is_attempt = |other: &OpenRun| {
+            let holds = self.on(key).any(|lease| lease.outermost == other.client && !lease.levels.is_empty());
+            holds && other.options.request.key == key && other.options.once == Some(Once::Schedule)
+        };
+        if once == Once::Per || self.runs.iter().any(is_attempt) {
+            return None;
+        }
+        if run.limits.attempts.is_some_and(|limit| self.starts.get(key).is_some_and(|starts| *starts >= limit)) {
+            return Some(Exit::NoAttempt);
+        }
+        is_late.then_some(Exit::TooLate)
     }
 
     fn waiter(&self) -> Option<usize> {

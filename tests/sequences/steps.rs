@@ -31,6 +31,8 @@ pub(super) enum Step {
         run: usize,
         ending: Ending,
     },
+    /// Starts a run with `--replace`, unless another run waits. It is cancelled if it would have to go on waiting.
+    Replace(Request),
     Acquire(Request),
     /// Starts a process, and calls `dlock acquire --while` for it.
     Keep(Request),
@@ -98,6 +100,8 @@ pub(super) struct Run {
     pub(super) also: Option<Name>,
     pub(super) or: Option<Name>,
     pub(super) once: Option<Once>,
+    /// The options that need [`Once::Schedule`].
+    pub(super) limits: Limits,
     /// The command exits with 0 at once, and dlock waits for the work that it leaves behind.
     pub(super) background: bool,
     /// The run waits for busy keys, unless another run waits already.
@@ -119,6 +123,20 @@ pub(super) enum Mode {
 pub(super) enum Once {
     Per,
     Schedule,
+}
+
+/// The limits for the starts of a scheduled job.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Limits {
+    pub(super) attempts: Option<u32>,
+    pub(super) window: Option<Window>,
+}
+
+/// The value of `--start-within`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Window {
+    Open,
+    Closed,
 }
 
 /// The value of `--if-fence`.
@@ -196,8 +214,14 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
         [Step::Run(holder, None), Step::Run(waiter, None)].into_iter().chain(pause.map(Step::Pause)).collect()
     });
     let resumed = (name(), name()).prop_map(|(paused, resumed)| vec![Step::Pause(paused), Step::Resume(resumed)]);
+    let attempts = proptest::collection::vec((limits(), chance(0.3), maybe(0.8, ending())), 2..5);
+    let retried = (key(), attempts).prop_map(|(key, attempts)| {
+        let job = Run { request: Request { key, ..Request::default() }, once: Some(Once::Schedule), ..Run::default() };
+        let runs = attempts.into_iter().map(|(limits, waits, ending)| Step::Run(Run { limits, waits, ..job }, ending));
+        runs.chain([Step::Overdue(key)]).collect()
+    });
     let single = step(abilities).prop_map(|step| vec![step]);
-    let usual = prop_oneof![32 => single, 6 => nested, 1 => blocked, 3 => resumed];
+    let usual = prop_oneof![32 => single, 6 => nested, 1 => blocked, 3 => resumed, 3 => retried];
     let group =
         if abilities.has_terms { prop_oneof![3 => usual, 2 => pipeline(abilities)].boxed() } else { usual.boxed() };
     proptest::collection::vec(group, 1..12).prop_map(|groups| groups.concat())
@@ -249,13 +273,21 @@ fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
             let run = valid(Run { or: Some(KEYS[1 - at]), waits, ..on(KEYS[at], run) });
             [Some(first), second, Some(Step::Run(run, None)), Some(free)].into_iter().flatten().collect()
         });
+    let replaced = (key().prop_flat_map(move |key| (Just(key), obstacle(key))), request(abilities)).prop_map(
+        move |((key, holder), request)| {
+            let mode = if request.mode == Mode::Shared { Mode::Exclusive } else { request.mode };
+            let terms = Terms { owner: None, first: true, ..request.terms };
+            let replace = Step::Replace(Request { key, mode, if_fence: None, terms, ..request });
+            vec![holder, if abilities.keeps_order { replace } else { Step::Status }]
+        },
+    );
     let single = prop_oneof![
         Just(Step::RemoveWaiter),
         (0..2usize).prop_map(|process| Step::EndProcess { process }),
         (key(), owner()).prop_map(|(key, owner)| Step::ReleaseFor { key, owner }),
         (key(), owner()).prop_map(|(key, owner)| Step::RenewFor { key, owner }),
     ];
-    prop_oneof![2 => owned.boxed(), 2 => queued.boxed(), 2 => kept.boxed(), 2 => pool.boxed(), 3 => single.prop_map(|step| vec![step])]
+    prop_oneof![2 => owned.boxed(), 2 => queued.boxed(), 2 => kept.boxed(), 2 => pool.boxed(), 2 => replaced.boxed(), 3 => single.prop_map(|step| vec![step])]
 }
 
 fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
@@ -280,11 +312,16 @@ fn step(abilities: Abilities) -> impl Strategy<Value = Step> {
 fn run(abilities: Abilities) -> BoxedStrategy<Run> {
     let once = maybe(0.45, select(&[Once::Per, Once::Schedule][..]));
     let or = maybe(0.15, key()).prop_map(move |key| key.filter(|_| abilities.has_terms));
-    (request(abilities), maybe(0.2, key()), or, once, chance(0.2), chance(0.1), maybe(0.25, 0..2usize))
-        .prop_map(|(request, also, or, once, background, waits, inside)| {
-            valid(Run { request, also, or, once, background, waits, inside })
+    (request(abilities), maybe(0.2, key()), or, once, limits(), chance(0.2), chance(0.1), maybe(0.25, 0..2usize))
+        .prop_map(|(request, also, or, once, limits, background, waits, inside)| {
+            valid(Run { request, also, or, once, limits, background, waits, inside })
         })
         .boxed()
+}
+
+fn limits() -> impl Strategy<Value = Limits> {
+    (maybe(0.6, 1..3u32), maybe(0.3, select(&[Window::Open, Window::Closed][..])))
+        .prop_map(|(attempts, window)| Limits { attempts, window })
 }
 
 /// Removes the options that do not go with the others.

@@ -24,7 +24,7 @@ pub(crate) fn counts_exactly(mut store: Store, disrupt: &dyn Fn(&mut Store)) {
     const COUNTERS: usize = 6;
     let journal = Journal::new(&store);
     fs::write(store.path("counter"), "0\n").expect("a file");
-    store.run(&["setup"]).is(0, "", "");
+    store.run(&["setup"]).store_id();
     let counter = store.path("counter").display().to_string();
     let body = format!("read n <'{counter}'; echo $((n + 1)) >'{counter}'");
     let over = AtomicBool::new(false);

@@ -532,6 +532,15 @@ impl Done {
         Assert::new(output).code(code).stdout(stdout.to_owned()).stderr(stderr.to_owned());
     }
 
+    /// Checks that `dlock setup` has succeeded without a message, and returns the id that it has printed.
+    #[track_caller]
+    pub(crate) fn store_id(&self) -> &str {
+        let id = self.stdout.trim_end();
+        assert!(id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{self:#?}");
+        self.is(0, &format!("{id}\n"), "");
+        id
+    }
+
     /// Checks the exit code, and that stderr is one line that begins with `dlock: ` and contains all of `words`.
     #[track_caller]
     pub(crate) fn says(&self, code: i32, words: &[&str]) {

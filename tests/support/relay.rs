@@ -13,7 +13,7 @@ use super::address::new_host;
 pub(crate) struct Relay {
     host: String,
     port: u16,
-    server: String,
+    server: (String, u16),
     connections: Connections,
     /// Whether new connections are refused.
     is_refusing: Arc<Mutex<bool>>,
@@ -51,8 +51,17 @@ impl Relay {
         connections: Connections,
         forward: impl Fn(Pair) + Send + Sync + 'static,
     ) -> Self {
-        let (server, forward) = (server.to_owned(), Arc::new(forward));
-        let relay = Self { host: new_host(), port, server, connections, is_refusing: Arc::default(), forward };
+        Self::at((new_host(), port), (server.to_owned(), port), connections, forward)
+    }
+
+    /// Starts a relay like [`Self::before`], at the given address.
+    pub(crate) fn at(
+        (host, port): (String, u16),
+        server: (String, u16),
+        connections: Connections,
+        forward: impl Fn(Pair) + Send + Sync + 'static,
+    ) -> Self {
+        let relay = Self { host, port, server, connections, is_refusing: Arc::default(), forward: Arc::new(forward) };
         relay.admit();
         relay
     }
@@ -78,7 +87,7 @@ impl Relay {
     pub(crate) fn admit(&self) {
         *lock(&self.is_refusing) = false;
         let listener = TcpListener::bind((&*self.host, self.port)).expect("the address is unused");
-        let (server, connections) = ((self.server.clone(), self.port), self.connections.clone());
+        let (server, connections) = (self.server.clone(), self.connections.clone());
         let (is_refusing, forward) = (Arc::clone(&self.is_refusing), Arc::clone(&self.forward));
         thread::spawn(move || {
             while let Ok((client, _)) = listener.accept() {

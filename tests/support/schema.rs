@@ -58,7 +58,7 @@ pub(crate) fn assert_schema(name: &str, json: &str) -> serde_json::Value {
 }
 
 /// Returns whether Python has this module, after an attempt to install it.
-fn has_module(module: &str) -> bool {
+pub(crate) fn has_module(module: &str) -> bool {
     let quiet = |command: &mut Command| command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     has("python3") && {
         let import = format!("import {module}");

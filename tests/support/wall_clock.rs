@@ -12,6 +12,12 @@ use super::{DLOCK, DYNAMIC_DLOCK, Store, command, finish};
 pub(crate) struct WallClock(PathBuf);
 
 impl WallClock {
+    /// The variable with another name for the host of a shifted command.
+    pub(crate) const HOST_NAME: &str = "WALL_CLOCK_HOST";
+
+    /// The variable with a symbolic link to the current shift, which replaces the fixed one.
+    pub(crate) const LINK: &str = "WALL_CLOCK_LINK";
+
     /// Compiles the library in the test's directory, and checks that it works.
     pub(crate) fn new(store: &Store) -> Self {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/wall_clock.c");

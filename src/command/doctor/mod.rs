@@ -1,7 +1,8 @@
-//! `dlock doctor`: checks whether a store can be trusted with locks. It changes nothing.
+//! `dlock doctor`: checks whether a store can be trusted with locks. It changes only a key of its own.
 
 mod accepted_findings;
 mod configuration;
+mod trial;
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use self::accepted_findings::AcceptedFindings;
+use super::store_id::{self, Found};
 use super::view::json::SCHEMA;
 use super::view::messages;
 use crate::cli;
@@ -27,6 +29,22 @@ const MAX_RECORDS: usize = 200;
 
 /// The clock differences above which `doctor` reports a note and a warning.
 const CLOCK_DIFFERENCES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// The findings that already say why no run works, and that of a ring which a lock would set up.
+const NO_TRIAL: [FindingId; 12] = [
+    FindingId::Replica,
+    FindingId::Loading,
+    FindingId::ClusterNode,
+    FindingId::CannotWriteDisk,
+    FindingId::UnservedSlots,
+    FindingId::ClusterDown,
+    FindingId::OtherRing,
+    FindingId::TableRights,
+    FindingId::CannotMakeTable,
+    FindingId::NoSchema,
+    FindingId::DatabaseFull,
+    FindingId::NotInRing,
+];
 
 /// A setting and its source.
 struct SettingOrigin {
@@ -50,6 +68,7 @@ struct Timing {
 /// The results of all checks.
 struct Report {
     store: String,
+    store_id: Option<String>,
     settings: Vec<SettingOrigin>,
     error: Option<StoreError>,
     timing: Option<Timing>,
@@ -69,13 +88,14 @@ pub(super) fn doctor(doctor: &cli::Doctor, settings: &Settings) -> Result<ExitSt
     let mut report = Report {
         store: settings.store.value.identity(),
         settings: settings_with_origin(settings, &ttl, &kill_after),
+        store_id: None,
         error: None,
         timing: None,
         facts: Vec::new(),
         findings: configuration::findings(settings),
         accepted: AcceptedFindings::read(doctor, settings),
     };
-    if let Err(error) = report.run_checks(settings, ttl.value.saturating_sub(kill_after.value)) {
+    if let Err(error) = report.run_checks(settings, ttl.value, ttl.value.saturating_sub(kill_after.value)) {
         let finding = Finding::from(&error);
         report.accepted.warn_of(&finding);
         report.findings.push(finding);
@@ -138,9 +158,10 @@ impl Report {
     /// Runs all checks that need the store.
     ///
     /// `silence` is how long the store may be silent before a holder stops its command: three heartbeats.
-    fn run_checks(&mut self, settings: &Settings, silence: Duration) -> Result<(), StoreError> {
+    fn run_checks(&mut self, settings: &Settings, ttl: Duration, silence: Duration) -> Result<(), StoreError> {
         let store = super::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
+        store.log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
         super::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;
@@ -150,10 +171,33 @@ impl Report {
         let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.examine(silence))?;
         self.facts = facts;
         self.findings.extend(findings);
+        match Found::read(&*store, None) {
+            Ok(found) => {
+                self.store_id = found.id().map(str::to_owned);
+                found.check_agreement(&*store)?;
+                // With the setting, that is an error.
+                self.findings.extend(found.gap().filter(|_| settings.store_id.is_none()));
+            }
+            // The trial reports the cause.
+            Err(error) => log::debug!("{error}"),
+        }
+        store_id::check(settings, &*store, None)?;
         // The diagnosis of a directory already reads its files.
         if !self.findings.iter().any(|finding| finding.id == FindingId::UnusableKeyFiles) {
             self.findings.extend(unreadable_records(&*store));
         }
+        self.try_lock(settings, &*store, ttl)
+    }
+
+    /// Tries a lock on a server. The diagnosis of a directory has tried all that a lock needs.
+    fn try_lock(&mut self, settings: &Settings, store: &dyn Store, ttl: Duration) -> Result<(), StoreError> {
+        if settings.store.value.directory().is_some() || self.findings.iter().any(|it| NO_TRIAL.contains(&it.id)) {
+            return Ok(());
+        }
+        let finding = trial::run(settings, store, ttl, &self.findings)?;
+        let is_split = |new: &Finding| new.id == FindingId::SeveralPrimaries || new.id == FindingId::SeveralClusters;
+        let finding = finding.filter(|new| !is_split(new) || self.findings.iter().all(|known| known.id != new.id));
+        self.findings.extend(finding);
         Ok(())
     }
 
@@ -178,6 +222,7 @@ impl Report {
             let by = by.map(|by| format!(", by {by}")).unwrap_or_default();
             facts.push((*name, format!("{value} ({from}{by})")));
         }
+        facts.extend(self.store_id.clone().map(|id| ("store_id", id)));
         if let Some(timing) = &self.timing {
             facts.push(("latency", timing.to_string()));
         }
@@ -206,8 +251,7 @@ impl Report {
             [Severity::Error, Severity::Warning, Severity::Note].map(|severity| (severity, self.count(severity)));
         let mut parts = Vec::new();
         for (severity, count) in counted.into_iter().filter(|(_, count)| *count > 0) {
-            let plural = if count == 1 { "" } else { "s" };
-            parts.push(format!("{count} {severity}{plural}"));
+            parts.push(messages::count(count as u64, &severity.to_string()));
         }
         if self.not_accepted().all(|finding| finding.severity == Severity::Note) {
             parts.insert(0, "sound".into());
@@ -250,6 +294,7 @@ impl Report {
         json!({
             "schema": SCHEMA,
             "store": self.store,
+            "store_id": self.store_id,
             "reachable": is_reachable,
             "error": self.error.as_ref().map(ToString::to_string),
             "latency_us": self.timing.as_ref().map(Timing::json),

@@ -43,13 +43,16 @@ const RUN: Page = Page {
          that time has succeeded. CRON has the five fields of crontab(5). CMD finds the time in DLOCK_SCHEDULED. \
          --once-per with a word, such as day, schedules the start of each period. --once-per DUR counts from the end of \
          the last success of any run.",
+        "--attempts limits the starts of CMD for one scheduled time, on all hosts together. CMD finds its number in \
+         DLOCK_ATTEMPT. --start-within leaves a run out that would start later. After a failure, a host lets one attempt \
+         pass if another host has asked for KEY. These runs exit as if KEY were busy.",
         "With --sequence, a run is left out if a higher number waits for KEY, holds it or has held it. With --owner, \
          it enters the lease that dlock acquire has taken for that name, if there is one. Two runs with one name exclude \
          each other.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
          max-run, signal (received before CMD was started), unreachable, refused or error. reason tells \
-         why a run was busy: done, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
+         why a run was busy: done, attempts, late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
          are null. If dlock is killed, the old FILE stays.",
     ],
     exit: &TABLE,
@@ -59,8 +62,8 @@ const RUN: Page = Page {
             "0 3 * * * dlock run -n -E 0 -q report -- /usr/local/bin/report",
         ),
         (
-            "In the crontabs of many hosts: succeed once for each night, and try again after a failure",
-            "*/10 * * * * dlock run -n -q -E 0 --schedule '0 3 * * *' nightly -- nightly-report",
+            "In the crontabs of many hosts: succeed once for each night, with up to three attempts before six",
+            "*/10 * * * * dlock run -n -q -E 0 --schedule '0 3 * * *' --start-within 3h --attempts 3 nightly -- nightly-report",
         ),
         (
             "Wait for at most five minutes, and stop a deploy after an hour",
@@ -110,7 +113,10 @@ const PAUSE: Page = Page {
          waiting runs go on waiting. A run that does not wait exits with 75, and says who has paused the lock and why.",
         "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
     ],
-    exit: &[("0", "the locks are paused; the names of those that are still held were printed")],
+    exit: &[
+        ("0", "the locks are paused; the names of those that are still held were printed"),
+        ("1", "a pause was ended before it had reached all its locks"),
+    ],
     examples: &[("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42")],
 };
 
@@ -135,16 +141,16 @@ const WAIT: Page = Page {
 const OVERDUE: Page = Page {
     about: &[
         "Lists the jobs of dlock run --schedule whose oldest scheduled time without a success has passed by more than \
-         the grace, by the clock of the store. It shows the last attempt of each job and its result. Without --json it \
-         prints nothing if no job is overdue.",
+         the grace, by the clock of the store. A job without attempts left, or after --start-within, gets no grace. A first \
+         attempt is not overdue within its --max-run. Without --json it prints nothing if all is well.",
     ],
-    exit: &[("0", "no job is overdue"), ("1", "at least one job is overdue")],
-    examples: &[("In a crontab: get a mail about jobs that did not run", "0 8 * * * dlock overdue --grace 2h")],
+    exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
+    examples: &[("In a crontab: get a mail about jobs that did not run", "5 8 * * * dlock overdue nightly")],
 };
 
 const FORGET: Page = Page {
     about: &[
-        "Removes the last success, the schedule and the history of KEY, so that its job runs again or is no longer \
+        "Removes the last success, the schedule, the attempts and the history of KEY, so that its job runs again or is no longer \
          overdue. The fencing token, the counters, pauses and what dlock guard remembers stay. It asks for confirmation \
          unless --yes is given.",
     ],
@@ -259,7 +265,8 @@ const GUARD: Page = Page {
 
 const HISTORY: Page = Page {
     about: &[
-        "Shows who held KEY, the oldest first: when it was acquired (local time), how long the holder waited, how \
+        "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text; a \
+         name that was used as a key is no pattern. A row tells when the lock was acquired (local time), how long the holder waited, how \
          long it held the lock, and how that ended. This is exit N or signal N for the command of a dlock run, \
          released for a lease of a script, expired for a holder that died or did not renew its lease, unlocked for \
          dlock unlock, and unlocked at once for dlock unlock --force.",
@@ -267,11 +274,15 @@ const HISTORY: Page = Page {
          reason.",
         "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two. If a holder dies, its lease ends by its \
          --ttl; in a directory, the end is recorded when another run asks for KEY.",
-        "With --json it prints one object with all events, in UTC. Its field names never change.",
+        "With --timeline it draws a line for each lock, with time from left to right and a legend. A failure is never \
+         hidden by a success in the same column. Time before the oldest event that the store has is marked as unknown.",
+        "With --json it prints one object with all events, in UTC. For several keys or a pattern, its list 'keys' has \
+         such an object for each lock. The field names never change.",
     ],
-    exit: &[("0", "always, unless the store fails")],
+    exit: &[("0", "always, unless the store fails or a record cannot be read")],
     examples: &[
-        ("Who held the lock last night?", "dlock history backup"),
+        ("What ran last night?", "dlock history --timeline"),
+        ("Who held these locks?", "dlock history 'nightly/*' backup --since 12h"),
         (
             "When did the job last succeed?",
             "dlock history backup --json | jq -r '[.events[] | select(.exit == 0)] | last.at'",
@@ -297,7 +308,7 @@ const METRICS: Page = Page {
 
 const DOCTOR: Page = Page {
     about: &[
-        "Checks whether the store is safe for locks, and changes nothing. It prints the settings in use and where \
+        "Checks whether the store is safe for locks. On a server it tries a lock on a key of its own. It prints the settings in use and where \
          they come from, the latency of the store, the difference between its clock and that of this machine, and the \
          version and configuration of the store. Then it prints each problem (finding) with its consequence for locks \
          and a remedy.",
@@ -313,7 +324,7 @@ const DOCTOR: Page = Page {
     ],
     exit: &[
         ("0", "no problems; there may be notes and accepted warnings"),
-        ("1", "there are warnings: a lock may be lost"),
+        ("1", "there are warnings: a lock may be lost, or runs would fail"),
     ],
     examples: &[
         ("Check a store before using it for the first time", "dlock doctor -S redis://redis.example"),
@@ -325,7 +336,9 @@ const DOCTOR: Page = Page {
 const SETUP: Page = Page {
     about: &[
         "Prepares a store for locks. Running it again changes nothing. In PostgreSQL and MySQL it creates the tables, in NATS \
-         the bucket. Directories, Redis, Valkey and etcd need no setup: dlock setup only checks that they can be used.",
+         the bucket. Other stores need no setup: dlock setup checks that they can be used.",
+        "It gives the store a random id if it has none, and prints the id. With that id in DLOCK_STORE_ID, or as store_id in \
+         the config file, dlock refuses any other store. With this setting, setup gives that id to a store that has none.",
         "For a ring, setup makes the nodes of the URL the nodes of the ring. It first closes all nodes, old and new, \
          and waits for the holders of locks that move to another node. Then it opens the ring with the new list of \
          nodes, and refuses clients that still use the old URL. If such a lock is held for longer than --wait, \
@@ -373,71 +386,4 @@ pub(super) const COMMON: [(&str, &str); 6] = [
     ("73", "the lock directory cannot be created or is not safe to use"),
     ("77", "the store refused access"),
     ("78", "invalid configuration or store URL"),
-];
-
-/// The forms of URLs, for the page of dlock itself.
-pub(super) const STORES: [(&str, &str); 13] = [
-    ("file:DIR", "a directory of this machine"),
-    (
-        "redis://USER:PASSWORD@HOST:PORT/DB?prefix=NAME",
-        "a Redis or Valkey server. All parts except the host are optional. rediss:// uses TLS, with ?ca=FILE, \
-         cert=FILE and key=FILE. With ?wait_replicas=N a lock counts as acquired once N replicas have it",
-    ),
-    ("redis+unix:///SOCKET", "a Redis or Valkey server on this machine"),
-    ("redis+sentinel://SENTINEL,SENTINEL/MASTER", "the master that these sentinels watch"),
-    ("redis+cluster://NODE,NODE", "a Redis or Valkey cluster"),
-    ("redis+ring://NODE,NODE", "independent servers that share the keys by consistent hashing"),
-    ("redis+quorum://NODE,NODE,NODE", "independent servers; a majority of them must grant each lock"),
-    ("postgres://USER@HOST/DATABASE", "a table in a PostgreSQL database. The URL is read as libpq reads it"),
-    ("mysql://USER@HOST/DATABASE", "a table in a MySQL or MariaDB database"),
-    (
-        "nats://HOST,HOST",
-        "a bucket in NATS JetStream, with ?replicas=3 on three servers of a cluster. nats+tls:// uses TLS",
-    ),
-    ("s3://BUCKET/PATH", "objects in a bucket of S3, with ?endpoint=URL on another server than AWS"),
-    ("etcd://HOST,HOST,HOST", "an etcd cluster. etcds:// uses TLS"),
-    ("kubernetes://NAMESPACE", "Leases in Kubernetes, with the service account of a pod or with a kubeconfig"),
-];
-
-pub(super) const ENVIRONMENT: [(&str, &str); 14] = [
-    ("DLOCK_STORE", "the store: its URL, or its name in the config file. --store overrides it"),
-    ("DLOCK_STORE_FILE", "a file with the URL of the store, which keeps passwords out of argument lists"),
-    ("DLOCK_CONFIG", "the config file. --config overrides it"),
-    ("DLOCK_NOTE", "the note of the lease. --note overrides it"),
-    ("DLOCK_OWNER", "the owner of the lease. --owner overrides it"),
-    (
-        "DLOCK_KEY, DLOCK_LEASE, DLOCK_FENCE",
-        "set for the command: the name of the lock, the id of its lease and its fencing token",
-    ),
-    ("DLOCK_SLOT", "set for the command of a run with --slots N: a number from 1 to N that no other holder has"),
-    ("DLOCK_SCHEDULED", "set for the command of a run with a schedule: the time that the run is for, in RFC 3339"),
-    (
-        "DLOCK_HELD, DLOCK_HELD_BY",
-        "set for the command: the locks that all enclosing runs hold, and their processes, so that it can enter them again",
-    ),
-    (
-        "XDG_STATE_HOME",
-        "where the default lock directory is, except for root. cron does not set it, so its jobs may use another \
-         directory than a login shell",
-    ),
-    ("XDG_CONFIG_HOME", "where the config file of a user is, in dlock/config.toml"),
-    ("HOME", "used without XDG_STATE_HOME and XDG_CONFIG_HOME, which default to ~/.local/state and ~/.config"),
-    ("PATH", "where dlock looks for the command"),
-    ("NO_COLOR", "turns off bold and coloured text if it is not empty"),
-];
-
-pub(super) const FILES: [(&str, &str); 4] = [
-    (
-        "~/.config/dlock/config.toml",
-        "the config file, in TOML. store (a URL or a name), ttl, kill_after and store_timeout set the defaults of the \
-         options of the same name. [stores.NAME] with url or url_file names a store. accept lists the ids of doctor's \
-         findings that are accepted. Relative paths start at the directory of the file",
-    ),
-    (
-        "/etc/dlock.toml",
-        "the config file for users who have none of their own. Only one file is read. With pinned = true its store is \
-         used for all users and cannot be overridden",
-    ),
-    ("/var/lib/dlock", "the default lock directory for root"),
-    ("~/.local/state/dlock", "the default lock directory for other users"),
 ];

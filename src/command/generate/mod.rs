@@ -2,13 +2,15 @@
 
 mod completions;
 mod man;
+mod man_lists;
 
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 pub(super) use self::completions::completions;
-use self::man::{COMMON, DLOCK, ENVIRONMENT, FILES, STORES, VERBS};
+use self::man::{COMMON, DLOCK, VERBS};
+use self::man_lists::{ENVIRONMENT, FILES, STORES};
 use crate::cli;
 use crate::exit::ExitError;
 

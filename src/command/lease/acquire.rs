@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use nix::unistd::getppid;
+
 use super::enclosing_run;
 use super::report::Reason;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::wait::{TakenKey, WaitLimit};
-use crate::holder::{self, Lease, LeaseSet};
+use crate::holder::wait::TakenKey;
+use crate::holder::{self, Lease, LeaseSet, kept};
 use crate::message_code::{MessageCode, log_error, log_info, log_warn};
 use crate::model::{
     self, AcquireRequest, CommandExit, Holder, Key, LeaseId, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
 };
+use crate::os::time_limit;
 use crate::store::{Store, StoreError};
 
 /// How long a run that did not get the key may take to note that.
@@ -23,7 +26,8 @@ pub(in crate::command) fn check_mode(options: &AcquireOptions, store: &dyn Store
     let missing = if !store.capabilities().allow(options.mode) {
         format!("the lock mode '{}'", options.mode)
     } else if options.info.parse_terms().first && !store.capabilities().fifo {
-        "'--first': it keeps no order of waiters".into()
+        let option = if options.info.replaces() { "--replace" } else { "--first" };
+        format!("'{option}': it keeps no order of waiters")
     } else {
         return Ok(());
     };
@@ -48,6 +52,23 @@ fn at_least(name: &str, wanted: Duration, store: &dyn Store) -> Duration {
         log_info!(TtlRaised, "{name} was raised from {wanted} to {minimum}, the minimum of {}", store.describe());
     }
     wanted.max(minimum)
+}
+
+/// Returns the request of this process for an exclusive lease on a key of dlock's own.
+pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience: WaitMode) -> AcquireRequest {
+    AcquireRequest {
+        lease,
+        level: lease,
+        mode: model::Mode::Exclusive,
+        ttl: Some(ttl),
+        patience,
+        if_fence: None,
+        proposal: None,
+        min_hold: Duration::ZERO,
+        max_reentry: 0,
+        attended: false,
+        info: crate::config::info(None, None),
+    }
 }
 
 /// Returns a request for a new lease that no `dlock run` renews.
@@ -78,13 +99,12 @@ pub(in crate::command) fn new_request(
     })
 }
 
-/// Reports who holds the key, and notes that in the store if `limit` leaves time. Returns the exit status and the message.
+/// Reports who holds the key, and notes that in the store. Returns the exit status and the message.
 pub(in crate::command) fn report_busy(
     options: &AcquireOptions,
     settings: &Settings,
     store: &dyn Store,
-    TakenKey { key, holders, waiting, now }: &TakenKey,
-    limit: &WaitLimit,
+    TakenKey { key, holders, waiting, now, .. }: &TakenKey,
 ) -> (ExitStatus, String) {
     let gave_up = match options.limits.wait {
         Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
@@ -99,15 +119,22 @@ pub(in crate::command) fn report_busy(
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
     }
-    note_busy(options, store, holders, limit);
+    note_busy(options, store, holders);
     let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
-    let message = format!("{taken}{}{end}", messages::place(settings, store));
-    Reason::of(holders).log(MessageCode::Busy, &message);
+    let mut message = format!("{taken}{}{end}", messages::place(settings, store));
+    let own = [options.info.pid.cast_signed(), getppid().as_raw()];
+    if holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid))) {
+        // The script may take this for another instance of itself, and end.
+        message.push_str("; that is this very process, which has the lock already, also after 'exec'");
+        log_error!(Busy, "{message}");
+    } else {
+        Reason::of(holders).log(MessageCode::Busy, &message);
+    }
     (ExitStatus::Code(options.conflict), message)
 }
 
-/// Notes in the store that these holders have kept the key from this run, if `limit` leaves time for that.
-pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder], limit: &WaitLimit) {
+/// Notes in the store that these holders have kept the key from this run.
+pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder]) {
     let pause = holders.iter().find(|holder| holder.pause.is_some());
     let reason = match pause.or(holders.first()) {
         Some(holder) if holder.pause.is_some() => "paused",
@@ -115,13 +142,14 @@ pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[
         Some(_) => "held",
         None => "waiters",
     };
-    if limit.has_time_to_explain() {
-        note_refusal(options, store, reason, pause.or(holders.first()).map(|holder| &holder.info));
-    }
+    note_refusal(options, store, reason, pause.or(holders.first()).map(|holder| &holder.info));
 }
 
 /// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
 pub(super) fn note_refusal(options: &AcquireOptions, store: &dyn Store, reason: &str, by: Option<&OwnerInfo>) {
+    if time_limit::shorten(NOTE_TIMEOUT).is_zero() {
+        return;
+    }
     let run = RefusedRun::new(reason, &options.info, by);
     if let Err(error) = store.note_refusal(&options.key, &run, NOTE_TIMEOUT) {
         log_info!(NotNotified, "cannot note that '{}' was refused: {error}", options.key);
@@ -161,6 +189,10 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
                 "'{key}' is already held by the enclosing dlock run as {mode}, and cannot be reentered as {}",
                 options.mode
             )
+        }
+        Refusal::Lost if options.info.parse_terms().owner.is_some() => {
+            let owner = options.info.parse_terms().owner.unwrap_or_default();
+            format!("the lease of the owner '{owner}' on '{key}' has ended before this dlock could use it")
         }
         Refusal::Lost if std::env::var_os(EnclosingLeases::VARIABLE).is_none() => {
             format!("'{key}' was unlocked before this dlock could use it")

@@ -6,9 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
+
 use super::job::Job;
-use super::obstacle::{self, build_of, set_build_of};
+use super::obstacle;
 use super::report::{self, Reason, RunReport};
+use super::schedule::Stage;
 use super::{acquire, enclosing_run};
 use crate::command::retry;
 use crate::command::view::waiting_holders;
@@ -61,6 +64,22 @@ pub(super) enum Waited {
 }
 
 impl Acquisition<'_> {
+    /// Returns the exit status if the run is left out for its job. This read is the first part of the wait.
+    pub(super) fn check_job(&mut self, job: &mut Job) -> Result<Option<ExitStatus>, ExitError> {
+        let (options, store) = (&self.plan.terms, self.store);
+        let key = options.key.clone();
+        match wait::look(store, self.limit, self.events, move |store| store.inspect_head(&key))? {
+            Answer::Found(record) => job.check_early(options, &**store, Ok(record), Stage::Early, self.report),
+            Answer::Signal(signal) => Ok(Some(self.end_by(signal))),
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) fn end_by(&mut self, signal: Signal) -> ExitStatus {
+        self.report.set_outcome(report::Outcome::Signal, None);
+        ExitStatus::Signal(signal as i32)
+    }
+
     /// Waits for all keys.
     ///
     /// If a key is lost or paused while dlock waits for another one, it releases all keys and starts again.
@@ -78,7 +97,10 @@ impl Acquisition<'_> {
                 Ok(Round::Paused) => {
                     log_info!(Waiting, "a key was paused while waiting for another one; acquiring all keys again");
                 }
-                Ok(Round::Busy(options, taken)) => break self.give_up(job, &options, &taken),
+                Ok(Round::Busy(options, taken)) => {
+                    let limit = *self.limit;
+                    break limit.in_spare_time(|| self.give_up(job, &options, taken));
+                }
                 Ok(Round::GaveUp(status)) => break Ok(status),
                 Err(error) => break Err(error),
             }
@@ -93,18 +115,19 @@ impl Acquisition<'_> {
         &mut self,
         job: Option<&mut Job>,
         options: &AcquireOptions,
-        taken: &TakenKey,
+        mut taken: TakenKey,
     ) -> Result<ExitStatus, ExitError> {
         let (store, main) = (&**self.store, &self.plan.terms);
-        if let Some(job) = job.filter(|_| self.limit.has_time_to_explain())
-            && let Some(status) = job.check_when_busy(main, store, self.report)?
+        let record = taken.record.take().filter(|record| record.key == main.key);
+        if let Some(job) = job
+            && let Some(status) = job.check_when_busy(main, store, record, self.report)?
         {
             return Ok(status);
         }
-        let (status, message) = acquire::report_busy(options, self.settings, store, taken, self.limit);
+        let (status, message) = acquire::report_busy(options, self.settings, store, &taken);
         if options.key != main.key && main.info.is_scheduled() {
             // The alarm looks for the last attempt at the key of the job.
-            acquire::note_busy(main, store, &taken.holders, self.limit);
+            acquire::note_busy(main, store, &taken.holders);
         }
         self.report.set_holders(&taken.holders, taken.now);
         self.report.set_left_out(Reason::of(&taken.holders), message);
@@ -172,13 +195,14 @@ impl Acquisition<'_> {
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
     fn check_newer_builds(&mut self, options: &AcquireOptions) -> Result<Round, ExitError> {
-        let Some((main, own)) = build_of(&options.info).filter(|_| options.key < self.plan.terms.key) else {
+        let Some(own) = options.info.build().filter(|_| options.key < self.plan.terms.key) else {
             return Ok(Round::Granted);
         };
         let queue =
             retry(self.settings, &**self.store, || self.store.inspect(&options.key))?.map(|record| record.queue);
-        let builds = queue.iter().flatten().filter_map(|waiter| build_of(&waiter.info));
-        let newest = builds.filter(|(key, number)| *key == main && *number > own).map(|(_, number)| number).max();
+        let builds = queue.iter().flatten().filter_map(|waiter| waiter.info.build());
+        let newest =
+            builds.filter(|other| other.main == own.main && other.number > own.number).map(|other| other.number).max();
         let Some(number) = newest else { return Ok(Round::Granted) };
         self.leave_out(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms).map(Round::GaveUp)
     }
@@ -199,7 +223,7 @@ impl Acquisition<'_> {
         }
         if *key != plan.terms.key {
             options.info.set_scheduled(false);
-            set_build_of(&mut options.info, &plan.terms.key);
+            options.info.set_build_of(&plan.terms.key);
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.
         let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
@@ -233,9 +257,9 @@ impl Acquisition<'_> {
     /// Returns the options of the run for one of its keys.
     pub(super) fn options_for(&self, key: &Key) -> AcquireOptions {
         let mut options = AcquireOptions { key: key.clone(), ..self.plan.terms.clone() };
-        if self.enclosing.lease(self.store.identity(), key).is_some() {
+        if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
             // The enclosing run has entered for the owner.
-            options.info.change_terms(|terms| terms.owner = None);
+            options.info.change_terms(|terms| (terms.owner, terms.inside) = (None, self.enclosing.levels(lease)));
         }
         options
     }
@@ -272,11 +296,7 @@ impl Acquisition<'_> {
                 self.report.set_outcome(outcome, message);
                 return Ok(Waited::GaveUp(status));
             }
-            Answer::Free => unreachable!("a claim requests its key"),
-            Answer::Signal(signal) => {
-                self.report.set_outcome(report::Outcome::Signal, None);
-                return Ok(Waited::GaveUp(ExitStatus::Signal(signal as i32)));
-            }
+            Answer::Signal(signal) => return Ok(Waited::GaveUp(self.end_by(signal))),
         };
         log_info!(Acquired, "acquired '{}' with fencing token {}", lease.key(), lease.fence());
         Ok(Waited::Lease(lease))

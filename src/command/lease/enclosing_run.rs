@@ -4,7 +4,7 @@
 
 use super::wait_progress;
 use crate::config::Settings;
-use crate::holder::WaitProgress;
+use crate::holder::{WaitProgress, kept};
 use crate::message_code::log_warn;
 use crate::model::{Holder, Key, LeaseId};
 use crate::process::{self, EnclosingRun};
@@ -32,9 +32,20 @@ pub(in crate::command) fn start_wait(
 /// Returns the enclosing run that holds the key, if it is the only holder.
 fn holding_run(holders: &[Holder]) -> Option<EnclosingRun> {
     let runs = process::enclosing_runs();
-    let run_of =
-        |holder: &Holder| runs.iter().find(|run| holder.info.process.as_ref() == Some(&run.dlock.to_string())).cloned();
+    let run_of = |holder: &Holder| runs.iter().find(|run| is_inside(run, holder)).cloned();
     holders.iter().filter(|holder| holder.pause.is_none()).map(run_of).collect::<Option<Vec<_>>>()?.pop()
+}
+
+/// Returns whether a run has acquired a lease, or has entered it for its owner.
+fn is_inside(run: &EnclosingRun, holder: &Holder) -> bool {
+    let own = Some(run.dlock.to_string());
+    holder.info.process == own || holder.steps().any(|step| step.process == own)
+}
+
+/// Returns whether a stop of this holder would stop this process, too.
+pub(super) fn surrounds_this_process(holder: &Holder) -> bool {
+    process::enclosing_runs().iter().any(|run| is_inside(run, holder))
+        || holder.has_keeper() && !kept::is_for_stranger(holder)
 }
 
 /// Returns whether one of the holders is an enclosing run that ends only after this process.

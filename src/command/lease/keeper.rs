@@ -4,7 +4,6 @@
 //! until the keeper has stopped the process.
 
 use std::os::fd::AsFd as _;
-use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -15,17 +14,18 @@ use nix::unistd::Pid;
 
 use super::acquire;
 use super::background_process::{BackgroundProcess, Forked};
-use super::release_notice::Listener;
-use crate::child::{Policy, WatchedProcess};
+use super::release_notice::{Listener, Notice};
+use crate::child::{Policy, WatchedProcess, Work};
 use crate::clock::{BootInstant, Deadline};
 use crate::config::{AcquireOptions, Settings};
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{Lease, LeaseSet};
-use crate::message_code::{MessageCode, log_warn};
+use crate::holder::{Lease, LeaseSet, kept};
+use crate::message_code::{MessageCode, log_error, log_warn};
 use crate::model::{self, AcquireRequest, CommandExit, EventKind, Holder, Key};
-use crate::process::{self, KEEPER_NAME};
+use crate::process::{self, KEEPER_NAME, Stat};
+use crate::store::Store;
 
 /// How often the keeper looks whether the process has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ pub(in crate::command) struct Keeper {
 enum End {
     ProcessEnded,
     /// The script releases the lease, until this notice is readable.
-    Releasing(UnixStream),
+    Releasing(Notice),
     /// The lease was lost, for this reason.
     Lost(String),
     /// The lease was revoked, by this user if known.
@@ -75,9 +75,8 @@ impl Keeper {
     pub(in crate::command) fn prepare(&self, request: &mut AcquireRequest, events: &mut EventLoop) {
         let (process, sender) = (self.process, events.sender());
         request.attended = true;
-        request.info.pid = process.pid().as_raw().unsigned_abs();
         request.info.program = process::program(process.pid().as_raw());
-        request.info.set_keeper();
+        request.info.set_keeper(kept::processes(process.pid().as_raw()));
         events.postpone(BootInstant::now(), move || {
             if process.has_ended() {
                 sender.send(Event::Signal(Signal::SIGHUP));
@@ -85,6 +84,16 @@ impl Keeper {
             }
             Some(BootInstant::now().after(CHECK_INTERVAL))
         });
+    }
+
+    /// Tells the user if the key is held for the process already. The wait goes on, because a subshell may release the key.
+    pub(in crate::command) fn warn_of_own_lease(&self, store: &dyn Store, key: &Key) {
+        let pid = self.process.pid();
+        // After an error, only this hint is missing.
+        let holders = store.inspect_head(key).ok().flatten().map(|record| record.holders).unwrap_or_default();
+        if holders.iter().any(|holder| kept::is_for(holder, pid.as_raw())) {
+            log_error!(Waiting, "'{key}' is held for process {pid} already; waiting until that process releases it");
+        }
     }
 
     /// Listens for the notice that the script releases this lease. Without the socket, the keeper learns that from the store.
@@ -100,25 +109,34 @@ impl Keeper {
         })
     }
 
-    /// Lets dlock exit, and holds `lease` until the script releases it or the process has ended. `held` is an empty set.
+    /// Lets dlock exit, and holds `lease` until the script releases it, or the process and its commands have ended.
     ///
-    /// Stops the process if the lease is lost or revoked.
+    /// `held` is an empty set. Stops the process if the lease is lost or revoked.
     pub(in crate::command) fn keep(mut self, lease: Lease, mut held: LeaseSet, events: &mut EventLoop) {
+        let mut work = Work::of(self.process);
+        work.look();
         self.own.detach();
         let key = lease.key().clone();
         held.add(lease);
         held.keep_later(self.policy.kill_after, events);
+        let end = self.await_end(&mut work, &mut held, events);
+        // A release that comes now need not wait for an answer.
+        self.notices = None;
         let stop = |held: &LeaseSet, code: MessageCode, why: String| {
-            let pid = self.process.pid();
+            let (pid, processes) = (self.process.pid(), work.to_stop());
+            if processes.is_empty() {
+                return None;
+            }
             self.own.reopen_stderr(pid);
-            self.process.stop(
+            WatchedProcess::stop(
+                processes,
                 self.policy,
                 deadline(held),
                 || log::error!(code = code; "{why}; stopping process {pid}"),
             );
             Some(Code::Lost.number().into())
         };
-        let exit = match self.await_end(&mut held, events) {
+        let exit = match end {
             End::ProcessEnded => None,
             End::Releasing(notice) => {
                 // If the keeper ended the lease first, `dlock release` would report a loss.
@@ -139,40 +157,48 @@ impl Keeper {
     /// Waits for a reason to give up the lease.
     ///
     /// Signals are none: a service manager sends them to all processes, and the script needs the key while it cleans up.
-    fn await_end(&self, held: &mut LeaseSet, events: &mut EventLoop) -> End {
-        let notices: Vec<_> = self.notices.iter().map(|socket| (socket.as_fd(), PollFlags::POLLIN)).collect();
+    fn await_end(&self, work: &mut Work, held: &mut LeaseSet, events: &mut EventLoop) -> End {
         loop {
             let stop_at = deadline(held).map(|deadline| WatchedProcess::stop_time(self.policy, deadline));
-            let woken = events.wait(&notices, stop_at);
+            let descriptors = self.notices.iter().map(Listener::as_fd).chain(work.ends());
+            let descriptors: Vec<_> = descriptors.map(|descriptor| (descriptor, PollFlags::POLLIN)).collect();
+            let woken = events.wait(&descriptors, stop_at.into_iter().chain([work.next_look()]).min());
             // A release looks like a loss, but its notice comes first.
-            if let Some(notice) = self.notices.as_ref().and_then(Listener::receive) {
-                return End::Releasing(notice);
+            if let Some(mut notice) = self.notices.as_ref().and_then(Listener::receive) {
+                let abandoned = work.abandoned_before(notice.sender);
+                if !notice.answer(abandoned.last().map(|command| command.pid())) || abandoned.is_empty() {
+                    return End::Releasing(notice);
+                }
+                work.narrow_to(abandoned, notice.sender);
             }
             match woken {
-                _ if self.process.has_ended() => return End::ProcessEnded,
+                _ if work.has_ended() => return End::ProcessEnded,
                 Woken::Event(Event::Lost(_, why)) => return End::Lost(why),
                 Woken::Event(Event::Revoked(_, by)) => return End::Revoked(by),
                 Woken::Event(event) => held.apply(&event),
-                Woken::Due => return End::Lost(NOT_IN_TIME.into()),
-                Woken::Ready(_) => {}
+                Woken::Due if stop_at.is_some_and(|at| at.left().is_zero()) => return End::Lost(NOT_IN_TIME.into()),
+                Woken::Due => work.look(),
+                Woken::Ready(_) => work.note_end(),
             }
         }
     }
 
-    /// Returns whether the history of the key shows a release of the lease. Its notice may come from another host or user.
+    /// Returns whether the record shows a release of the lease. Its notice does not come from another host, container or user.
     ///
     /// The request never delays a stop that is due.
     fn was_released(&self, held: &LeaseSet, key: &Key) -> bool {
         let spare = deadline(held).map(|deadline| deadline.moment().before(self.policy.kill_after).left());
-        let (store, lease, key) = (Arc::clone(held.store()), held[key].id().short(), key.clone());
+        let (store, lease, key) = (Arc::clone(held.store()), held[key].id(), key.clone());
         let (sender, answer) = mpsc::channel();
         // Without the thread there is no answer, and the lease counts as lost.
         let _ = thread::Builder::new().name("history".into()).spawn(move || drop(sender.send(store.inspect(&key))));
         let answer = answer.recv_timeout(spare.map_or(HISTORY_TIMEOUT, |spare| spare.min(HISTORY_TIMEOUT)));
-        let is_release = |event: &model::Event| event.kind == EventKind::Released && event.lease == lease;
+        let Ok(Ok(Some(record))) = answer else { return false };
+        let is_release = |event: &model::Event| event.kind == EventKind::Released && event.lease == lease.short();
         // The release has no event yet while a run of the owner is inside.
-        let is_left = |holder: &Holder| holder.lease.short() == lease && holder.was_released();
-        matches!(answer, Ok(Ok(Some(record))) if record.events.iter().any(is_release) || record.holders.iter().any(is_left))
+        record.removal(lease).is_some()
+            || record.events.iter().any(is_release)
+            || record.hold(lease).is_some_and(Holder::was_released)
     }
 }
 
@@ -187,10 +213,21 @@ fn find_process(pid: Pid) -> Result<WatchedProcess, ExitError> {
         return Err(ExitError::new(Code::Os, "'--while' needs the /proc of this pid namespace"));
     }
     let problem = match WatchedProcess::find(pid) {
+        None if Stat::read(pid.as_raw()).is_none() && process::exists(pid.as_raw()) => {
+            format!("/proc hides process {pid}; run dlock as the user of that process")
+        }
         None => format!("there is no process {pid}"),
         Some(_) if pid == Pid::this() => format!("process {pid} is this dlock itself; call dlock without 'exec'"),
         Some(process) if process.is_protected() => {
             format!("dlock could not stop process {pid} if the lease were lost; run dlock as the user of that process")
+        }
+        Some(_) if pid.as_raw() == 1 => {
+            "dlock could not stop process 1 if the lease were lost; use 'dlock run', or start \
+             the container with an init process ('docker run --init')"
+                .into()
+        }
+        Some(_) if Stat::read(pid.as_raw()).is_some_and(|stat| stat.is_of_kernel()) => {
+            format!("process {pid} is a part of the kernel; give the id of your script, '$$'")
         }
         Some(process) => return Ok(process),
     };

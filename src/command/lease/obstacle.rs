@@ -1,31 +1,12 @@
-//! Reports a request that is left out whether or not the key is free, and relates the further keys of a build to its main key.
+//! Reports a request that is left out whether or not the key is free.
 
 use super::acquire;
 use super::report::Reason;
 use crate::config::AcquireOptions;
 use crate::exit::{ExitError, ExitStatus};
 use crate::message_code::MessageCode;
-use crate::model::{BuildState, Key, Obstacle, OwnerInfo};
+use crate::model::{BuildState, Obstacle};
 use crate::store::Store;
-
-/// The field of [`OwnerInfo`] for [`set_build_of`].
-const BUILD_OF: &str = "build_of";
-
-/// Marks a request for a further key of `--also` as one of a build that needs the key `main`.
-///
-/// The build number does not count for the further key, which other pipelines may use, too.
-pub(super) fn set_build_of(info: &mut OwnerInfo, main: &Key) {
-    if let Some(number) = info.parse_terms().sequence {
-        info.change_terms(|terms| terms.sequence = None);
-        info.unknown.insert(BUILD_OF.into(), serde_json::json!([main, number]));
-    }
-}
-
-/// Returns the main key and the number of a build, if this is its request for a further key.
-pub(super) fn build_of(info: &OwnerInfo) -> Option<(&str, u64)> {
-    let build = info.unknown.get(BUILD_OF)?;
-    Some((build[0].as_str()?, build[1].as_u64()?))
-}
 
 /// Reports why a request is left out. Returns the exit status, the reason and the message.
 ///
@@ -48,6 +29,10 @@ pub(in crate::command) fn report(
             };
             let message = format!("'{key}': build {own} is superseded by build {number}, which {state}");
             (MessageCode::Superseded, Reason::Superseded, None, message)
+        }
+        Obstacle::Removed(by) if by.replaces() => {
+            let message = format!("'{key}': superseded by a later run with '--replace', of {}", by.with_note());
+            (MessageCode::Superseded, Reason::Superseded, Some(&**by), message)
         }
         Obstacle::Removed(by) => {
             let message = format!("'{key}': removed from the queue by {}", by.with_note());

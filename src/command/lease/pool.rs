@@ -56,7 +56,7 @@ impl KeyPool {
         let options: Vec<_> = self.keys.iter().map(|key| run.options_for(key)).collect();
         let requests = options.iter().map(|options| Ok((options.key.clone(), run.request(options)?)));
         let requests = requests.collect::<Result<_, ExitError>>()?;
-        let is_database = store.identity().split(':').next().and_then(Scheme::named).is_some_and(Scheme::is_database);
+        let is_database = Scheme::is_of_database(store.identity());
         let reopen = is_database.then(|| -> Reopen {
             let settings = settings.clone();
             Box::new(move || open_store(&settings, OpenMode::Lock))
@@ -96,7 +96,7 @@ impl KeyPool {
         let is_paused = |key: &Key| Reason::of(&TakenKey::find(taken, key).holders) == Reason::Paused;
         let reason = if self.keys.iter().all(is_paused) { Reason::Paused } else { Reason::Timeout };
         reason.log(MessageCode::Busy, &message);
-        acquire::note_busy(options, store, &first.holders, run.limit);
+        run.limit.in_spare_time(|| acquire::note_busy(options, store, &first.holders));
         store.close();
         run.report.set_holders(&first.holders, first.now);
         run.report.set_left_out(reason, message);

@@ -58,6 +58,12 @@ pub(in crate::command) enum Outcome {
 pub(in crate::command) enum Reason {
     /// The job has succeeded already.
     Done,
+    /// The job has had all attempts for its scheduled time.
+    Attempts,
+    /// The window of `--start-within` has closed.
+    Late,
+    /// The job has failed on this host, and another one gets the next attempt.
+    Turn,
     /// The key was still taken when the time of `-n` or `-w` was over.
     Timeout,
     /// The key was still paused at that time.
@@ -84,6 +90,9 @@ impl Reason {
             Self::Superseded => "superseded",
             Self::Removed => "removed",
             Self::Done => "done",
+            Self::Attempts => "attempts",
+            Self::Late => "late",
+            Self::Turn => "turn",
             Self::Timeout => "timeout",
             Self::Paused => "paused",
         }

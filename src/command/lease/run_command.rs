@@ -1,19 +1,21 @@
 //! Runs a command under a key: starts the guardian, acquires the keys, supervises the command and releases the keys.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
-use super::acquire;
 use super::acquire_all::Acquisition;
 pub(in crate::command) use super::acquire_all::Admission;
 use super::job::Job;
 use super::pool::KeyPool;
 use super::report::{self, Reason, RunReport};
 use super::start_error;
+use super::{acquire, replace};
 use crate::child::{Environment, Guardian, Outcome, Policy, StopReason};
 use crate::clock::BootInstant;
+use crate::command::store_id;
 use crate::command::view::messages;
 use crate::config::{EnclosingLeases, RunPlan, Settings};
 use crate::event::{Event, Status};
@@ -25,7 +27,7 @@ use crate::message_code::{MessageCode, log_error};
 use crate::model::{self, Key};
 use crate::os::forced_exit;
 use crate::signal::{self, PendingSignal};
-use crate::store::Store;
+use crate::store::{OpenMode, Store};
 use crate::sys::{self, SignalState};
 
 /// A guardian that waits for its command, and the loop for signals and other events.
@@ -64,19 +66,56 @@ impl PreparedRun {
         Ok(Self { pool, ..prepared.map_err(|error| ExitError::os("cannot start the guardian", &error))? })
     }
 
-    /// Waits for all keys, or for one of the pool.
+    /// Opens the store, unless a signal arrives first.
+    pub(in crate::command) fn open(
+        &mut self,
+        plan: &RunPlan,
+        settings: &Settings,
+    ) -> Result<ControlFlow<Signal, Arc<dyn Store>>, ExitError> {
+        let only_key = Some(&plan.terms.key).filter(|_| plan.also.is_empty() && self.pool.is_none());
+        store_id::open_to_wait(settings, OpenMode::Lock, only_key, &mut self.limit, &mut self.events)
+    }
+
+    /// Checks the id of the store again if the run has waited. The store may have lost its data meanwhile.
+    pub(in crate::command) fn check_store(&self, settings: &Settings, leases: &LeaseSet) -> Result<(), ExitError> {
+        if self.limit.has_waited() {
+            leases.iter().try_for_each(|lease| store_id::check(settings, &**leases.store(), Some(lease.key())))?;
+        }
+        Ok(())
+    }
+
+    /// Waits for all keys, or for one of the pool, unless the job is done.
     pub(in crate::command) fn acquire(
         &mut self,
         plan: &RunPlan,
-        job: Option<&mut Job>,
+        mut job: Option<&mut Job>,
         settings: &Settings,
         enclosing: &EnclosingLeases,
         store: &Arc<dyn Store>,
         report: &mut RunReport,
     ) -> Result<Admission, ExitError> {
-        acquire::check_mode(&plan.terms, &**store)?;
         let (limit, events) = (&mut self.limit, &mut self.events);
+        let restricted;
         let mut acquisition = Acquisition { plan, settings, enclosing, store, limit, events, report };
+        if let Some(job) = &mut job
+            && let Some(status) = acquisition.check_job(job)?
+        {
+            return Ok(Admission::GaveUp(status));
+        }
+        acquire::check_mode(&plan.terms, &**store)?;
+        if plan.terms.info.replaces() {
+            let (mut terms, keys) = (plan.terms.clone(), plan.keys().into_iter().cloned().collect::<Vec<_>>());
+            let is_nested = keys.iter().any(|key| enclosing.lease(store.identity(), key).is_some());
+            let time = job.as_ref().and_then(|job| job.occurrence()).map(|(occurrence, _)| occurrence.time);
+            let time = if is_nested { Some(model::Timestamp::default()) } else { time };
+            if let ControlFlow::Break(signal) =
+                replace::restrict(&mut terms, keys, time, store, acquisition.limit, acquisition.events)?
+            {
+                return Ok(Admission::GaveUp(acquisition.end_by(signal)));
+            }
+            restricted = RunPlan { terms, ..plan.clone() };
+            acquisition.plan = &restricted;
+        }
         match &self.pool {
             Some(pool) => pool.acquire(&mut acquisition),
             None => acquisition.acquire_all(job),
@@ -100,14 +139,21 @@ impl PreparedRun {
     pub(in crate::command) fn run(
         &mut self,
         plan: &RunPlan,
-        job: Option<&Job>,
+        mut job: Option<&mut Job>,
         mut leases: LeaseSet,
         env: Environment,
         report: &mut RunReport,
     ) -> Result<ExitStatus, ExitError> {
-        if let Some(status) = self.reason_not_to_start(plan, report) {
-            acquire::release_all(leases, &|_| None, false);
-            return Ok(status);
+        let objection = |report: &mut RunReport| self.reason_not_to_start(plan, report);
+        let left_out = match (objection(report), &mut job) {
+            (None, Some(job)) => {
+                job.begin_attempt(plan, &**leases.store(), &leases[&plan.terms.key], report, objection)
+            }
+            (status, _) => Ok(status),
+        };
+        if let Some(result) = left_out.transpose() {
+            acquire::release_all(leases, &|_| None, result.is_err());
+            return result;
         }
         forced_exit::disarm();
         let started = leases.signs_of_life().map_err(ExitError::from).and_then(|signs| {
@@ -148,14 +194,14 @@ impl PreparedRun {
             // A success of the command only counts for the key that names it.
             let also = *key != plan.terms.key;
             let mut exit = model::CommandExit { also, ..command_exit.clone()? };
-            if let Some(job) = job.filter(|_| !also) {
+            if let Some(job) = job.as_ref().filter(|_| !also) {
                 job.mark(&mut exit);
             }
             Some(exit)
         };
-        // A further signal cuts a slow release short, unless later runs depend on it.
+        // A second signal cuts a slow release short, unless later runs depend on it. The first leaves time for the report.
         if !ending(&plan.terms.key).is_some_and(|exit| exit.must_be_recorded()) {
-            forced_exit::arm();
+            if self.signals.asks_for_end() { forced_exit::arm() } else { forced_exit::arm_for_second() }
         }
         let lost = acquire::release_all(leases, &ending, outcome.verdict.is_some());
         Ok(fault.map_or_else(|| conclude(plan, &outcome, lost.as_ref(), report), ExitStatus::from))

@@ -1,25 +1,63 @@
-//! Decides whether a job with a schedule is due, and stores the schedule for `dlock overdue`.
+//! Decides whether the command of a job with a schedule starts, and stores what later runs and `dlock overdue` need.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::acquire;
+use super::job_marks::Marks;
+use super::job_warnings::Warnings;
+use super::report::Reason;
+use super::turn::Turn;
 use super::verdict::Verdict;
+use crate::command::view::job_state::ending_words;
+use crate::command::view::json::millis;
 use crate::command::view::messages;
-use crate::config::{AcquireOptions, Calendar};
+use crate::config::{AcquireOptions, Calendar, RunPlan, ScheduleOptions};
 use crate::exit::{Code, ExitError};
-use crate::message_code::{log_error, log_warn};
-use crate::model::{MAX_AHEAD, Occurrence, Record, Schedule, Timestamp};
+use crate::holder::{self, Lease, REQUEST_TIMEOUT, first_timeout};
+use crate::message_code::{log_error, log_info, log_warn};
+use crate::model::{
+    Fence, Holder, JobNote, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence, Record, Schedule, Starts, Timestamp,
+};
 use crate::store::{Store, StoreError};
+
+/// How many scheduled times without a success a run counts at most. It does that while it holds the key.
+const MAX_PASSED_OVER: usize = 10_000;
 
 /// The state of a run with a schedule.
 pub(super) struct ScheduledJob {
     calendar: Calendar,
+    limits: Limits,
+    warnings: Warnings,
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
+    /// The start that the holder is about to record.
+    start: Option<Start>,
     /// The schedule that this run has stored.
     stored: Option<Schedule>,
     /// Whether the user was told of wrong clocks and other schedules.
     has_warned: bool,
+    /// The oldest time without a success, if a record has shown it beyond the limits that were stored then.
+    lost_time: Option<Timestamp>,
+    /// The limits that this run has found in the store. They differ from its own if a user allows more by hand.
+    earlier_limits: Option<Limits>,
+}
+
+/// A start of the command.
+struct Start {
+    /// The starts with this one. Its fence and its `--max-run` are still missing.
+    starts: Starts,
+    /// The oldest time without a success, if this is the first run to pass over it.
+    passes_over: Option<Timestamp>,
+}
+
+/// What a run has done about the key when it asks for a verdict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It has not requested the key yet.
+    Early,
+    /// It has not got the key.
+    Refused,
+    Holding,
 }
 
 /// The time of this host and that of the store, at the same moment.
@@ -29,9 +67,23 @@ struct Clocks {
     store: Timestamp,
 }
 
+fn host_time() -> Timestamp {
+    Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
 impl ScheduledJob {
-    pub(super) const fn new(calendar: Calendar) -> Self {
-        Self { calendar, occurrence: None, stored: None, has_warned: false }
+    pub(super) fn new(ScheduleOptions { calendar, limits }: ScheduleOptions, warnings: Warnings) -> Self {
+        Self {
+            calendar,
+            limits,
+            warnings,
+            occurrence: None,
+            start: None,
+            stored: None,
+            has_warned: false,
+            lost_time: None,
+            earlier_limits: None,
+        }
     }
 
     /// Returns the scheduled time that the last verdict was for, and its text.
@@ -39,30 +91,43 @@ impl ScheduledJob {
         self.occurrence.map(|occurrence| (occurrence, self.calendar.format(occurrence.time)))
     }
 
-    /// Stores the schedule, and decides whether the job has succeeded for the latest scheduled time.
+    /// Returns the number of the attempt that the holder is about to start, from 1.
+    pub(super) fn attempt(&self) -> Option<u32> {
+        self.start.as_ref().map(|start| start.starts.count)
+    }
+
+    /// Stores the schedule, and decides whether the command is to start for the latest scheduled time.
     pub(super) fn verdict(
         &mut self,
         options: &AcquireOptions,
         record: Option<Record>,
         store: &dyn Store,
+        stage: Stage,
     ) -> Result<Verdict, StoreError> {
         // A store may tell its time only together with a record.
         let store_time = if record.is_some() { store.now() } else { store.ask_clock()? };
-        let host = Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-        let clocks = Clocks { host, store: store_time };
+        let clocks = Clocks { host: host_time(), store: store_time };
         let record = record.unwrap_or_else(|| Record::new(options.key.clone()));
+        if record.is_beyond_limits(clocks.store) {
+            self.lost_time = record.due(clocks.store);
+        }
+        self.earlier_limits.get_or_insert(record.schedule.as_ref().map_or(self.limits, |stored| stored.limits));
         let own = self.calendar.occurrence_at(clocks.host);
         self.occurrence = own.filter(|own| !own.time.is_far_ahead_of(clocks.store));
-        if !std::mem::replace(&mut self.has_warned, true) {
-            self.report_conflicts(&record, clocks);
-        }
         // The alarm has to know the job even if the only host that tries it has a wrong clock.
-        if let Some(latest) = self.occurrence.or_else(|| self.calendar.occurrence_at(clocks.store)) {
-            let schedule = self.schedule(&record, latest, &options.info.host, clocks.store);
+        let present = if self.occurrence.is_some() { clocks.host } else { clocks.store };
+        let latest = self.occurrence.or_else(|| self.calendar.occurrence_at(clocks.store));
+        if let Some(latest) = latest {
+            let due = self.due(&record, latest, Clocks { host: present, ..clocks });
+            let schedule = self.schedule(&record, due, &options.info.host, clocks.store);
             if self.stored.as_ref() != Some(&schedule) || record.schedule.as_deref() != self.stored.as_ref() {
                 store.set_schedule(&options.key, &schedule)?;
                 self.stored = Some(schedule);
             }
+        }
+        let marks = Marks { record: &record, store };
+        if !std::mem::replace(&mut self.has_warned, true) {
+            self.report_conflicts(marks, latest, clocks);
         }
         let key = &options.key;
         let Some(occurrence) = self.occurrence else {
@@ -70,28 +135,216 @@ impl ScheduledJob {
             let message = format!("cannot run '{key}' by its schedule: {}", self.describe(clocks));
             return Ok(Verdict::Failed(ExitError::new(Code::Config, message)));
         };
-        let Some((success, done)) = record.valid_success(clocks.store).filter(|(_, done)| done.time >= occurrence.time)
-        else {
-            return Ok(Verdict::Due);
-        };
-        let next = self.calendar.next_after(done.time).unwrap_or(done.next);
-        let [time, next] = [done.time, next].map(|time| self.calendar.format(time));
+        if let Some(done) = self.verdict_after_success(marks, options, occurrence, clocks.store) {
+            return Ok(done);
+        }
+        Ok(self.verdict_without_success(marks, options, occurrence, clocks.store, stage))
+    }
+
+    /// Returns the verdict if the job has succeeded for `occurrence`.
+    fn verdict_after_success(
+        &self,
+        marks: Marks,
+        options: &AcquireOptions,
+        occurrence: Occurrence,
+        now: Timestamp,
+    ) -> Option<Verdict> {
+        let (success, done) = marks.record.valid_success(now)?;
+        let counted = self.calendar.counts_for(done.time);
+        if counted < occurrence.time {
+            return None;
+        }
+        let key = &options.key;
+        let time = self.calendar.format(done.time);
+        let next = self.calendar.format(self.calendar.next_after(counted).unwrap_or(done.next));
+        self.warnings.report(marks, &options.info, success, &time);
         let message = format!("'{key}' has succeeded for {time}, on {}; the next run is due at {next}", success.info);
-        Ok(Verdict::Done { success: Box::new(success.clone()), message })
+        Some(Verdict::Done { success: Box::new(success.clone()), message })
+    }
+
+    /// Returns whether this run may start the command of a job that is due.
+    fn verdict_without_success(
+        &mut self,
+        marks: Marks,
+        options: &AcquireOptions,
+        occurrence: Occurrence,
+        now: Timestamp,
+        stage: Stage,
+    ) -> Verdict {
+        let record = marks.record;
+        let carries_over = self.limits.attempts.is_some();
+        let turn = Turn { marks, host: &options.info.host, since: occurrence.time, carries_over };
+        // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
+        let is_open = stage != Stage::Holding && record.running_attempt().is_some_and(Holder::has_first_level);
+        if let Some(limit) = self.exhausted(options, record, occurrence, now).or_else(|| self.too_late(options)) {
+            turn.ask();
+            return if is_open { Verdict::Due } else { limit };
+        }
+        if is_open || stage == Stage::Refused {
+            turn.ask();
+            return Verdict::Due;
+        }
+        // Another host can only use the turn if it gets the key.
+        let could_start = stage == Stage::Holding || record.is_free();
+        if could_start && self.others_may_start(record, occurrence, now) && turn.passes() {
+            let key = &options.key;
+            let message = format!("'{key}' has failed on this host while another one asked for it; that one goes next");
+            return Verdict::LeftOut { reason: Reason::Turn, message };
+        }
+        if stage == Stage::Holding {
+            self.start = Some(self.next_start(record, occurrence, now));
+        }
+        Verdict::Due
+    }
+
+    /// Returns whether the limits of the other hosts allow another start.
+    fn others_may_start(&self, record: &Record, occurrence: Occurrence, now: Timestamp) -> bool {
+        let limits = self.earlier_limits.unwrap_or(self.limits);
+        let count = self.present_starts(record, occurrence, now).map_or(0, |starts| starts.count);
+        limits.attempts.is_none_or(|limit| count < limit)
+            && limits.start_within().is_none_or(|window| host_time().since(occurrence.time) <= window)
+    }
+
+    /// Returns the verdict if `--attempts` allows no further start.
+    fn exhausted(
+        &self,
+        options: &AcquireOptions,
+        record: &Record,
+        occurrence: Occurrence,
+        now: Timestamp,
+    ) -> Option<Verdict> {
+        let (limit, starts) = (self.limits.attempts?, self.present_starts(record, occurrence, now)?);
+        let (key, time) = (&record.key, self.calendar.format(occurrence.time));
+        let message = if self.calendar.counts_for(starts.time) >= occurrence.next {
+            // Only the starts for the latest time are known.
+            format!("'{key}' has had an attempt for a later time than {time}")
+        } else if starts.count >= limit {
+            let attempts = messages::count(starts.count.into(), "attempt");
+            let failure = record.last_failure(now).map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
+            let remedy = match self.too_late(options) {
+                Some(_) => "to make up for it, leave out '--attempts' and '--start-within'",
+                None => "to allow more, raise '--attempts' or use 'dlock forget'",
+            };
+            format!("'{key}' has had {attempts} for {time} without a success{}; {remedy}", failure.unwrap_or_default())
+        } else {
+            return None;
+        };
+        Some(Verdict::LeftOut { reason: Reason::Attempts, message })
+    }
+
+    /// Returns the verdict if `--start-within` allows no start any more.
+    pub(super) fn too_late(&self, options: &AcquireOptions) -> Option<Verdict> {
+        let (window, occurrence) = (self.limits.start_within()?, self.occurrence?);
+        if host_time().since(occurrence.time) <= window {
+            return None;
+        }
+        let [time, next] = [occurrence.time, occurrence.next].map(|time| self.calendar.format(time));
+        let (key, window) = (&options.key, messages::span(window));
+        let message = format!("'{key}' had to start within {window} after {time}; the next run is due at {next}");
+        Some(Verdict::LeftOut { reason: Reason::Late, message })
+    }
+
+    /// Returns the starts, unless they were for an earlier time than `occurrence`.
+    fn present_starts<'a>(&self, record: &'a Record, occurrence: Occurrence, now: Timestamp) -> Option<&'a Starts> {
+        record.valid_starts(now).filter(|starts| self.calendar.counts_for(starts.time) >= occurrence.time)
+    }
+
+    /// Returns the start that follows those in the record.
+    fn next_start(&self, record: &Record, occurrence: Occurrence, now: Timestamp) -> Start {
+        let programs = self.warnings.programs();
+        let was_overdue = record.open_starts(now).is_some_and(|starts| starts.was_overdue)
+            || self.lost_time.is_some() && self.lost_time == record.due(now);
+        if let Some(starts) = self.present_starts(record, occurrence, now) {
+            let starts = Starts { count: starts.count.saturating_add(1), programs, was_overdue, ..starts.clone() };
+            return Start { starts, passes_over: None };
+        }
+        let oldest = self.stored.as_ref().map(|schedule| self.calendar.counts_for(schedule.due));
+        let times = std::iter::successors(oldest, |time| self.calendar.next_after(*time));
+        let passed_over = times.take_while(|time| *time < occurrence.time).take(MAX_PASSED_OVER).count() as u64;
+        let counted = record.open_starts(now).map_or(0, |starts| starts.passed_over);
+        let missed = record.valid_starts(now).map_or(0, |starts| starts.missed);
+        let starts = Starts {
+            time: occurrence.time,
+            count: 1,
+            fence: Fence::default(),
+            max_run_ms: None,
+            programs,
+            passed_over,
+            missed: missed.saturating_add(passed_over.saturating_sub(counted)),
+            was_overdue,
+            unknown: record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
+        };
+        Start { starts, passes_over: oldest.filter(|_| passed_over > 0) }
+    }
+
+    /// Records the attempt of the holder. Returns `false` if it has lost the key.
+    pub(super) fn record_start(
+        &mut self,
+        plan: &RunPlan,
+        store: &dyn Store,
+        lease: &Lease,
+    ) -> Result<bool, StoreError> {
+        let Some(Start { starts, passes_over }) = &mut self.start else { return Ok(true) };
+        starts.fence = lease.fence();
+        starts.max_run_ms = plan.policy.max_run.map(millis);
+        let note = JobNote::Start { level: lease.level(), starts: starts.clone() };
+        let within = first_timeout(lease.ttl()).max(plan.terms.limits.store.min(REQUEST_TIMEOUT));
+        let holds = holder::retry_on(store, plan.terms.limits.store, || store.note_job(lease.key(), &note, within))?;
+        if let Some(oldest) = passes_over.filter(|_| holds) {
+            let at_least = if starts.passed_over == MAX_PASSED_OVER as u64 { "at least " } else { "" };
+            let times = messages::count(starts.passed_over, "scheduled time");
+            let (key, oldest) = (lease.key(), self.calendar.format(oldest));
+            log_error!(
+                Retry,
+                "'{key}' has missed {at_least}{times}: it has had no success since it was due at {oldest}"
+            );
+        }
+        Ok(holds)
+    }
+
+    /// Takes the recorded attempt back, because its command does not start. If that fails, the attempt stays used.
+    pub(super) fn take_back_start(&self, store: &dyn Store, lease: &Lease) {
+        let Some(Start { starts, .. }) = &self.start else { return };
+        let note =
+            JobNote::Start { level: lease.level(), starts: Starts { count: starts.count - 1, ..starts.clone() } };
+        if let Err(error) = store.note_job(lease.key(), &note, Duration::from_millis(500)) {
+            log_info!(NotNotified, "cannot take back the attempt of '{}': {error}", lease.key());
+        }
+    }
+
+    /// Returns the oldest time without a success.
+    ///
+    /// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
+    fn due(&self, record: &Record, latest: Occurrence, clocks: Clocks) -> Timestamp {
+        let is_closed = self.limits.start_within().is_some_and(|window| clocks.host.since(latest.time) > window);
+        let first_possible = if is_closed { latest.next } else { latest.time };
+        let known = record.due(clocks.store).and_then(|known| {
+            if known <= clocks.host.max(clocks.store) {
+                return Some(known);
+            }
+            // A time that has not come yet may be one of an earlier schedule. This one may have moved it into the past.
+            let distance = known.since(latest.time);
+            (distance <= MAX_SHIFT && distance < latest.next.since(known)).then_some(latest.time)
+        });
+        let success = record.valid_success(clocks.store);
+        let not_before = success.and_then(|(_, done)| self.calendar.next_after(self.calendar.counts_for(done.time)));
+        let not_before = not_before.unwrap_or_default();
+        // A schedule that only moves a time does not excuse a failure for it.
+        if let Some(failed) = known.filter(|_| record.open_starts(clocks.store).is_some())
+            && self.calendar.counts_for(failed) >= not_before
+        {
+            return failed;
+        }
+        known.map_or(first_possible, |known| known.min(first_possible)).max(not_before)
     }
 
     /// Returns the schedule to store. It is the stored one unless something has changed, so that most attempts write nothing.
-    fn schedule(&self, record: &Record, latest: Occurrence, host: &str, now: Timestamp) -> Schedule {
-        let after = record.valid_success(now).map_or_else(
-            || {
-                let oldest = record.schedule.as_ref().map_or(latest.time, |stored| stored.due.min(latest.time));
-                oldest.moved(-1)
-            },
-            |(_, done)| done.time,
-        );
-        let due = self.calendar.next_after(after).unwrap_or(latest.time);
-        let is_current =
-            |stored: &&Schedule| stored.due == due && !stored.at.is_far_ahead_of(now) && self.calendar.equals(stored);
+    fn schedule(&self, record: &Record, due: Timestamp, host: &str, now: Timestamp) -> Schedule {
+        let is_current = |stored: &&Schedule| {
+            (stored.due, stored.limits, record.due(now)) == (due, self.limits, Some(due))
+                && !stored.at.is_far_ahead_of(now)
+                && self.calendar.equals(stored)
+        };
         record.schedule.as_deref().filter(is_current).cloned().unwrap_or_else(|| Schedule {
             expression: self.calendar.expression().into(),
             zone: self.calendar.zone().into(),
@@ -99,19 +352,21 @@ impl ScheduledJob {
             due,
             at: now,
             host: host.into(),
+            limits: self.limits,
             unknown: record.schedule.as_ref().map(|stored| stored.unknown.clone()).unwrap_or_default(),
         })
     }
 
     /// Reports what may make the job run at other times than the user expects.
-    fn report_conflicts(&self, record: &Record, clocks: Clocks) {
-        let (key, calendar) = (&record.key, &self.calendar);
-        if let Some(other) = record.schedule.as_ref().filter(|stored| !calendar.equals(stored)) {
+    fn report_conflicts(&self, marks: Marks, latest: Option<Occurrence>, clocks: Clocks) {
+        let (record, calendar) = (marks.record, &self.calendar);
+        let (key, expression, zone) = (&record.key, calendar.expression(), calendar.zone());
+        if let Some(other) = record.schedule.as_ref().filter(|stored| !calendar.equals(stored))
+            && latest.is_none_or(|latest| marks.is_news(&format!("schedule {expression} {zone}"), latest.time.micros()))
+        {
             log_error!(
                 OtherSchedule,
-                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; use the same on all hosts",
-                calendar.expression(),
-                calendar.zone(),
+                "'{key}' has the schedule '{expression}' in {zone} here, but had '{}' in {} on {}; use the same on all hosts",
                 other.expression,
                 other.zone,
                 other.host

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::job_state::LastAttempt;
+use super::job_state::{self, LastAttempt};
 use super::messages::system_time;
 use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter};
 
@@ -43,7 +43,12 @@ pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Opti
         "time_zone": schedule.zone,
         "next": record.due(now).map(time),
         "last_success": success,
-        "last_attempt": LastAttempt::of(record).as_ref().map(attempt_json),
+        "last_attempt": LastAttempt::of(record, now).as_ref().map(attempt_json),
+        "last_failure": record.last_failure(now).map(|end| attempt_json(&LastAttempt::ended(end))),
+        "tried": job_state::is_tried(record, now),
+        "attempts": job_state::attempts(record, now),
+        "max_attempts": schedule.limits.attempts,
+        "start_within_ms": schedule.limits.start_within_ms,
     }))
 }
 
@@ -75,6 +80,9 @@ pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     }
     if let Some(pattern) = &hold.pause {
         add(&mut object, &json!({ "pause": pattern }));
+    }
+    if hold.info.is_of_unfinished_pause() {
+        object["unfinished"] = true.into();
     }
     object
 }
@@ -118,12 +126,13 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
 pub(in crate::command) fn info(info: &OwnerInfo) -> Value {
     let mut object =
         json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note });
-    let Terms { sequence, owner, first, ignore_pause, .. } = info.parse_terms();
+    let Terms { sequence, owner, first, ignore_pause, replace, .. } = info.parse_terms();
     let terms = [
         ("sequence", sequence.map(Value::from)),
         ("owner", owner.map(Value::from)),
         ("first", first.then_some(true.into())),
         ("ignore_pause", ignore_pause.then_some(true.into())),
+        ("replace", replace.then_some(true.into())),
     ];
     for (name, value) in terms.into_iter().filter_map(|(name, value)| Some((name, value?))) {
         object[name] = value;
@@ -152,6 +161,9 @@ pub(in crate::command) fn pause_json(pause: &Holder) -> Value {
     let mut object = operator(&pause.info);
     let (since, until) = (time(pause.granted_at), pause.hold_until.map(time));
     add(&mut object, &json!({ "keys": pause.pause, "since": since, "until": until }));
+    if pause.info.is_of_unfinished_pause() {
+        object["unfinished"] = true.into();
+    }
     object
 }
 

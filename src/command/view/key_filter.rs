@@ -1,10 +1,11 @@
 //! Selects keys and reads their records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use crate::message_code::log_warn;
 use crate::model::{Fence, Key, Record, matches};
-use crate::store::{ErrorKind, Scope, Store, StoreError};
+use crate::store::{ErrorKind, Inspected, Scope, Store, StoreError};
 
 /// The keys that a subcommand reads.
 #[derive(Clone, Debug)]
@@ -29,6 +30,10 @@ pub(in crate::command) struct ReadResult {
     pub(in crate::command) unseen: Option<StoreError>,
     /// The keys whose records cannot be read, each with the reason.
     pub(in crate::command) unreadable: BTreeMap<Key, ErrorKind>,
+    /// The records of free keys that were read and are not shown.
+    free: Vec<Record>,
+    /// Whether the filter may select further free keys, which were not read.
+    lacks_free: bool,
 }
 
 impl ReadResult {
@@ -57,29 +62,47 @@ impl KeyFilter {
             Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => {
                 let is_live =
                     matches!(self, Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. });
-                let mut listing = store.list(if is_live { Scope::Live } else { Scope::All })?;
-                listing.keys.retain(|key| self.includes(key));
-                if let Self::NamedOrMatching { names, .. } = self {
-                    listing.keys.extend(names.iter().cloned());
-                    listing.keys.sort_unstable();
-                    listing.keys.dedup();
-                }
-                let mut found = self.read_keys(store, &listing.keys)?;
+                let named = if let Self::NamedOrMatching { names, .. } = self { &names[..] } else { &[] };
+                let scope = if is_live { Scope::Live } else { Scope::All };
+                let Listed { records, unseen, scope } = list_records(store, scope, &|key| self.includes(key), named)?;
+                let mut found = self.collect(store, records)?;
+                found.free = found.records.extract_if(.., |record| !self.shows(record)).collect();
+                found.lacks_free = scope == Scope::Live;
                 self.retain_shown(&mut found.records);
-                found.unseen = listing.unseen.pop().or(found.unseen);
+                found.unseen = unseen.or(found.unseen);
                 Ok(found)
             }
         }
     }
 
+    /// Returns the records of the free keys that `found` does not show. Those that cannot be read are left out.
+    pub(in crate::command) fn read_free(
+        &self,
+        store: &dyn Store,
+        found: &mut ReadResult,
+    ) -> Result<Vec<Record>, StoreError> {
+        let mut free = mem::take(&mut found.free);
+        if found.lacks_free {
+            let known: BTreeSet<&Key> = free.iter().chain(&found.records).map(|record| &record.key).collect();
+            let rest = list_records(store, Scope::All, &|key| self.includes(key) && !known.contains(key), &[])?;
+            free.extend(rest.records.into_iter().filter_map(|(_, record)| record.ok().flatten()));
+        }
+        Ok(free)
+    }
+
     /// Reads the records of these keys.
     pub(in crate::command) fn read_keys(&self, store: &dyn Store, keys: &[Key]) -> Result<ReadResult, StoreError> {
-        let mut found = ReadResult::default();
         let inspected = match self {
             Self::Awaited(_) => keys.iter().map(|key| store.inspect_head(key)).collect(),
             _ => store.inspect_all(keys)?,
         };
-        for (key, inspected) in keys.iter().zip(inspected) {
+        self.collect(store, keys.iter().cloned().zip(inspected).collect())
+    }
+
+    /// Sorts the results of reads into records and errors.
+    fn collect(&self, store: &dyn Store, read: Vec<(Key, Inspected)>) -> Result<ReadResult, StoreError> {
+        let mut found = ReadResult::default();
+        for (ref key, inspected) in read {
             match (self, inspected) {
                 (_, Ok(record)) => {
                     let mut record = record.unwrap_or_else(|| Record::new(key.clone()));
@@ -114,7 +137,11 @@ impl KeyFilter {
             let pattern = pause.pause.as_deref().unwrap_or_default();
             let lacks = |record: &Record| record.hold(pause.lease).is_none() && !record.was_resumed(pause.lease);
             for record in new.iter_mut().filter(|record| matches(pattern, &record.key) && lacks(record)) {
-                record.holders.push(pause.clone());
+                // A key without a record is paused as soon as the list says so. Only the pattern itself may be unfinished.
+                let is_unfinished = pause.info.is_of_unfinished_pause() && record.key.is_pattern();
+                let mut pause = pause.clone();
+                pause.info = pause.info.of_unfinished_pause(is_unfinished);
+                record.holders.push(pause);
             }
         }
         Ok(())
@@ -124,10 +151,11 @@ impl KeyFilter {
     pub(in crate::command) fn includes(&self, key: &Key) -> bool {
         match self {
             Self::Named(keys) => keys.contains(key),
+            Self::Awaited(awaited) => awaited == key,
+            _ if key.is_hidden() => false,
             Self::NamedOrMatching { names, .. } => {
                 *key != Key::pauses() && names.iter().any(|name| matches(name.as_str(), key))
             }
-            Self::Awaited(awaited) => awaited == key,
             Self::Matching(patterns) => patterns.iter().any(|pattern| matches(pattern, key)),
             Self::Every { prefix, .. } => key.as_str().starts_with(prefix) || *key == Key::pauses(),
         }
@@ -150,14 +178,15 @@ impl KeyFilter {
     pub(in crate::command) fn retain_shown(&self, records: &mut Vec<Record>) {
         records.retain(|record| self.shows(record));
         let Self::NamedOrMatching { names, .. } = self else { return };
-        let was_used = |record: &Record| record.fence != Fence::default() || is_in_use(record);
+        // The record of a pattern may show the pause of that pattern.
+        let was_used = |record: &Record| record.fence != Fence::default() || !record.queue.is_empty();
         let is_key = |name: &Key| records.iter().any(|record| record.key == *name && was_used(record));
         let patterns: Vec<&Key> = names.iter().filter(|name| !is_key(name)).collect();
         let is_match = |record: &Record| patterns.iter().any(|pattern| matches(pattern.as_str(), &record.key));
         records.retain(|record| names.contains(&record.key) || is_match(record));
         for pattern in patterns {
             if records.iter().any(|record| record.key != *pattern && matches(pattern.as_str(), &record.key)) {
-                records.retain(|record| record.key != *pattern);
+                records.retain(|record| record.key != *pattern || is_in_use(record));
             }
         }
     }
@@ -184,6 +213,36 @@ impl KeyFilter {
             Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => None,
         }
     }
+}
+
+/// The keys of a list in their order, with their records.
+pub(in crate::command) struct Listed {
+    pub(in crate::command) records: Vec<(Key, Inspected)>,
+    /// The error of a part of the store that did not answer, whose keys are missing.
+    pub(in crate::command) unseen: Option<StoreError>,
+    /// Which keys the list has. Some stores always list all.
+    pub(in crate::command) scope: Scope,
+}
+
+/// Reads the listed keys that are wanted, and the `named` ones. A store whose list has the records is read once.
+pub(in crate::command) fn list_records(
+    store: &dyn Store,
+    scope: Scope,
+    is_wanted: &dyn Fn(&Key) -> bool,
+    named: &[Key],
+) -> Result<Listed, StoreError> {
+    if let Some(listed) = store.inspect_listed(&|key| is_wanted(key) || named.contains(key)) {
+        let missing = named.iter().map(|key| (key.clone(), Ok(None)));
+        let records: BTreeMap<Key, Inspected> = missing.chain(listed?).collect();
+        return Ok(Listed { records: records.into_iter().collect(), unseen: None, scope: Scope::All });
+    }
+    let mut listing = store.list(scope)?;
+    listing.keys.retain(is_wanted);
+    listing.keys.extend(named.iter().cloned());
+    listing.keys.sort_unstable();
+    listing.keys.dedup();
+    let records = store.inspect_all(&listing.keys)?;
+    Ok(Listed { records: listing.keys.into_iter().zip(records).collect(), unseen: listing.unseen.pop(), scope })
 }
 
 /// Returns whether a key is held, paused or waited for.

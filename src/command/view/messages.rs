@@ -23,6 +23,11 @@ pub(in crate::command) fn span(span: Duration) -> String {
     humantime::format_duration(rounded).to_string()
 }
 
+/// Returns a number with its noun, say `1 attempt` or `3 attempts`.
+pub(in crate::command) fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Converts a timestamp. A time that RFC 3339 cannot express becomes the last one that it can.
 pub(super) fn system_time(stamp: Timestamp) -> SystemTime {
     // The last second of the year 9999.
@@ -53,8 +58,7 @@ pub(in crate::command) fn taken(key: &Key, holders: &[Holder], waiting: usize, n
         if waiting == 0 {
             return format!("'{key}' is taken");
         }
-        let plural = if waiting == 1 { "" } else { "s" };
-        return format!("'{key}' has {waiting} earlier waiter{plural}");
+        return format!("'{key}' has {}", count(waiting as u64, "earlier waiter"));
     };
     if first.is_cooling() {
         let left = first.hold_until.map_or(Duration::ZERO, |until| until.since(now));
@@ -194,6 +198,9 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         "paused" => format!("paused by {by}"),
         "waiters" => "others were waiting".into(),
         "done" => format!("done by {by}"),
+        "attempts" => "no attempt was left".into(),
+        "late" => "too late to start".into(),
+        "turn" => "another host had its turn".into(),
         "superseded" => "a newer build was ahead".into(),
         "removed" => format!("removed from the queue by {by}"),
         "clock" => "its clock is wrong".into(),

@@ -1,59 +1,70 @@
 //! Finds the keys that a pause includes, and changes many of them at once.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::thread;
+use std::sync::Mutex;
 
+use super::key_filter::{Listed, list_records};
 use crate::command::retry;
 use crate::config::{self, Settings};
 use crate::exit::ExitError;
-use crate::model::{Key, matches};
-use crate::store::{Scope, Store, StoreError};
+use crate::model::{Key, Record, matches};
+use crate::os::mutex::lock;
+use crate::store::{Scope, Store, StoreError, parallel};
 
-/// How many requests are sent at the same time.
-const PARALLEL: usize = 8;
+/// After so many keys in a row have found a server unreachable, its other keys are left out.
+const MAX_FAILURES: usize = 3;
 
 /// Parses the names and patterns of keys. A pattern follows the same rules as a key.
 pub(in crate::command) fn patterns(words: &[OsString]) -> Result<Vec<String>, ExitError> {
     words.iter().map(|word| Ok(config::key(word)?.into())).collect()
 }
 
-/// Returns the keys with a record that the pattern describes. A pattern without `*` is always a key itself.
-///
-/// The second value is the error of a part of the store that did not answer, whose keys are missing.
+/// Reads the keys with a record that the pattern describes. A pattern without `*` is always a key itself.
 ///
 /// # Errors
 /// [`StoreError`] if no part of the store answers.
-pub(in crate::command) fn select(
-    store: &dyn Store,
-    pattern: &str,
-) -> Result<(Vec<Key>, Result<(), StoreError>), StoreError> {
+pub(in crate::command) fn select(store: &dyn Store, pattern: &str) -> Result<Listed, StoreError> {
     if let Some(key) = Key::parse(pattern).ok().filter(|_| !pattern.contains('*')) {
-        return Ok((vec![key], Ok(())));
+        let records = store.inspect_all(std::slice::from_ref(&key))?;
+        return Ok(Listed { records: [key].into_iter().zip(records).collect(), unseen: None, scope: Scope::All });
     }
-    let mut listing = store.list(Scope::All)?;
-    listing.keys.retain(|key| matches(pattern, key) && *key != Key::pauses());
-    Ok((listing.keys, listing.unseen.pop().map_or(Ok(()), Err)))
+    list_records(store, Scope::All, &|key| matches(pattern, key) && *key != Key::pauses() && !key.is_hidden(), &[])
 }
 
 /// Changes all these keys, several at the same time. Each change is retried while the store is unreachable.
 ///
-/// A key that cannot be changed does not keep the others from being changed.
+/// `change` gets the record as it was read, or `None` if that has failed. A key that cannot be changed does not keep the
+/// others from being changed.
 ///
 /// # Errors
-/// The first [`StoreError`].
+/// The first [`StoreError`], also if keys are missing from the list.
 pub(in crate::command) fn change_all(
     settings: &Settings,
     store: &dyn Store,
-    keys: &[Key],
-    change: impl Fn(&Key) -> Result<(), StoreError> + Sync,
+    selected: &Listed,
+    change: impl Fn(&Key, Option<&Record>) -> Result<(), StoreError> + Sync,
 ) -> Result<(), StoreError> {
-    let change = &change;
-    let in_turn = |some: &[Key]| all(some.iter().map(|key| retry(settings, store, || change(key))));
-    thread::scope(|scope| {
-        let parts = keys.chunks(keys.len().div_ceil(PARALLEL).max(PARALLEL));
-        let workers: Vec<_> = parts.map(|some| scope.spawn(move || in_turn(some))).collect();
-        all(workers.into_iter().map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))))
-    })
+    let failures: Mutex<BTreeMap<Option<String>, Vec<StoreError>>> = Mutex::default();
+    let results = parallel::map(
+        &selected.records,
+        store.parallel_requests(),
+        |_| 1,
+        |(key, record)| {
+            let server = store.shard_of(key);
+            if let Some(error) = lock(&failures).get(&server).and_then(|errors| errors.get(MAX_FAILURES - 1)) {
+                return Err(error.clone());
+            }
+            let record = record.clone().ok().map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
+            let result = retry(settings, store, || change(key, record.as_ref()));
+            match &result {
+                Err(error) if error.is_temporary() => lock(&failures).entry(server).or_default().push(error.clone()),
+                _ => drop(lock(&failures).remove(&server)),
+            }
+            result
+        },
+    );
+    all(selected.unseen.clone().map(Err).into_iter().chain(results))
 }
 
 /// Waits for all results, and returns the first error.

@@ -1,13 +1,14 @@
 //! Requests one key: in its queue, or inside the lease that the owner of the request has already.
 
+use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::requester::Requester;
 use super::{Answer, Attempt, Goal, TakenKey};
-use crate::clock;
-use crate::holder::{Lease, new_lease_id};
+use crate::clock::{self, BootInstant};
+use crate::holder::{Lease, kept, new_lease_id};
 use crate::message_code::log_info;
 use crate::model::{
     AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
@@ -17,7 +18,9 @@ use crate::store::{ErrorKind, Store, StoreError, WaitFor};
 /// How often a client reads the record while it waits for the lease of its owner.
 const OWNER_POLL: Duration = Duration::from_millis(200);
 
-/// How often a waiter that ignores pauses repeats its request. Only that moves it ahead of those that a new pause keeps out.
+/// How often a waiter repeats its request if it ignores pauses or replaces holders.
+///
+/// Only that moves it ahead of those that a new pause keeps out, or stops the holders after the end of a pause.
 const PAUSE_POLL: Duration = Duration::from_secs(1);
 
 /// How long the re-entry of `dlock acquire` lasts if its process dies.
@@ -30,7 +33,7 @@ pub(crate) enum Joining {
     Never,
     /// A run enters it as soon as no other run is inside.
     Enter,
-    /// `dlock acquire` renews it, by its own ttl unless the user has given one.
+    /// `dlock acquire` renews it, by its own ttl unless the user has given one. It waits for the end of another script's keeper.
     Renew { has_ttl: bool },
     /// A keeper waits for the end of another keeper's lease.
     Keep,
@@ -94,7 +97,7 @@ impl Claim {
     }
 
     fn taken(&self, holders: Vec<Holder>, waiting: usize) -> Vec<TakenKey> {
-        vec![TakenKey { key: self.requester.key.clone(), holders, waiting, now: self.store().now() }]
+        vec![TakenKey { key: self.requester.key.clone(), holders, waiting, now: self.store().now(), record: None }]
     }
 
     fn obstructed(&self, obstacle: Obstacle) -> Attempt {
@@ -103,6 +106,7 @@ impl Claim {
 
     /// Sends the request of the phase [`Phase::Queue`] or [`Phase::Enter`].
     fn request(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+        let until = BootInstant::now().after(timeout);
         let (decision, sent) = self.requester.acquire(timeout)?;
         let answer = match (decision, mem::replace(&mut self.phase, Phase::Queue)) {
             (Decision::Granted(grant, slot), Phase::Enter(holder)) if self.joining == Joining::Enter => {
@@ -121,7 +125,7 @@ impl Claim {
             }
             (Decision::Refused(Refusal::TooDeep(_) | Refusal::Lost), Phase::Enter(holder)) => {
                 // A minority of a quorum may have let this client in.
-                self.requester.take_back(timeout);
+                self.requester.take_back(until.left());
                 // The next read may find a better reason than a busy key.
                 let is_first_miss = !mem::replace(&mut self.has_missed, true);
                 self.phase = Phase::Look(holder.lease);
@@ -139,7 +143,7 @@ impl Claim {
             (Decision::Obstructed(obstacle), _) => {
                 if let Obstacle::Removed(_) = obstacle {
                     // The store remembers the removal until then.
-                    self.requester.take_back(timeout);
+                    self.requester.take_back(until.left());
                 }
                 return Ok(self.obstructed(obstacle));
             }
@@ -153,6 +157,10 @@ impl Claim {
         let record = self.store().inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
         let owner = self.terms.owner.as_deref().unwrap_or_default();
         let Some(holder) = record.hold(lease).filter(|holder| holder.belongs_to(owner)) else {
+            // A run relies on what the earlier steps of its owner have left, and another client may have had the key since.
+            if self.joining == Joining::Enter {
+                return Ok(Attempt::Done(Answer::Refused(key.clone(), Refusal::Lost)));
+            }
             return self.start_again();
         };
         match record.obstacle(&Request::of(&AcquireRequest { lease, ..self.wanted.clone() })) {
@@ -163,13 +171,14 @@ impl Claim {
 
     /// Decides what to do about the lease of the owner.
     fn join(&mut self, holder: Box<Holder>) -> Result<Attempt, StoreError> {
-        let is_same_process = (&holder.info.host, holder.info.pid) == (&self.wanted.info.host, self.wanted.info.pid);
+        let is_guarded = || kept::is_for(&holder, self.wanted.info.pid.cast_signed()) && kept::has_live_keeper(&holder);
         let entry = AcquireRequest { lease: holder.lease, level: new_id()?, max_reentry: 1, ..self.wanted.clone() };
         Ok(match self.joining {
             Joining::Never => self.obstructed(Obstacle::Owned(holder)),
             Joining::Keep if !holder.has_keeper() => self.obstructed(Obstacle::Owned(holder)),
             // The end of the other process would end the lease for both.
-            Joining::Keep if !is_same_process => self.wait_for(*holder),
+            Joining::Keep if !is_guarded() => self.wait_for(*holder),
+            Joining::Renew { .. } if kept::is_for_stranger(&holder) => self.wait_for(*holder),
             Joining::Enter if holder.levels.len() > 1 => self.wait_for(*holder),
             Joining::Enter => self.turn_to(Phase::Enter(holder), entry),
             // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
@@ -206,6 +215,8 @@ impl Claim {
 }
 
 impl Goal for Claim {
+    type Found = Infallible;
+
     const STARTS_QUICKLY: bool = true;
 
     fn store(&self) -> &Arc<dyn Store> {
@@ -230,7 +241,7 @@ impl Goal for Claim {
     fn watch(&mut self) -> Result<(), StoreError> {
         let Requester { store, key, request, .. } = &self.requester;
         if let Phase::Queue = self.phase {
-            let timeout = self.terms.ignore_pause.then_some(PAUSE_POLL);
+            let timeout = (self.terms.ignore_pause || self.terms.replace).then_some(PAUSE_POLL);
             return store.await_change(key, &WaitFor::Turn(request.level), timeout);
         }
         if self.joining == Joining::Enter && !mem::replace(&mut self.has_logged, true) {

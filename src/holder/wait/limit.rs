@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use crate::clock::BootInstant;
 use crate::holder::{RELEASE_TIMEOUT, Timeouts};
+use crate::os::time_limit;
+
+/// The timeout of the first attempt, during which dlock does not react to signals.
+pub(super) const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long a pending attempt may still take after a signal. A grant counts for as long after the end of `-w`.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
 
 /// How long dlock may take to leave the queue and to learn who holds the key, counted from the end of `-w`.
-const LEAVE_TIME: Duration = Duration::from_millis(850);
+pub(super) const LEAVE_TIME: Duration = Duration::from_millis(850);
 
 /// The time that a run has for all its waits.
 #[derive(Clone, Copy, Debug)]
@@ -19,13 +23,24 @@ pub(crate) struct WaitLimit {
     pub(super) until: Option<BootInstant>,
     /// Whether the store has made the run wait. Until then `-w` does not apply: a slow store still gets to grant a free key.
     pub(super) has_waited: bool,
+    /// Whether it has done so without finding a key busy.
+    pub(super) is_only_crowded: bool,
+    /// The longest time that an attempt has taken, if the store is slow.
+    pub(super) slow_answer: Option<Duration>,
     /// When a run that has given up has to be done with the store.
     leave_by: Option<BootInstant>,
 }
 
 impl WaitLimit {
     pub(crate) fn new(timeouts: Timeouts, now: BootInstant) -> Self {
-        Self { timeouts, until: timeouts.wait.map(|wait| now.after(wait)), has_waited: false, leave_by: None }
+        Self {
+            timeouts,
+            until: timeouts.wait.map(|wait| now.after(wait)),
+            has_waited: false,
+            is_only_crowded: false,
+            slow_answer: None,
+            leave_by: None,
+        }
     }
 
     /// Returns the limit for a further wait, after one that has given up because another key was lost.
@@ -38,9 +53,25 @@ impl WaitLimit {
         self.timeouts.wait != Some(Duration::ZERO)
     }
 
+    pub(crate) const fn has_waited(&self) -> bool {
+        self.has_waited
+    }
+
     /// Returns the end of `-w`, if it applies.
     pub(super) fn end(&self) -> Option<BootInstant> {
         self.until.filter(|_| self.has_waited)
+    }
+
+    pub(super) fn note_attempt(&mut self, took: Duration) {
+        if took > GRACE {
+            self.slow_answer = self.slow_answer.max(Some(took));
+        }
+    }
+
+    /// Returns by when the first read of a wait has to end. Only its error shows that a pooler has no free session.
+    pub(super) fn end_of_first_read(&self, now: BootInstant) -> Option<BootInstant> {
+        let until = self.until.filter(|_| self.waits())?;
+        Some(until.max(now.after(FIRST_TIMEOUT)))
     }
 
     /// Returns whether it is too late to start a command, although the keys were granted in time.
@@ -63,8 +94,8 @@ impl WaitLimit {
         self.leave_by.map_or(Duration::MAX, BootInstant::left)
     }
 
-    /// Returns whether a run that has given up has time for a request that only serves to explain that.
-    pub(crate) fn has_time_to_explain(&self) -> bool {
-        !self.spare_time().is_zero()
+    /// Runs the last `work` of a run that has given up. Its requests fail when the run has to be done with the store.
+    pub(crate) fn in_spare_time<T>(&self, work: impl FnOnce() -> T) -> T {
+        time_limit::apply(self.leave_by, work)
     }
 }

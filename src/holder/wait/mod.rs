@@ -4,30 +4,37 @@
 //! can end the wait at any time.
 
 mod claim;
+mod last_look;
 mod limit;
+mod look;
 mod pool_claim;
 mod pool_watch;
 mod requester;
 mod state;
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 pub(crate) use self::claim::{Claim, Joining};
+use self::limit::LEAVE_TIME;
 pub(crate) use self::limit::WaitLimit;
+pub(crate) use self::look::look;
 pub(crate) use self::pool_claim::PoolClaim;
 pub(crate) use self::pool_watch::Reopen;
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
-use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress, release};
+use super::release::{ReleaseTimeouts, release_within};
+use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress};
 use crate::clock::{self, BootInstant};
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::message_code::{log_info, log_warn};
 use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Timestamp};
 use crate::os::mutex::lock;
+use crate::os::time_limit;
 use crate::stdio::StdioWatch;
 use crate::store::{ErrorKind, Store, StoreError};
 use crate::{signal, sys};
@@ -35,11 +42,17 @@ use crate::{signal, sys};
 /// The timeout of the release when a signal or an error has ended the wait.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// After a release that took longer, the rest of the second is needed for the note of the refusal.
+const QUICK_RELEASE: Duration = Duration::from_millis(100);
+
 /// How often `-v` repeats an error that goes on.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a client waits for.
 pub(crate) trait Goal: Send + 'static {
+    /// The result of a client that only reads.
+    type Found: Send;
+
     /// Whether the first attempt keeps to its timeout. Most runs then need no thread.
     const STARTS_QUICKLY: bool;
 
@@ -50,15 +63,15 @@ pub(crate) trait Goal: Send + 'static {
     fn level(&self) -> Option<(&Key, LevelId)>;
 
     /// Sends the next request. After an error it is sent again.
-    fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError>;
+    fn attempt(&mut self, timeout: Duration) -> Result<Attempt<Self::Found>, StoreError>;
 
     /// Sleeps after [`Attempt::Taken`], until another attempt may succeed.
     fn watch(&mut self) -> Result<(), StoreError>;
 }
 
 /// The result of a request.
-pub(crate) enum Attempt {
-    Done(Answer),
+pub(crate) enum Attempt<F = Infallible> {
+    Done(Answer<F>),
     /// Another request has to follow at once.
     Again,
     /// The caller has to wait for one of these keys. A waiter in a queue does not learn the holders.
@@ -66,14 +79,13 @@ pub(crate) enum Attempt {
 }
 
 /// The result of a wait.
-pub(crate) enum Answer {
+pub(crate) enum Answer<F = Infallible> {
     Granted(Lease),
     /// A run has entered the lease of its owner, which has this ttl.
     Entered(Lease, Duration),
     /// The owner had this lease already.
     Renewed(Lease),
-    /// The key is free, for a caller that does not request it.
-    Free,
+    Found(F),
     /// The caller does not wait any longer. The keys whose holders are unknown may be missing.
     Busy(Vec<TakenKey>),
     Refused(Key, Refusal),
@@ -89,6 +101,8 @@ pub(crate) struct TakenKey {
     pub(crate) waiting: usize,
     /// The time of the store.
     pub(crate) now: Timestamp,
+    /// The record, if it was read to explain the end of a wait.
+    pub(crate) record: Option<Box<Record>>,
 }
 
 impl TakenKey {
@@ -99,7 +113,19 @@ impl TakenKey {
     }
 
     pub(crate) fn of(record: &Record, now: Timestamp) -> Self {
-        Self { key: record.key.clone(), holders: record.holders.clone(), waiting: record.queue.len(), now }
+        Self {
+            key: record.key.clone(),
+            holders: record.holders.clone(),
+            waiting: record.queue.len(),
+            now,
+            record: None,
+        }
+    }
+
+    fn read(store: &dyn Store, key: &Key) -> Result<Self, StoreError> {
+        let record = store.inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
+        let taken = Self::of(&record, store.now());
+        Ok(Self { record: Some(Box::new(record)), ..taken })
     }
 }
 
@@ -108,7 +134,7 @@ impl TakenKey {
 pub(crate) type StartProgress<'a> = &'a dyn Fn(&[TakenKey], Option<LevelId>) -> Option<Box<dyn WaitProgress>>;
 
 /// A wait that is under way.
-pub(crate) struct Wait {
+pub(crate) struct Wait<F = Infallible> {
     pub(crate) state: State,
     store: Arc<dyn Store>,
     /// The level to take back if the wait ends without a result.
@@ -117,13 +143,15 @@ pub(crate) struct Wait {
     has_asked: bool,
     taken: Vec<TakenKey>,
     taken_at: BootInstant,
-    answer: Option<Answer>,
+    /// What [`last_look`] has found.
+    last_look: Option<TakenKey>,
+    answer: Option<Answer<F>>,
     /// When `-v` has last shown the error that goes on.
     logged_at: Option<BootInstant>,
 }
 
 /// Performs a step. The result is `None` after a watch or a sleep.
-pub(crate) fn perform(goal: &mut impl Goal, step: Step) -> Result<Option<Attempt>, StoreError> {
+pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<Attempt<G::Found>>, StoreError> {
     match step {
         Step::Attempt(timeout) => return goal.attempt(timeout).map(Some),
         Step::Watch(delay) => {
@@ -136,7 +164,7 @@ pub(crate) fn perform(goal: &mut impl Goal, step: Step) -> Result<Option<Attempt
     Ok(None)
 }
 
-impl Wait {
+impl<F> Wait<F> {
     /// Returns a wait that begins now, and its first step.
     pub(crate) fn start(goal: &impl Goal, limit: WaitLimit) -> (Self, Step) {
         let (state, step) = State::start(limit, BootInstant::now(), goal.level().is_some());
@@ -147,6 +175,7 @@ impl Wait {
             has_asked: false,
             taken: Vec::new(),
             taken_at: BootInstant::now(),
+            last_look: None,
             answer: None,
             logged_at: None,
         };
@@ -154,7 +183,7 @@ impl Wait {
     }
 
     /// Takes the result of a step, and returns the next one.
-    pub(crate) fn advance(&mut self, goal: &impl Goal, result: Result<Option<Attempt>, StoreError>) -> Step {
+    pub(crate) fn advance(&mut self, goal: &impl Goal, result: Result<Option<Attempt<F>>, StoreError>) -> Step {
         let now = BootInstant::now();
         let error = result.as_ref().err().cloned();
         let news = match result {
@@ -180,7 +209,7 @@ impl Wait {
         step
     }
 
-    fn note(&mut self, attempt: Attempt) -> News {
+    fn note(&mut self, attempt: Attempt<F>) -> News {
         self.has_asked = true;
         self.logged_at = None;
         match attempt {
@@ -200,14 +229,14 @@ impl Wait {
 
 /// A wait that has ended, and may have left a request in the store.
 #[must_use]
-pub(crate) struct Ended {
-    pub(crate) wait: Arc<Mutex<Wait>>,
+pub(crate) struct Ended<F = Infallible> {
+    pub(crate) wait: Arc<Mutex<Wait<F>>>,
     pub(crate) end: End,
 }
 
-impl Ended {
+impl<F> Ended<F> {
     /// Takes back what the wait has left in the store, and returns its result. `limit` gets what the wait has used of it.
-    pub(crate) fn conclude(self, limit: &mut WaitLimit) -> Result<Answer, StoreError> {
+    pub(crate) fn conclude(self, limit: &mut WaitLimit) -> Result<Answer<F>, StoreError> {
         let mut wait = lock(&self.wait);
         *limit = wait.state.limit;
         let mut level = wait.level.take().filter(|_| wait.has_asked || wait.state.is_pending());
@@ -228,7 +257,10 @@ impl Ended {
             }
             _ => {}
         }
-        let leave = |timeout| level.as_ref().map(|(key, level)| (key, release(&*store, key, *level, None, timeout)));
+        let leave = |timeout| {
+            let (key, level) = level.as_ref()?;
+            Some((key, release_within(&*store, key, *level, None, ReleaseTimeouts::of_waiter(timeout, LEAVE_TIME))))
+        };
         match self.end {
             End::Signal(signal) => {
                 if let Some((key, Err(error))) = leave(LEAVE_TIMEOUT).filter(|_| was_taken) {
@@ -243,14 +275,21 @@ impl Ended {
                 Err(error)
             }
             End::GaveUp | End::Answered => {
-                let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
-                let Some((key, released)) = left.filter(|_| limit.has_time_to_explain()) else {
+                let began = BootInstant::now();
+                let Some((key, released)) = leave(RELEASE_TIMEOUT.min(limit.spare_time())) else {
                     return Ok(Answer::Busy(taken));
                 };
-                match released.and_then(|_| store.inspect_head(key)) {
-                    Ok(record) => {
-                        taken.retain(|other| other.key != *key);
-                        taken.extend(record.map(|record| TakenKey::of(&record, store.now())));
+                let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
+                let last_look = lock(&self.wait).last_look.take();
+                let seen = match (released, last_look) {
+                    (Err(error), _) if !error.is_temporary() => Err(error),
+                    (_, Some(seen)) if is_slow => Ok(seen),
+                    (released, _) => released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key))),
+                };
+                match seen {
+                    Ok(seen) => {
+                        taken.retain(|other| other.key != seen.key);
+                        taken.push(seen);
                     }
                     // The holders stay unknown. The store removes the waiter by itself.
                     Err(error) if error.is_temporary() => log_info!(Retry, "{error}"),
@@ -272,7 +311,7 @@ pub(crate) fn wait<G: Goal>(
     held: &mut LeaseSet,
     events: &mut EventLoop,
     start_progress: StartProgress,
-) -> Result<Ended, StoreError> {
+) -> Result<Ended<G::Found>, StoreError> {
     // The streams may lose their other ends during the first request.
     let stdio = StdioWatch::new();
     let (mut wait, mut step) = Wait::start(&goal, limit);
@@ -283,9 +322,10 @@ pub(crate) fn wait<G: Goal>(
     let wait = Arc::new(Mutex::new(wait));
     if step != Step::Stop {
         let (wait, main) = (Arc::clone(&wait), events.sender());
+        let mut end_of_step = if G::STARTS_QUICKLY { None } else { limit.end_of_first_read(BootInstant::now()) };
         let run = move || {
             while step != Step::Stop {
-                let result = perform(&mut goal, step);
+                let result = time_limit::apply(end_of_step.take(), || perform(&mut goal, step));
                 let was_attempt = matches!(step, Step::Attempt(_));
                 step = lock(&wait).advance(&goal, result);
                 if was_attempt || !matches!(step, Step::Attempt(_)) {
@@ -301,14 +341,15 @@ pub(crate) fn wait<G: Goal>(
 }
 
 /// Shows the progress and handles events, until the wait has ended.
-fn await_end(
-    shared: &Mutex<Wait>,
+fn await_end<F: Send + 'static>(
+    shared: &Arc<Mutex<Wait<F>>>,
     mut stdio: StdioWatch,
     held: &mut LeaseSet,
     events: &mut EventLoop,
     start_progress: StartProgress,
 ) -> End {
     let mut progress: Option<Box<dyn WaitProgress>> = None;
+    let mut will_look = false;
     loop {
         let (mut wait, now) = (lock(shared), BootInstant::now());
         wait.state.tick(now);
@@ -331,6 +372,7 @@ fn await_end(
             continue;
         }
         drop(wait);
+        will_look = will_look || last_look::schedule(shared);
         let signal = match events.wait(&stdio.connected(), due) {
             Woken::Event(Event::Signal(signal)) => signal,
             Woken::Event(event) => {

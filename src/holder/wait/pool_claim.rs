@@ -4,6 +4,7 @@
 //! records, and requests a key that looks free.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +97,8 @@ fn may_enter(record: &Record, request: &AcquireRequest) -> bool {
 }
 
 impl Goal for PoolClaim {
+    type Found = Infallible;
+
     const STARTS_QUICKLY: bool = false;
 
     fn store(&self) -> &Arc<dyn Store> {

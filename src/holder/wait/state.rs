@@ -7,14 +7,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::limit::{GRACE, WaitLimit};
+use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
 use crate::clock::BootInstant;
 use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
 use crate::store::retry::backoff_time;
 use crate::store::{ErrorKind, StoreError};
-
-/// The timeout of the first attempt, during which dlock does not react to signals.
-const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The minimum timeout of an attempt. The error of a request that was cut short says nothing about the store.
 const MIN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -89,7 +86,6 @@ struct Outage {
 }
 
 /// The state of a wait.
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct State {
     pub(super) limit: WaitLimit,
     /// The step that is under way.
@@ -101,8 +97,6 @@ pub(crate) struct State {
     is_unsettled: bool,
     /// Whether the store has found the key busy.
     pub(super) was_taken: bool,
-    /// Whether that answer took long.
-    was_slow: bool,
     crowd: Option<Crowd>,
     outage: Option<Outage>,
     /// Since when the store refuses to notify this client, although it may take its requests.
@@ -122,7 +116,6 @@ impl State {
             may_write,
             is_unsettled: false,
             was_taken: false,
-            was_slow: false,
             crowd: None,
             outage: None,
             watch_refused_since: None,
@@ -154,17 +147,21 @@ impl State {
         self.step
     }
 
-    /// Returns the end of `-w` if it applies now. An unreachable store has its own time limit.
+    /// Returns the end of `-w` if it applies now. An unreachable store, and a request without an answer, get more time.
     fn deadline(&self) -> Option<BootInstant> {
         let answers = self.outage.is_none() || self.crowd.is_some();
-        self.limit.end().filter(|_| answers && !self.is_unsettled)
+        let end = self.limit.end().filter(|_| answers)?;
+        if !self.is_unsettled {
+            return Some(end);
+        }
+        self.outage.is_none().then(|| end.after(self.limit.timeouts.store))
     }
 
     /// Returns when [`State::tick`] or [`State::end`] must be called, unless there is news before.
     pub(crate) fn due(&self) -> Option<BootInstant> {
         match (&self.end, self.step) {
             (Some((_, latest)), _) => Some(*latest),
-            // A lease that nobody knows of would block the key for its ttl.
+            // If dlock left now, a lease that this attempt gets would block the key for its ttl.
             (None, Step::Attempt(_)) if self.may_write => None,
             (None, Step::Attempt(_)) => self.deadline().map(|deadline| deadline.after(GRACE)),
             (None, _) => self.deadline(),
@@ -179,9 +176,14 @@ impl State {
     }
 
     fn time_out(&mut self, now: BootInstant) {
+        let wait = self.limit.timeouts.wait.unwrap_or_default();
         let end = match &self.crowd {
-            Some(crowd) if !self.was_taken => {
-                End::Failed(timed_out(&crowd.error, self.limit.timeouts.wait.unwrap_or_default()))
+            Some(crowd) if !self.was_taken => End::Failed(timed_out(&crowd.error, wait)),
+            // An earlier wait of the run has used up the time.
+            _ if self.limit.is_only_crowded => {
+                let error =
+                    StoreError::new(ErrorKind::Crowded, "the store was crowded, and then too slow to grant the key");
+                End::Failed(timed_out(&error, wait))
             }
             _ => End::GaveUp,
         };
@@ -202,7 +204,7 @@ impl State {
             Step::Attempt(timeout) if self.may_write => self.step_began.after(timeout),
             _ => now,
         };
-        let is_fast = self.was_taken && !self.was_slow && self.crowd.is_none() && !self.is_pending();
+        let is_fast = self.was_taken && self.limit.slow_answer.is_none() && self.crowd.is_none() && !self.is_pending();
         self.limit.begin_to_leave(latest, is_fast);
         self.end = Some((end, latest));
     }
@@ -230,6 +232,9 @@ impl State {
     /// Returns the step after the `last` one.
     fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
         let was_watching = matches!(last, Step::Watch(_));
+        if matches!(last, Step::Attempt(_)) {
+            self.limit.note_attempt(now.since(self.step_began));
+        }
         match news {
             News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
                 self.time_out(now);
@@ -255,10 +260,10 @@ impl State {
     fn attempt_failed(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
         let may_be_done = self.may_write && error.maybe_done;
         match error.kind() {
-            // Other clients were faster, so the store answers.
+            // Another write was faster, so the store answers. That may have been an earlier one of this client.
             ErrorKind::Contended => {
-                self.note_answer();
-                self.is_unsettled = may_be_done;
+                self.outage = None;
+                self.is_unsettled |= may_be_done;
                 self.limit.has_waited |= self.limit.waits();
                 Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
             }
@@ -294,7 +299,7 @@ impl State {
 
     fn taken(&mut self, now: BootInstant) -> Step {
         self.was_taken = true;
-        self.was_slow = now.since(self.step_began) > GRACE;
+        self.limit.is_only_crowded = false;
         self.limit.has_waited |= self.limit.waits();
         self.crowd = None;
         let had_failed = self.outage.is_some();
@@ -367,6 +372,7 @@ impl State {
 
     /// Waits for room in the store, for as long as `-w` allows.
     fn crowded(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
+        self.limit.is_only_crowded |= !self.limit.has_waited;
         self.limit.has_waited = true;
         self.note_answer();
         let since = self.crowd.as_ref().map_or(self.step_began, |crowd| crowd.since);

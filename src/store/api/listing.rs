@@ -44,3 +44,6 @@ pub(in crate::store) fn read_each(
     };
     keys.iter().map(read).collect()
 }
+
+/// Keys in their order, each with its record.
+pub(crate) type Listed = Vec<(Key, Inspected)>;

@@ -5,6 +5,7 @@ pub(super) mod error;
 pub(super) mod finding_id;
 pub(super) mod listing;
 pub(super) mod observer;
+pub(crate) mod parallel;
 pub(super) mod record_backend;
 pub(super) mod record_store;
 pub(crate) mod retry;

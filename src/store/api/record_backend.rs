@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::listing::Listed;
 use super::listing::read_each;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
 #[cfg(doc)]
@@ -82,6 +83,25 @@ pub trait RecordBackend: Send + Sync {
     /// [`StoreError`] if the store does not answer.
     fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         read_each(keys, |key| self.read(key))
+    }
+
+    /// See [`Store::inspect_listed`].
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "most lists have only the keys")]
+    fn read_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        None
+    }
+
+    /// See [`Store::parallel_requests`].
+    #[doc(hidden)]
+    fn parallel_requests(&self) -> usize {
+        super::parallel::USUAL
+    }
+
+    /// See [`Store::log_in`].
+    #[doc(hidden)]
+    fn log_in(&self) -> Result<(), StoreError> {
+        Ok(())
     }
 
     /// See [`Store::now`].

@@ -3,9 +3,11 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::listing::Listed;
 use crate::model::{
-    AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Fence, FenceCheck, Forgotten, Key, LeaseId, LevelId,
-    OwnerInfo, Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Fence, FenceCheck, Forgotten, JobNote, Key, LeaseId,
+    LevelId, OwnerInfo, Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL,
+    WaitMode,
 };
 use crate::store::{
     Capabilities, Diagnosis, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError,
@@ -163,6 +165,14 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.transact(key, None, None, |record, _| record.set_schedule(schedule))
     }
 
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        let level = match note {
+            JobNote::Start { level, .. } => Some(*level),
+            JobNote::Mark(_) => None,
+        };
+        self.0.transact(key, level, Some(within), |record, clock| record.note_job(clock, note))
+    }
+
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
         self.0.transact(key, None, None, |record, clock| record.forget(clock, state))
     }
@@ -181,6 +191,18 @@ impl<R: RecordBackend> Store for RecordStore<R> {
 
     fn now(&self) -> Timestamp {
         self.0.now()
+    }
+
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        self.0.read_listed(is_wanted)
+    }
+
+    fn parallel_requests(&self) -> usize {
+        self.0.parallel_requests()
+    }
+
+    fn log_in(&self) -> Result<(), StoreError> {
+        self.0.log_in()
     }
 
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::doctor::Diagnosis;
 use super::error::{ErrorKind, StoreError};
+use super::listing::Listed;
 use super::listing::{Inspected, Listing, Scope, read_each};
 use super::observer::Observer;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, Mode, OwnerInfo, Pause,
-    Record, Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, Mode, OwnerInfo,
+    Pause, Record, Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::StoreUrl;
 
@@ -124,6 +125,13 @@ pub trait Store: Send + Sync {
         Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
     }
 
+    /// Applies a note about the job of a key, as durably as a success. Returns whether it had an effect.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a store of another crate may not know schedules")]
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
+    }
+
     /// Removes the past of a free key; see [`Record::forget`]. Returns `false` if the key is held.
     ///
     /// # Errors
@@ -168,6 +176,21 @@ pub trait Store: Send + Sync {
         Ok(self.inspect(&Key::pauses())?.into_iter().collect())
     }
 
+    /// Returns the record of a key that each node of a ring or a cluster has: that of the node with the key `beside`, or else those of all
+    /// nodes that answer. Other stores have one record.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "most stores have one record")]
+    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
+        Ok(vec![self.inspect_head(key)?])
+    }
+
+    /// Returns the name of the server that has this key, if the keys are spread over several and it is known.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "most stores have all keys in one place")]
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        None
+    }
+
     /// Returns the store's time as far as this process knows it.
     ///
     /// It serves to display ages. The store itself decides when a lease ends.
@@ -179,6 +202,25 @@ pub trait Store: Send + Sync {
     /// [`StoreError`] if the store does not answer. An error of a single record is in its own result.
     fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         read_each(keys, |key| self.inspect(key))
+    }
+
+    /// Returns the wanted keys with their records, or `None` if a list of this store has only the keys.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "most lists have only the keys")]
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        None
+    }
+
+    /// Returns how many requests for different keys a caller should send at the same time.
+    #[doc(hidden)]
+    fn parallel_requests(&self) -> usize {
+        super::parallel::USUAL
+    }
+
+    /// Waits for a program that prints the first credentials. It has a time limit of its own.
+    #[doc(hidden)]
+    fn log_in(&self) -> Result<(), StoreError> {
+        Ok(())
     }
 
     /// Asks the store for its time. This is as cheap as the cheapest request.

@@ -1,6 +1,6 @@
 //! What a process remembers of a store between its requests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
@@ -17,6 +17,9 @@ use crate::store::net::pool::{ConnectionPool, PooledConnection};
 /// How long a process that ends waits for the threads that watch its leases.
 const LAST_WORDS: Duration = Duration::from_millis(50);
 
+/// The longest result of [`Client::idle_limit`].
+const MAX_IDLE: Duration = Duration::from_secs(8);
+
 /// The state of a backend with connections of the type `C`, and with records whose versions have the type `V`.
 pub(in crate::store) struct Client<C, V> {
     pub(super) identity: String,
@@ -32,6 +35,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) rationing: Rationing,
     /// The records that holders of this process have written last.
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
+    /// The keys whose last write has failed. The server may show such a write although no standby has it.
+    pub(super) unconfirmed: Mutex<HashSet<Key>>,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
     /// The time before which the server wants no request.
@@ -58,6 +63,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             watchers: Watchers::default(),
             rationing: Rationing::default(),
             written: Mutex::default(),
+            unconfirmed: Mutex::default(),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
         }
@@ -72,6 +78,14 @@ impl<C: PooledConnection, V> Client<C, V> {
 
     pub(super) fn retry_after(&self) -> Duration {
         lock(&self.retry_at).map_or(Duration::ZERO, BootInstant::left)
+    }
+
+    /// Returns how long a database should wait for the second round trip of a transaction that has to end by `until`.
+    ///
+    /// A client that is frozen in between blocks others for so long. Only a holder gets more than the `usual` time, because
+    /// it would lose its lease on a slow network.
+    pub(in crate::store) fn idle_limit(&self, usual: Duration, until: BootInstant) -> Duration {
+        if self.rationing.was_holder() { (until.left() / 2).clamp(usual, MAX_IDLE) } else { usual }
     }
 
     pub(super) fn was_served(&self) -> bool {

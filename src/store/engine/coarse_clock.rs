@@ -28,6 +28,29 @@ impl CoarseTime {
         grain + grain / 4
     }
 
+    /// Compares this time with a `stamp` in the same steps, which the server has made after the moment `since`.
+    ///
+    /// Returns how they differ, such as `40s ahead of`, or `None` if both may be of the same clock.
+    #[cfg(feature = "http")]
+    pub(in crate::store) fn offset_from(self, stamp: Timestamp, since: BootInstant) -> Option<String> {
+        let (ahead, behind) = (self.shown.since(stamp), stamp.since(self.shown));
+        if ahead > Self::grace(self.grain) + BootInstant::now().since(since) {
+            Some(format!("{} ahead of", humantime::format_duration(ahead)))
+        } else if behind > Self::grace(self.grain) {
+            Some(format!("{} behind", humantime::format_duration(behind)))
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether this time may be of a clock that has shown `earlier` at the moment `at`.
+    #[cfg(feature = "kubernetes")]
+    pub(in crate::store) fn agrees_with(self, (earlier, at): (Timestamp, BootInstant)) -> bool {
+        let now = BootInstant::now();
+        let expected = earlier.after(now.since(at));
+        self.shown.since(expected).max(expected.since(self.shown)) <= Self::grace(self.grain) + now.since(self.sent)
+    }
+
     /// Returns the time within this step that is nearest to that of this host. No lease depends on it.
     fn refined(self) -> Timestamp {
         Timestamp::default().after(wall_clock()).clamp(self.shown, self.shown.after(self.grain))
@@ -73,5 +96,5 @@ impl ServerClock {
 /// Returns the latest time that a client has written to a record as its present time.
 fn last_written(record: &Record) -> Timestamp {
     let waiters = record.queue.iter().map(|waiter| waiter.offered_at.unwrap_or_default().max(waiter.asked_at));
-    waiters.fold(record.last_change(), Timestamp::max)
+    waiters.chain(record.interventions.iter().map(|event| event.at)).fold(record.last_change(), Timestamp::max)
 }

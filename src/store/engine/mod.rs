@@ -36,7 +36,7 @@ pub(super) use self::coarse_clock::CoarseTime;
 pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};
 pub(super) use self::plan::Write;
 pub(super) use self::recent_writes::RecentWrites;
-pub(super) use self::remote::{Operations, Remote};
+pub(super) use self::remote::{Operations, PollingObserver, Remote};
 pub(super) use self::server::{Read, Server, Swapped};
 pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
 pub(super) use self::transact::{Admission, Attempt, Begun, Call, Transactions, repeat};

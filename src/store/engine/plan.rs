@@ -18,6 +18,8 @@ pub(in crate::store) struct Write<'a, V> {
     pub(in crate::store) was_in_overflow: bool,
     /// Whether the caller begins to wait, in the record or in the overflow queue.
     pub(super) joins_queue: bool,
+    /// Whether the record has to be written in any case, because the server has not confirmed the last write.
+    pub(super) confirms: bool,
 }
 
 /// Where and how the caller waits if it has to.
@@ -52,13 +54,13 @@ pub(super) fn plan<'a, V, T>(
             overflow.join_or_leave(me, queueing.own_entry, limits, &filled, &mut after, before.now);
         }
     }
-    (Write { call, before, filled, after, overflow, was_in_overflow, joins_queue }, result)
+    (Write { call, before, filled, after, overflow, was_in_overflow, joins_queue, confirms: false }, result)
 }
 
 impl<V> Write<'_, V> {
     /// Returns whether the record has to be written.
     pub(in crate::store) fn changes_record(&self) -> bool {
-        self.before.is_converted || self.after != self.before.current
+        self.confirms || self.before.is_converted || self.after != self.before.current
     }
 
     /// Returns whether there is nothing to store.

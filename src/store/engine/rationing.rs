@@ -5,6 +5,9 @@
 //!
 //! - Right after a change of the record. A server that still limits the rate refuses that write, so it costs the holder nothing.
 //! - After the record has been [`QUIET`]. A holder that wanted to write has done so by then.
+//!
+//! A slow server limits the rate, too: of all writes that are on their way, only the first one succeeds. There a waiter writes only
+//! while each running holder can afford to lose a renewal to it.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -34,12 +37,17 @@ const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
 /// How long a process that has written before takes refusals for the turns of other clients, and not for an outage.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// A write that takes this long shows that the server is slow. The second value is how long that counts.
+const SLOW_WRITE: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_secs(30));
+
 /// What a process knows of the limits of a server.
 #[derive(Default)]
 pub(super) struct Rationing {
     /// The records that its waiters have read last; `None` if the server has never throttled it.
     sightings: Mutex<Option<HashMap<Key, Sighting>>>,
     last_write: Mutex<LastWrite>,
+    /// When the last write has ended and how long it took, if it was slow.
+    slow_write: Mutex<Option<(BootInstant, Duration)>>,
     /// Whether the server has ever granted it a key.
     was_holder: AtomicBool,
 }
@@ -68,6 +76,11 @@ impl Rationing {
         self.was_holder.fetch_or(holds, Ordering::Relaxed);
     }
 
+    /// Notes how long a compare-and-swap has taken, whatever its result was.
+    pub(super) fn note_duration(&self, took: Duration) {
+        *lock(&self.slow_write) = (took >= SLOW_WRITE.0).then(|| (BootInstant::now(), took));
+    }
+
     /// Returns whether the server has ever granted this process a key.
     pub(super) fn was_holder(&self) -> bool {
         self.was_holder.load(Ordering::Relaxed)
@@ -85,18 +98,33 @@ impl Rationing {
 
     /// Returns the pause that takes the place of a write, or `None` if it may be sent. Its record was read at `read_at`.
     pub(super) fn pause_in_place_of<V>(&self, write: &Write<'_, V>, read_at: BootInstant) -> Option<Duration> {
+        if !is_of_waiter(write) {
+            return None;
+        }
+        let pause = || RECENT / 3 + jitter(RECENT / 2);
+        // After this write, the holder needs time for the one that it loses, and for another one.
+        if let Some((at, took)) = *lock(&self.slow_write)
+            && BootInstant::now().since(at) < SLOW_WRITE.1
+            && !have_time(write, RESERVE + took * 3)
+        {
+            return Some(pause());
+        }
         let mut sightings = lock(&self.sightings);
-        let sightings = sightings.as_mut().filter(|_| is_of_waiter(write))?;
+        let sightings = sightings.as_mut()?;
         let (record, now) = (&write.before.current, BootInstant::now());
         let earlier = sightings.remove(&record.key);
         let has_just_changed = earlier.as_ref().is_some_and(|it| it.record != *record && now.since(it.last) < RECENT);
         let first = earlier.filter(|it| it.record == *record).map_or(now, |it| it.first);
         sightings.insert(record.key.clone(), Sighting { record: record.clone(), first, last: read_at });
-        let running = write.after.holders.iter().filter(|holder| holder.attended).flat_map(|holder| &holder.levels);
-        let has_reserve = running.filter_map(|level| level.until).all(|end| end.since(write.before.now) >= RESERVE);
-        let may_write = has_just_changed || read_at.since(first) >= QUIET && has_reserve;
-        (!may_write).then(|| RECENT / 3 + jitter(RECENT / 2))
+        let may_write = has_just_changed || read_at.since(first) >= QUIET && have_time(write, RESERVE);
+        (!may_write).then(pause)
     }
+}
+
+/// Returns whether so much is left of the lease of each running holder.
+fn have_time<V>(write: &Write<'_, V>, reserve: Duration) -> bool {
+    let running = write.after.holders.iter().filter(|holder| holder.attended).flat_map(|holder| &holder.levels);
+    running.filter_map(|level| level.until).all(|end| end.since(write.before.now) >= reserve)
 }
 
 /// Returns whether the caller joins the queue, stays there, or leaves it without the key.

@@ -1,6 +1,7 @@
 //! Makes a [`RecordBackend`] of a store on a server: sets the time limits and converts the errors.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::client::Client;
@@ -8,12 +9,14 @@ use super::transact::Call;
 use super::wait::Wait;
 use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::os::time_limit;
+use crate::store::api::listing::Listed;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
     Capabilities, Changed, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
-    WaitFor,
+    WaitFor, parallel,
 };
 
 /// How often an observer reads the records if the server does not announce their changes.
@@ -36,6 +39,9 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     /// The most records that one request reads.
     const READ_BATCH: usize = usize::MAX;
 
+    /// How many requests for different keys are sent at the same time.
+    const PARALLEL: usize = parallel::USUAL;
+
     fn client(&self) -> &Client<Self::Connection, Self::Version>;
 
     /// Converts a failure to an error for the user.
@@ -46,6 +52,17 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
 
     /// Returns the keys that have a record.
     fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, Failure<Self>>;
+
+    /// See [`Store::inspect_listed`](crate::store::Store::inspect_listed).
+    #[expect(unused_variables, reason = "most lists have only the keys")]
+    fn list_records(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, Failure<Self>>> {
+        None
+    }
+
+    /// See [`Store::log_in`](crate::store::Store::log_in).
+    fn await_credentials(&self) -> Result<(), Failure<Self>> {
+        Ok(())
+    }
 
     /// Asks the server for its time.
     fn read_clock(&self) -> Result<Timestamp, Failure<Self>>;
@@ -76,7 +93,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
 
     /// Returns an observer of one key, or of all keys.
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
-        Ok(Box::new(PollingObserver { key: key.cloned(), next: BootInstant::now().after(OBSERVER_POLL) }))
+        Ok(Box::new(PollingObserver::new(key)))
     }
 
     /// Ends the sessions with a server that would otherwise report them as abandoned.
@@ -84,7 +101,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
 
     /// Returns the end of an operation that begins now and has no time limit of its own.
     fn until(&self) -> BootInstant {
-        BootInstant::now().after(self.client().timeout)
+        BootInstant::now().after(time_limit::shorten(self.client().timeout))
     }
 }
 
@@ -133,7 +150,8 @@ impl<B: Operations> RecordBackend for B {
         within: Option<Duration>,
         change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
-        let call = Call::new(key, me, BootInstant::now().after(within.unwrap_or(self.client().timeout)));
+        let within = time_limit::shorten(within.unwrap_or(self.client().timeout));
+        let call = Call::new(key, me, BootInstant::now().after(within));
         self.change(call, change).map_err(|failure| self.error(failure))
     }
 
@@ -159,13 +177,35 @@ impl<B: Operations> RecordBackend for B {
 
     fn read_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         // The caller could only repeat all requests, and with enough of them one always fails.
-        let timeout = if keys.len() > B::READ_BATCH { self.client().timeout } else { Duration::ZERO };
-        let mut records = Vec::with_capacity(keys.len());
-        for batch in keys.chunks(B::READ_BATCH) {
+        let timeout = if keys.len() > B::READ_BATCH { self.until().left() } else { Duration::ZERO };
+        let failure = OnceLock::new();
+        let read_batch = |batch: &&[Key]| {
             let read = || self.read_records(batch, true).map_err(|failure| self.error(failure));
-            records.extend(retry(timeout, || self.retry_after(), read)?);
+            // After one failure the result is known.
+            let records = failure.get().is_none().then(|| retry(timeout, || self.retry_after(), read))?;
+            records.map_err(|error| failure.set(error)).ok()
+        };
+        let batches: Vec<&[Key]> = keys.chunks(B::READ_BATCH).collect();
+        // A database has few connections to spare, and reads many records at once.
+        let width = if B::READ_BATCH == 1 { B::PARALLEL } else { 1 };
+        let records = parallel::map(&batches, width, |batch| batch.len(), read_batch);
+        if width > 1 {
+            // `status --watch` would keep the connections of all threads for as long as it runs.
+            self.client().idle.shrink_to(parallel::OPENING);
         }
-        Ok(records)
+        failure.into_inner().map_or_else(|| Ok(records.into_iter().flatten().flatten().collect()), Err)
+    }
+
+    fn read_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        Some(self.list_records(is_wanted)?.map_err(|failure| self.error(failure)))
+    }
+
+    fn parallel_requests(&self) -> usize {
+        B::PARALLEL
+    }
+
+    fn log_in(&self) -> Result<(), StoreError> {
+        self.await_credentials().map_err(|failure| self.error(failure))
     }
 
     fn retry_after(&self) -> Duration {
@@ -214,9 +254,15 @@ impl<B: Operations> RecordBackend for B {
 }
 
 /// An observer that lets its caller read the records again from time to time.
-struct PollingObserver {
+pub(in crate::store) struct PollingObserver {
     key: Option<Key>,
     next: BootInstant,
+}
+
+impl PollingObserver {
+    pub(in crate::store) fn new(key: Option<&Key>) -> Self {
+        Self { key: key.cloned(), next: BootInstant::now().after(OBSERVER_POLL) }
+    }
 }
 
 impl Observer for PollingObserver {

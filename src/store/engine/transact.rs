@@ -53,8 +53,13 @@ pub(in crate::store) fn repeat<'a, T, R: ClassifyError>(
     mut attempt: impl FnMut(&mut Call<'a>) -> Result<Attempt<T>, RequestError<R>>,
 ) -> Result<T, RequestError<R>> {
     loop {
+        let started = BootInstant::now();
         let pause = match attempt(call)? {
             Attempt::Done(result) => return Ok(result),
+            // A write that is cut short may arrive later, and defeat the next one of the same client.
+            Attempt::Lost(_) if call.until.left() < BootInstant::now().since(started) => {
+                return Err(RequestError::Contended.unchanged());
+            }
             Attempt::Lost(pause) => {
                 call.lost_races += 1;
                 pause
@@ -235,6 +240,7 @@ fn attempt<S: Transactions + Overflow, T>(
         Err(failure) => return Err(server.give_up(connection, failure, until)),
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
+    write.confirms = snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key);
     if write.joins_queue {
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}
@@ -300,10 +306,19 @@ fn store<S: Transactions, T>(
         // Even if the reply is lost, the entry may be there.
         client.entries.note(call, &write.overflow);
     }
-    let swapped = match send(server, &mut connection, &mut write) {
+    let began = BootInstant::now();
+    let swapped = send(server, &mut connection, &mut write);
+    if !S::HAS_ROW_LOCKS {
+        client.rationing.note_duration(BootInstant::now().since(began));
+    }
+    let swapped = match swapped {
         Ok(swapped) => swapped,
         Err(failure) => {
             let failure = failure.at_server(S::endpoint(&connection));
+            // Only a database shows a write before its replicas have it.
+            if S::HAS_ROW_LOCKS {
+                lock(&client.unconfirmed).insert(call.key.clone());
+            }
             server.abandon(connection, write, &failure);
             return Err(failure);
         }
@@ -315,6 +330,7 @@ fn store<S: Transactions, T>(
         Swapped::Again => return Ok(Attempt::Failed(Delay::NONE)),
     };
     client.note_served();
+    lock(&client.unconfirmed).remove(call.key);
     client.rationing.note_write(&write);
     client.entries.note(call, &write.overflow);
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {

@@ -108,7 +108,10 @@ impl Directory {
                 return Ok(Self { fd: None, path, kind, owner: 0, group: None, changed: i64::MAX });
             }
             Err(Errno::ENOENT) => {
-                create_directory(&path).map_err(|error| io_error("create", &path, &error))?;
+                create_directory(&path).map_err(|error| {
+                    let error = io_error("create", &path, &error);
+                    StoreError::new(error.kind(), format!("{error}; name another directory with '-S file:DIR'"))
+                })?;
                 open(&path, flags, Mode::empty())
             }
             opened => opened,

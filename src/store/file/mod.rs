@@ -42,7 +42,7 @@ use super::{
 };
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
-use crate::model::{Clock, Event, Key, LevelId, Record, Timestamp};
+use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
 
 /// How long to wait for another process to finish its change. Changes take microseconds, so a process that takes this
 /// long is stopped, or the machine is overloaded.
@@ -207,7 +207,9 @@ impl RecordBackend for FileBackend {
         // A change that unlocks no bytes on which others sleep notifies them by the file's time stamp.
         let is_silent = liveness_change.is_none() && (&before.holders, &before.queue) != (&after.holders, &after.queue);
         let mut touched = Ok(());
-        if written.is_ok() && (is_silent || !dismissed.is_empty()) {
+        // A request with `--replace` revokes leases while it joins the queue.
+        let is_told = |was: &Holder| after.hold(was.lease).is_some_and(|is| is.revoked && !was.revoked);
+        if written.is_ok() && (is_silent || before.holders.iter().any(is_told) || !dismissed.is_empty()) {
             touched = futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW);
             dismissed.into_iter().for_each(dismissal::wake);
         }

@@ -21,7 +21,7 @@ use crate::store::net::pool::PooledConnection;
 /// A client for the Leases of one namespace.
 pub(super) struct Api {
     pub(super) address: Address,
-    pub(super) login: Login,
+    pub(super) login: Arc<Login>,
 }
 
 /// A connection with the credentials of its TLS session.
@@ -50,7 +50,7 @@ impl PooledConnection for Connection {
 
 impl Api {
     pub(super) fn new(address: &Address) -> Self {
-        Self { address: address.clone(), login: Login::new(address) }
+        Self { address: address.clone(), login: Login::of(address) }
     }
 
     /// Returns a connection. Its first request opens the socket.

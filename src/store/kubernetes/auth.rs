@@ -1,6 +1,6 @@
 //! Logs in: with a token, a client certificate, or what an `exec` plug-in of the kubeconfig prints.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use rustls::ClientConfig;
@@ -9,12 +9,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
 
 use super::error::{RequestError, ServerError};
-use super::kubeconfig::{Cluster, Data, Source};
+use super::kubeconfig::{Cluster, Data};
 use super::plugin::{Output, Running};
+use super::source::Source;
 use super::url::Address;
 use crate::clock::{self, BootInstant};
+use crate::signal;
 use crate::store::lock;
-use crate::store::net::http::Security;
+use crate::store::net::http::{ProxyRules, Security};
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};
 
@@ -45,9 +47,20 @@ struct State {
 }
 
 impl Login {
-    pub(super) fn new(address: &Address) -> Self {
+    /// Returns the login for a store. The clients of one process share a plug-in, which may be slow.
+    pub(super) fn of(address: &Address) -> Arc<Self> {
+        static WITH_PLUGIN: Mutex<Weak<Login>> = Mutex::new(Weak::new());
         let (source, cluster) = (address.source.clone(), address.cluster.clone());
-        Self(Mutex::new(State { source, cluster, current: None, refresh_at: None, running: None }))
+        let mut shared = lock(&WITH_PLUGIN);
+        if let Some(login) = shared.upgrade().filter(|login| lock(&login.0).cluster == cluster) {
+            return login;
+        }
+        let login =
+            Arc::new(Self(Mutex::new(State { source, cluster, current: None, refresh_at: None, running: None })));
+        if address.has_plugin() {
+            *shared = Arc::downgrade(&login);
+        }
+        login
     }
 
     /// Returns the credentials. Waits for a plug-in only if there are none.
@@ -63,6 +76,28 @@ impl Login {
         }
     }
 
+    /// Waits until a plug-in has printed its first credentials, however long requests may take.
+    pub(super) fn await_plugin(&self) -> Result<(), RequestError> {
+        if lock(&self.0).advance()?.is_some() {
+            return Ok(());
+        }
+        // The plug-in and its children would outlive a dlock that a signal ends.
+        signal::with_end_deferred(|has_to_end| {
+            loop {
+                clock::sleep(PLUGIN_POLL);
+                let mut state = lock(&self.0);
+                let was_stopped = state.running.is_none() && state.current.is_none();
+                if was_stopped || has_to_end() {
+                    state.running = None;
+                    return Err(RequestError::Server(ServerError::SlowPlugin));
+                }
+                if state.advance()?.is_some() {
+                    return Ok(());
+                }
+            }
+        })?
+    }
+
     /// Kills a plug-in that still runs. It would keep the standard error of dlock open.
     pub(super) fn stop_plugin(&self) {
         lock(&self.0).running = None;
@@ -72,7 +107,7 @@ impl Login {
     pub(super) fn discard(&self, refused: &Arc<Credentials>) {
         let mut state = lock(&self.0);
         if state.current.take_if(|current| Arc::ptr_eq(current, refused)).is_some()
-            && let Ok(new) = state.source.read()
+            && let Ok((new, _)) = state.source.read()
             && let Ok(old) = &mut state.cluster
             && old.server == new.server
         {
@@ -111,7 +146,7 @@ fn credentials(cluster: Cluster) -> Arc<Credentials> {
     let token = cluster.token.clone().filter(|_| cluster.server.starts_with("https:"));
     let (server_name, proxy) = (cluster.tls_name.clone(), cluster.proxy.clone());
     let mut security = Security::new(move || tls_config(&cluster));
-    (security.server_name, security.proxy) = (server_name, proxy);
+    (security.server_name, security.proxy, security.proxy_rules) = (server_name, proxy, ProxyRules::Go);
     Arc::new(Credentials { token, security: Arc::new(security) })
 }
 

@@ -3,8 +3,7 @@
 use super::KubernetesBackend;
 use super::api::Connection;
 use super::error::RequestError;
-use super::lease::Lease;
-use crate::model::{Key, Record};
+use crate::clock::BootInstant;
 use crate::store::engine::Remote as _;
 use crate::store::{Diagnosis, Finding};
 
@@ -14,8 +13,11 @@ impl KubernetesBackend {
         let version = self.api.send(connection, "get", "/version", &[], self.until())?;
         diagnosis.know("version", version.body["gitVersion"].as_str().unwrap_or("unknown"));
         diagnosis.know("namespace", &address.namespace);
+        diagnosis.know("namespace_from", &address.namespace_from);
         self.check_rights(connection)?;
         let Ok(cluster) = &address.cluster else { return Ok(diagnosis) };
+        diagnosis.know("server_from", &cluster.server_from);
+        diagnosis.know("credentials_from", &cluster.login_from);
         if !cluster.endpoint.is_local() && (cluster.accepts_any_certificate || cluster.server.starts_with("http:")) {
             let remedy = "use 'https://' in the kubeconfig, with a 'certificate-authority'";
             let what = "the connection to the server is not encrypted, or its certificate is not checked".into();
@@ -27,19 +29,23 @@ impl KubernetesBackend {
     /// Tries each verb that dlock needs. The writes are dry runs, which also pass the admission rules of the cluster.
     pub(super) fn check_rights(&self, connection: &mut Connection) -> Result<(), RequestError> {
         let (api, until) = (&self.api, self.until());
-        let record = Record::new(Key::parse("dlock:doctor").map_err(|_| RequestError::Protocol)?);
-        let name = api.address.lease_name(&record.key);
-        self.get(connection, &name, until)?;
-        let body = Lease::default().with_record(&api.address, &record, &record, self.estimate_time()).to_string();
+        let lease = self.lease_for_dry_run()?;
+        let (name, body) = (lease.name().unwrap_or_default(), lease.0.to_string());
+        self.get(connection, name, until)?;
         for (verb, rest) in [("create", "?dryRun=All".into()), ("update", format!("/{name}?dryRun=All"))] {
             let answer = api.send(connection, verb, &api.leases(&rest), body.as_bytes(), until)?;
+            self.check_date(&answer)?;
             if answer.code != 409 && !answer.is_missing_lease() {
                 answer.of_kind("Lease")?;
             }
         }
-        let selection = api.selection(Some(&name));
+        let selection = api.selection(Some(name));
         api.send(connection, "list", &selection, &[], until)?.of_kind("LeaseList")?;
-        api.watch(connection, &selection, None, until).map(drop)
+        match api.watch(connection, &selection, None, until.min(BootInstant::now().after(self.watch_patience()))) {
+            // Behind a proxy that holds watches back, dlock polls.
+            Err(failure) if failure.is_timeout() => Ok(()),
+            started => started.map(drop),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ pub(in crate::store) enum ServerError {
     Status { code: u16, verb: &'static str, message: String, retry_after: Option<Duration> },
     /// The plug-in of the kubeconfig still runs, so no request was sent.
     SlowPlugin,
-    /// The Lease has no room for another waiter.
+    /// The Lease has no room for another holder or waiter.
     Full,
 }
 
@@ -54,8 +54,13 @@ impl ClassifyError for ServerError {
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let (code, verb, message) = match self {
             Self::Status { code, verb, message, .. } => (code, verb, message),
-            Self::SlowPlugin => return (ErrorKind::Unreachable, "the plug-in of the kubeconfig is too slow".into()),
-            Self::Full => return (ErrorKind::Crowded, "the Lease of the key has no room for another waiter".into()),
+            Self::SlowPlugin => {
+                return (
+                    ErrorKind::Unreachable,
+                    "the plug-in of the kubeconfig has not ended yet; it may need a longer --store-timeout".into(),
+                );
+            }
+            Self::Full => return (ErrorKind::Crowded, "the Lease of the key has no room for another client".into()),
         };
         let namespace = &address.namespace;
         let cause = if message.is_empty() { format!("status {code}") } else { format!("status {code}: {message}") };

@@ -1,33 +1,22 @@
-//! Finds the server and the login: in the files that `kubectl` reads, or in the service account of a pod.
+//! Reads the server and the login of a context from the files of `kubectl`.
 
-use std::env;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
-use yaml_rust2::{Yaml, YamlLoader};
 
+use super::document::Document;
 use super::plugin::Plugin;
+use super::source::Namespace;
 use crate::secret::Secret;
 use crate::store::net::location;
 use crate::store::net::socket::Endpoint;
 use crate::{sys, user_file};
 
-/// The directory in which a pod finds its service account.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-
 /// The settings of a user that dlock does not support. To ignore them would log in as another user.
-const UNSUPPORTED: [&str; 5] = ["auth-provider", "username", "as", "as-uid", "as-groups"];
-
-/// The place of the settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    /// The service account of a pod, for the server with this URL.
-    Pod(String),
-    /// Kubeconfig files. Of entries with the same name, the first one counts.
-    Files { paths: Vec<PathBuf>, context: Option<String> },
-}
+const UNSUPPORTED: [&str; 6] = ["auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra"];
 
 /// The server of a cluster and the login for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +24,9 @@ pub(super) struct Cluster {
     /// The URL of the API server, without a `/` at its end.
     pub(super) server: String,
     pub(super) endpoint: Endpoint,
-    pub(super) namespace: Option<String>,
+    /// The origins of the server and the login.
+    pub(super) server_from: String,
+    pub(super) login_from: String,
     pub(super) authority: Option<Data>,
     /// The name in the server's certificate, if it is not that of the host.
     pub(super) tls_name: Option<String>,
@@ -68,70 +59,22 @@ fn read_text(path: &Path) -> Result<String, String> {
     user_file::read(path, 16).map_err(|error| unreadable(&sys::words(&error)))?.text().map_err(unreadable)
 }
 
-impl Source {
-    /// Chooses the first of: the URL's `file`, `KUBECONFIG`, the pod unless a `context` is named, and `~/.kube/config`.
-    pub(super) fn find(file: Option<PathBuf>, context: Option<String>, here: &Path) -> Self {
-        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
-        let listed = || {
-            let list = variable("KUBECONFIG")?;
-            Some(env::split_paths(&list).filter(|path| *path != Path::new("")).map(|path| here.join(path)).collect())
-        };
-        if let Some(paths) = file.map(|file| vec![file]).or_else(listed) {
-            return Self::Files { paths, context };
-        }
-        if let (Ok(host), Ok(port)) = (env::var("KUBERNETES_SERVICE_HOST"), env::var("KUBERNETES_SERVICE_PORT"))
-            && context.is_none()
-            && Path::new(SERVICE_ACCOUNT).join("token").exists()
-        {
-            let host = if host.contains(':') { format!("[{host}]") } else { host };
-            return Self::Pod(format!("https://{host}:{port}"));
-        }
-        Self::Files { paths: env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(), context }
-    }
-
-    pub(super) fn context(&self) -> Option<&str> {
-        if let Self::Files { context, .. } = self { context.as_deref() } else { None }
-    }
-
-    /// Reads the settings. The first call fixes the context, so that `kubectl config use-context` moves no running dlock.
-    pub(super) fn read(&mut self) -> Result<Cluster, String> {
-        match self {
-            Self::Pod(server) => {
-                let file = |name| Data::File(Path::new(SERVICE_ACCOUNT).join(name));
-                let namespace = file("namespace").read().ok().map(|name| name.trim().to_owned());
-                let (authority, token) = (Some(file("ca.crt")), Some(file("token")));
-                Ok(Cluster { namespace, authority, token, ..Cluster::at(server)? })
-            }
-            Self::Files { paths, context } => {
-                let files = paths.iter().filter(|path| path.exists()).map(|path| Section::read(path));
-                let files = files.collect::<Result<Vec<_>, _>>()?;
-                if files.is_empty() {
-                    let tried = paths.first().map(|path| format!(" at '{}'", path.display())).unwrap_or_default();
-                    return Err(format!(
-                        "there is no kubeconfig{tried}; name one with KUBECONFIG or '?kubeconfig=FILE'"
-                    ));
-                }
-                *context = context.take().or_else(|| files.iter().find_map(|file| file.text("current-context")));
-                let context = context.as_ref().ok_or("the kubeconfig has no current context; add '?context=NAME'")?;
-                Cluster::of_context(&files, &Section::named(&files, "context", context)?)
-            }
-        }
-    }
-}
-
 impl Cluster {
-    /// Returns the settings for the server with this URL, without a login.
-    fn at(server: &str) -> Result<Self, String> {
-        const INVALID: &str = "the 'server' of the kubeconfig is not a URL of the form 'https://HOST[:PORT][/PATH]'";
-        let (scheme, rest) = server.trim_end_matches('/').split_once("://").unwrap_or(("https", server));
-        if !["http", "https"].contains(&scheme) || rest.contains(['@', '?', '#', ' ']) {
-            return Err(INVALID.into());
+    /// Returns the settings for the server with this URL, without a login. `from` is the origin of the URL.
+    pub(super) fn at(server: &str, from: String) -> Result<Self, String> {
+        let invalid = format!("{from}: the 'server' is not a URL of the form 'https://HOST[:PORT][/PATH]'");
+        let server = server.trim_end_matches('/');
+        let (scheme, rest) = server.split_once("://").unwrap_or(("https", server));
+        let scheme = scheme.to_ascii_lowercase();
+        if !["http", "https"].contains(&&*scheme) || rest.contains(['@', '?', '#', ' ']) {
+            return Err(invalid);
         }
         let host = rest.split('/').next().unwrap_or_default();
         Ok(Self {
             server: format!("{scheme}://{rest}"),
-            endpoint: location::host(host, if scheme == "http" { 80 } else { 443 }).map_err(|_| INVALID)?,
-            namespace: None,
+            endpoint: location::host(host, if scheme == "http" { 80 } else { 443 }).map_err(|_| invalid)?,
+            server_from: from,
+            login_from: "none".into(),
             authority: None,
             tls_name: None,
             accepts_any_certificate: false,
@@ -142,83 +85,192 @@ impl Cluster {
             plugin: None,
         })
     }
+}
 
-    fn of_context(files: &[Section], context: &Section) -> Result<Self, String> {
-        let cluster = Section::named(files, "cluster", &context.text("cluster").unwrap_or_default())?;
-        let user =
-            context.text("user").map(|name| Section::named(files, "user", &name)).transpose()?.unwrap_or_default();
-        if let Some(name) = UNSUPPORTED.iter().find(|name| !user.value[**name].is_null()) {
-            return Err(format!(
-                "dlock does not support '{name}' in a kubeconfig; use a token, a certificate or 'exec'"
-            ));
+/// The kubeconfig files that exist.
+pub(super) struct Files(Vec<File>);
+
+struct File {
+    path: PathBuf,
+    document: Document,
+}
+
+/// A value in a kubeconfig.
+pub(super) struct Section<'a> {
+    file: &'a File,
+    /// Its JSON pointer.
+    pointer: String,
+}
+
+impl Files {
+    /// Reads the files. Fails if one cannot be used for another reason than that it is missing.
+    pub(super) fn read(paths: &[PathBuf]) -> Result<Self, String> {
+        let mut files = Vec::new();
+        for path in paths {
+            if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                continue;
+            }
+            // It has no writer, but is often named to mean an empty file.
+            let text = if path == Path::new("/dev/null") { String::new() } else { read_text(path)? };
+            let invalid = |line| format!("line {line} of '{}' is not valid YAML", path.display());
+            let file = File { path: path.clone(), document: Document::parse(&text).map_err(invalid)? };
+            file.check()?;
+            files.push(file);
         }
-        let token_file = user.text("tokenFile").map(|path| Data::File(user.folder.join(path)));
-        let authority = cluster.data("certificate-authority")?;
-        Ok(Self {
-            namespace: context.text("namespace"),
-            tls_name: cluster.text("tls-server-name"),
-            accepts_any_certificate: cluster.value["insecure-skip-tls-verify"] == true && authority.is_none(),
-            proxy: cluster.text("proxy-url").map(Secret::new),
+        Ok(Self(files))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the names of the files, for a message.
+    pub(super) fn names(&self) -> String {
+        let paths: Vec<String> = self.0.iter().map(|file| format!("'{}'", file.path.display())).collect();
+        if paths.is_empty() { "there is none".into() } else { format!("in {}", paths.join(" and ")) }
+    }
+
+    pub(super) fn current_context(&self) -> Option<String> {
+        self.0.iter().find_map(|file| file.root().text("current-context"))
+    }
+
+    pub(super) fn context(&self, name: &str) -> Result<Section<'_>, String> {
+        self.named("context", name)
+            .ok_or_else(|| format!("the kubeconfig has no context '{}' ({})", name.escape_debug(), self.names()))
+    }
+
+    /// Returns the server and the login of a context.
+    pub(super) fn cluster(&self, context: &Section) -> Result<Cluster, String> {
+        let find = |kind: &str| {
+            let name = context.text(kind).unwrap_or_default();
+            let missing = || format!("{}: the kubeconfig has no {kind} '{}'", context.place(kind), name.escape_debug());
+            self.named(kind, &name).ok_or_else(missing)
+        };
+        let section = find("cluster")?;
+        let authority = section.data("certificate-authority")?;
+        let cluster = Cluster {
+            tls_name: section.text("tls-server-name"),
+            accepts_any_certificate: section.is_on("insecure-skip-tls-verify") && authority.is_none(),
+            proxy: section.text("proxy-url").map(Secret::new),
+            authority,
+            ..Cluster::at(&section.text("server").unwrap_or_default(), section.place("server"))?
+        };
+        if context.text("user").is_none() {
+            return Ok(cluster);
+        }
+        let user = find("user")?;
+        if let Some(name) = UNSUPPORTED.iter().find(|name| user.has(name)) {
+            let remedy = "use a token, a certificate or 'exec'";
+            return Err(format!("{}: dlock does not support '{name}' in a kubeconfig; {remedy}", user.place(name)));
+        }
+        let token_file = user.text("tokenFile").map(|path| user.folder().join(path));
+        let token_file = token_file.filter(|path| path.exists() || !user.has("token")).map(Data::File);
+        let kinds = ["tokenFile", "token", "client-certificate-data", "client-certificate", "exec"];
+        let kind = kinds.into_iter().find(|kind| user.has(kind));
+        Ok(Cluster {
+            login_from: kind.map_or("none".into(), |kind| format!("'{kind}' in {}", user.place(kind))),
             token: token_file.or_else(|| user.text("token").map(|token| Data::Inline(Secret::new(token)))),
             certificate: user.data("client-certificate")?,
             key: user.data("client-key")?,
-            plugin: Plugin::parse(&user.value["exec"], &user.folder, &cluster.value, authority.as_ref())?,
-            authority,
-            ..Self::at(&cluster.text("server").unwrap_or_default())?
+            plugin: Plugin::parse(&user.value()["exec"], user.folder(), section.value(), cluster.authority.as_ref())?,
+            ..cluster
         })
-    }
-}
-
-/// A kubeconfig or a part of it, with the directory at which its relative paths start.
-#[derive(Default)]
-struct Section {
-    value: Value,
-    folder: PathBuf,
-}
-
-impl Section {
-    fn read(path: &Path) -> Result<Self, String> {
-        // The parser's message may repeat a secret.
-        let documents = YamlLoader::load_from_str(&read_text(path)?)
-            .map_err(|error| format!("line {} of '{}' is not valid YAML", error.marker().line(), path.display()))?;
-        let value = documents.into_iter().next().map(to_json).unwrap_or_default();
-        Ok(Self { value, folder: path.parent().unwrap_or(path).to_owned() })
     }
 
     /// Returns the first cluster, context or user with this name.
-    fn named(files: &[Self], kind: &str, name: &str) -> Result<Self, String> {
-        let found = files.iter().find_map(|file| {
-            let entry = file.value[format!("{kind}s")].as_array()?.iter().find(|entry| entry["name"] == name)?;
-            Some(Self { value: entry[kind].clone(), folder: file.folder.clone() })
-        });
-        found.ok_or_else(|| format!("the kubeconfig has no {kind} '{}'", name.escape_debug()))
+    fn named(&self, kind: &str, name: &str) -> Option<Section<'_>> {
+        let mut entries = self.0.iter().flat_map(|file| file.entries(kind));
+        Some(entries.find(|entry| entry.text("name").unwrap_or_default() == name)?.inner(kind))
+    }
+}
+
+impl File {
+    fn root(&self) -> Section<'_> {
+        Section { file: self, pointer: String::new() }
+    }
+
+    /// Returns the entries in the list of clusters, contexts or users.
+    fn entries(&self, kind: &str) -> Vec<Section<'_>> {
+        let list = self.root().inner(&format!("{kind}s"));
+        (0..list.value().as_array().map_or(0, Vec::len)).map(|index| list.inner(&index.to_string())).collect()
+    }
+
+    /// Fails if `kubectl` refuses the file, because it is no kubeconfig or leaves open which entry counts.
+    fn check(&self) -> Result<(), String> {
+        let root = self.root();
+        if !matches!(root.value(), Value::Object(_) | Value::Null) {
+            return Err(format!("{} is not the start of a kubeconfig", root.place("")));
+        }
+        for kind in ["cluster", "context", "user"] {
+            let list = format!("{kind}s");
+            if !matches!(root.value()[&list], Value::Array(_) | Value::Null) {
+                return Err(format!("{}: '{list}' has to be a list", root.place(&list)));
+            }
+            let mut names = std::collections::BTreeSet::new();
+            if let Some(entry) = self.entries(kind).iter().find(|entry| !names.insert(entry.text("name"))) {
+                return Err(format!("{}: an earlier {kind} has the same name; remove one", entry.place("name")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Section<'_> {
+    pub(super) fn namespace(&self) -> Option<Namespace> {
+        Some(Namespace { name: self.text("namespace")?, from: self.place("namespace") })
+    }
+
+    pub(super) fn names_cluster_or_user(&self) -> bool {
+        self.has("cluster") || self.has("user")
+    }
+
+    fn inner(&self, name: &str) -> Self {
+        Self { file: self.file, pointer: format!("{}/{name}", self.pointer) }
+    }
+
+    fn value(&self) -> &Value {
+        self.file.document.root.pointer(&self.pointer).unwrap_or(&Value::Null)
+    }
+
+    /// Returns the directory at which relative paths start.
+    fn folder(&self) -> &Path {
+        self.file.path.parent().unwrap_or(&self.file.path)
+    }
+
+    /// Returns the line and the file of a setting.
+    fn place(&self, name: &str) -> String {
+        format!("line {} of '{}'", self.file.document.line(&self.inner(name).pointer), self.file.path.display())
+    }
+
+    /// Returns whether a setting is there and not empty.
+    fn has(&self, name: &str) -> bool {
+        match &self.value()[name] {
+            Value::Null => false,
+            Value::String(text) => !text.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(map) => !map.is_empty(),
+            Value::Bool(_) | Value::Number(_) => true,
+        }
     }
 
     fn text(&self, name: &str) -> Option<String> {
-        self.value[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+        self.value()[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned)
+    }
+
+    /// Returns whether a setting is true, also in the words of YAML 1.1.
+    fn is_on(&self, name: &str) -> bool {
+        let word = self.text(name).unwrap_or_default().to_ascii_lowercase();
+        self.value()[name] == true || ["y", "yes", "on"].contains(&&*word)
     }
 
     /// Returns the setting `NAME-data`, or else the file that `NAME` names.
     fn data(&self, name: &str) -> Result<Option<Data>, String> {
-        let Some(encoded) = self.text(&format!("{name}-data")) else {
-            return Ok(self.text(name).map(|path| Data::File(self.folder.join(path))));
+        let inline = format!("{name}-data");
+        let Some(encoded) = self.text(&inline) else {
+            return Ok(self.text(name).map(|path| Data::File(self.folder().join(path))));
         };
         let bytes = BASE64_STANDARD.decode(encoded.split_whitespace().collect::<String>());
-        let bytes = bytes.map_err(|_| format!("'{name}-data' in the kubeconfig is not base64"))?;
+        let bytes = bytes.map_err(|_| format!("{}: '{inline}' is not base64", self.place(&inline)))?;
         Ok(Some(Data::Inline(Secret::new(String::from_utf8_lossy(&bytes).into_owned()))))
-    }
-}
-
-/// Converts YAML to JSON. Numbers become texts, since a kubeconfig has them only as names and arguments.
-fn to_json(yaml: Yaml) -> Value {
-    match yaml {
-        Yaml::String(text) | Yaml::Real(text) => text.into(),
-        Yaml::Integer(number) => number.to_string().into(),
-        Yaml::Boolean(truth) => truth.into(),
-        Yaml::Array(items) => items.into_iter().map(to_json).collect(),
-        Yaml::Hash(map) => {
-            map.into_iter().filter_map(|(name, item)| Some((name.into_string()?, to_json(item)))).collect()
-        }
-        _ => Value::Null,
     }
 }

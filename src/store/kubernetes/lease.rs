@@ -57,6 +57,19 @@ impl Lease {
         serde_json::from_str(text).unwrap_or_default()
     }
 
+    /// Returns when the holders were last changed, by the clock of the client that did it.
+    pub(super) fn renewed_at(&self) -> Option<Timestamp> {
+        parse_time(&self.0["spec"]["renewTime"])
+    }
+
+    /// Lets the server track the next write, so that its answer has a [`stamp`]. It does so only if it has an entry.
+    pub(super) fn ask_for_stamp(&mut self) {
+        self.0["metadata"]["managedFields"] = json!([{
+            "manager": "dlock", "operation": "Update", "apiVersion": "coordination.k8s.io/v1", "fieldsType": "FieldsV1",
+            "fieldsV1": { "f:metadata": { "f:annotations": { format!("f:{WRITES_ANNOTATION}"): {} } } },
+        }]);
+    }
+
     /// Adds the id of another write, and returns it.
     pub(super) fn add_write(&mut self) -> io::Result<String> {
         let mut writes = self.writes();
@@ -88,6 +101,16 @@ impl Lease {
         let spec = if is_same { self.0["spec"].clone() } else { spec(after, now) };
         json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec })
     }
+}
+
+/// Returns the time that the API server itself has given to the last write of a Lease, if it has tracked that.
+pub(super) fn stamp(lease: &Value) -> Option<Timestamp> {
+    lease["metadata"]["managedFields"].as_array()?.iter().filter_map(|entry| parse_time(&entry["time"])).max()
+}
+
+fn parse_time(text: &Value) -> Option<Timestamp> {
+    let time: jiff::Timestamp = text.as_str()?.parse().ok()?;
+    Some(Timestamp::from_micros(time.as_microsecond().try_into().ok()?))
 }
 
 pub(super) fn waiter_label(waiter: LevelId) -> String {

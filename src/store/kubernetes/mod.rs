@@ -5,32 +5,39 @@
 
 mod api;
 mod auth;
+mod date;
 mod doctor;
+mod document;
 mod error;
 mod kubeconfig;
 mod lease;
 mod plugin;
+mod source;
 mod transact;
 mod url;
 mod wait;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::api::{Api, Connection, encoded};
+use self::date::DateCheck;
 use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
-use super::engine::{Client, CoarseTime, Overflow, Read, Remote, Server, Swapped, Write};
+use self::watch::Delivery;
+use super::api::listing::Listed;
+use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
 use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::message_code::log_warn;
 use crate::model::{Key, Timestamp};
+use crate::os::progress::Progress;
 
 /// The number of keys from which on one list is faster than a request for each.
 const MIN_LISTED: usize = 8;
@@ -41,6 +48,8 @@ pub struct KubernetesBackend {
     api: Arc<Api>,
     /// How long the last write took.
     latency: Mutex<Duration>,
+    date_check: Mutex<DateCheck>,
+    delivery: Mutex<Delivery>,
 }
 
 impl KubernetesBackend {
@@ -50,7 +59,13 @@ impl KubernetesBackend {
     #[must_use]
     pub fn new(address: &KubernetesAddress, timeout: Duration) -> Self {
         let client = Client::new(address.identity(), address.to_string(), false, timeout);
-        Self { client, api: Arc::new(Api::new(address)), latency: Mutex::default() }
+        Self {
+            client,
+            api: Arc::new(Api::new(address)),
+            latency: Mutex::default(),
+            date_check: Mutex::default(),
+            delivery: Mutex::default(),
+        }
     }
 
     /// Sets a fixed time for all later operations, or returns to the server's clock with `None`.
@@ -83,24 +98,42 @@ impl KubernetesBackend {
         }
     }
 
-    /// Reads all Leases of the store as they were at one moment, and the server's time then.
-    fn list(&self, connection: &mut Connection) -> Result<(BTreeMap<Key, Lease>, CoarseTime), RequestError> {
-        let (mut leases, mut first_time, mut next) = (BTreeMap::new(), None, String::new());
+    /// Reads all Leases of the store as they were at one moment. `keep` gets each with the server's time then, and returns what
+    /// the caller needs of it.
+    fn list<T>(
+        &self,
+        connection: &mut Connection,
+        keep: impl Fn(&Key, Lease, CoarseTime) -> Option<T>,
+    ) -> Result<(BTreeMap<Key, T>, CoarseTime), RequestError> {
+        let (mut kept, mut first_time, mut next) = (BTreeMap::new(), None, String::new());
+        let mut progress = Progress::start();
         loop {
             let path = format!("{}&limit=200&continue={next}", self.api.selection(None));
             let mut page = self.api.send(connection, "list", &path, &[], self.until())?.of_kind("LeaseList")?;
             let time = *first_time.get_or_insert(page.time()?);
-            for lease in page.body["items"].as_array_mut().into_iter().flatten().map(|item| Lease(item.take())) {
+            let items = page.body["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
+            progress.advance(items.len(), None);
+            for lease in items.into_iter().map(Lease) {
                 if let Some(key) = lease.key(&self.api.address) {
-                    leases.insert(key, lease);
+                    kept.extend(keep(&key, lease, time).map(|part| (key, part)));
                 } else {
                     log_warn!(ForeignEntry, "the Lease '{}' belongs to no valid key", lease.name().unwrap_or_default());
                 }
             }
             next = encoded(page.body["metadata"]["continue"].as_str().unwrap_or_default());
             if next.is_empty() {
-                return Ok((leases, time));
+                self.client.clock.note_coarse(page.time()?);
+                return Ok((kept, time));
             }
+        }
+    }
+
+    /// Reads a record that the caller will not change. That also works while the server takes no writes, and so no dry run.
+    fn look(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
+        match self.check_doubtful_date(connection, time, &lease, until) {
+            Ok(()) | Err(RequestError::Server(ServerError::Status { .. })) => self.snapshot(key, lease, time),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -117,6 +150,8 @@ impl Remote for KubernetesBackend {
     /// A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
     const LEAST_TTL: Duration = Duration::from_secs(2);
 
+    const PARALLEL: usize = 16;
+
     fn client(&self) -> &Client<Connection, Lease> {
         &self.client
     }
@@ -132,10 +167,17 @@ impl Remote for KubernetesBackend {
     }
 
     fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        let listed = self.with_connection(self.until(), |connection| self.list(connection));
-        let (leases, time) = listed.map_err(RequestError::unchanged)?;
-        self.client.clock.note_coarse(time);
-        Ok(leases.into_keys().collect())
+        let listed = self.with_connection(self.until(), |connection| self.list(connection, |_, _, _| Some(())));
+        Ok(listed.map_err(RequestError::unchanged)?.0.into_keys().collect())
+    }
+
+    fn list_records(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, RequestError>> {
+        let decode = |key: &Key, lease, time| {
+            let read = is_wanted(key).then(|| self.snapshot(key, lease, time))?;
+            Some(read.map(|snapshot| snapshot?.into_record()).map_err(|failure| self.error(failure)))
+        };
+        let listed = self.with_connection(self.until(), |connection| self.list(connection, decode));
+        Some(listed.map(|(records, _)| records.into_iter().collect()).map_err(RequestError::unchanged))
     }
 
     fn read_clock(&self) -> Result<Timestamp, RequestError> {
@@ -165,7 +207,14 @@ impl Remote for KubernetesBackend {
     }
 
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
-        Ok(Box::new(watch::Listener::new(self, key)?))
+        Ok(match watch::Listener::new(self, key)? {
+            Some(listener) => Box::new(listener),
+            None => Box::new(PollingObserver::new(key)),
+        })
+    }
+
+    fn await_credentials(&self) -> Result<(), RequestError> {
+        self.api.login.await_plugin().map_err(RequestError::unchanged)
     }
 }
 
@@ -180,6 +229,7 @@ impl Server for KubernetesBackend {
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
         let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
+        self.check_doubtful_date(connection, time, &lease, until)?;
         self.snapshot(key, lease, time)
     }
 
@@ -190,9 +240,10 @@ impl Server for KubernetesBackend {
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
         if keys.len() < MIN_LISTED {
-            return Ok(keys.iter().map(|key| self.read(connection, key, until)).collect());
+            return Ok(keys.iter().map(|key| self.look(connection, key, until)).collect());
         }
-        let (leases, time) = self.list(connection)?;
+        let wanted: BTreeSet<&Key> = keys.iter().collect();
+        let (leases, time) = self.list(connection, |key, lease, _| wanted.contains(key).then_some(lease))?;
         Ok(keys.iter().map(|key| self.snapshot(key, leases.get(key).cloned().unwrap_or_default(), time)).collect())
     }
 

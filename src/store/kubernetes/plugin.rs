@@ -135,7 +135,7 @@ impl Output {
 impl Drop for Running {
     fn drop(&mut self) {
         // A plug-in that has become another user cannot be killed, and a wait for it could last forever.
-        if self.child.kill().is_ok() {
+        if crate::process::kill_helper(&mut self.child).is_ok() {
             let _ = self.child.wait();
         }
     }

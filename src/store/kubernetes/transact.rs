@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use super::KubernetesBackend;
 use super::api::Connection;
+use super::date::Trust;
 use super::error::{RequestError, ServerError};
 use super::lease::Lease;
 use crate::clock::BootInstant;
-use crate::model::LevelState;
+use crate::model::{LevelState, Record};
 use crate::store::engine::{Backoff, Swapped, Transactions, Write};
 use crate::store::lock;
 
-/// The size of a record, in bytes, beyond which no waiter joins it. Annotations have 256 KiB, and holders need some room.
+/// The size of a record, in bytes, beyond which no client joins it. Annotations have 256 KiB, and pauses need some room.
 const MAX_RECORD: usize = 224 << 10;
 
 impl KubernetesBackend {
@@ -21,13 +22,26 @@ impl KubernetesBackend {
         connection: &mut Connection,
         Write { call, before, after, .. }: &Write<'_, Lease>,
     ) -> Result<Swapped<Lease>, RequestError> {
-        if after.queue.len() > before.current.queue.len() && after.encode().len() > MAX_RECORD {
+        if participants(after) > participants(&before.current) && after.encode().len() > MAX_RECORD {
             return Err(RequestError::Server(ServerError::Full));
         }
         let mut next = Lease(before.version.with_record(&self.api.address, &before.current, after, before.now));
+        let trust = self.trust_in_date(&before.current, after, call.me);
+        if trust != Trust::Enough {
+            next.ask_for_stamp();
+        }
         let (id, body) = (next.add_write()?, next.0.to_string());
         let (verb, rest) =
             before.version.name().map_or(("create", String::new()), |name| ("update", format!("/{name}")));
+        if trust == Trust::CheckFirst {
+            let path = self.api.leases(&format!("{rest}?dryRun=All"));
+            let answer =
+                self.api.send(connection, verb, &path, body.as_bytes(), call.until).map_err(RequestError::unchanged)?;
+            if matches!(answer.code, 404 | 409) {
+                return Ok(Swapped::Lost);
+            }
+            answer.of_kind("Lease").and_then(|answer| self.check_date(&answer)).map_err(RequestError::unchanged)?;
+        }
         let sent = BootInstant::now();
         let answer = self.api.send(connection, verb, &self.api.leases(&rest), body.as_bytes(), call.until)?;
         *lock(&self.latency) = BootInstant::now().since(sent);
@@ -41,9 +55,15 @@ impl KubernetesBackend {
             let is_done = !is_repeatable && read()?.0.writes().contains(&id);
             return Ok(if is_done { Swapped::Written(None) } else { Swapped::Lost });
         }
+        self.check_date(&answer)?;
         let lease = Lease(answer.of_kind("Lease")?.body);
         Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
     }
+}
+
+/// Returns the number of waiters and of the levels of holders. Pauses do not count.
+fn participants(record: &Record) -> usize {
+    record.queue.len() + record.holders.iter().map(|holder| holder.levels.len()).sum::<usize>()
 }
 
 impl Transactions for KubernetesBackend {

@@ -4,11 +4,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::kubeconfig::{Cluster, Source};
+use super::kubeconfig::Cluster;
+use super::source::{Namespace, Source};
 use crate::model::Key;
-use crate::secret::Secret;
+use crate::store::net::inherited;
 use crate::store::net::location::Location;
 
 const FORM: &str = "kubernetes://NAMESPACE";
@@ -20,13 +22,24 @@ const MAX_PREFIX: usize = 40;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     pub(super) namespace: String,
+    pub(super) namespace_from: String,
     /// The start of the names of all Leases.
     pub(super) prefix: String,
     /// Where the settings of the cluster come from.
     pub(super) source: Source,
     /// These settings, or why there are none. `dlock setup --print` needs no cluster.
     pub(super) cluster: Result<Cluster, String>,
-    text: Secret,
+    /// The URL as the user wrote it, with absolute paths.
+    typed: String,
+    text: String,
+}
+
+/// What a nested run inherits.
+#[derive(Serialize, Deserialize)]
+struct Place {
+    server: String,
+    namespace: String,
+    source: Source,
 }
 
 impl Address {
@@ -48,26 +61,64 @@ impl Address {
             return Err(format!("'prefix' is 1 to {MAX_PREFIX} lower-case letters and digits, with '-' between them"));
         }
         let context = location.take("context");
-        let mut source = Source::find(location.take("kubeconfig").map(PathBuf::from), context.clone(), here);
-        let cluster = source.read();
-        let usual = cluster.as_ref().ok().and_then(|cluster| cluster.namespace.as_deref());
-        let namespace = if named.is_empty() { usual.unwrap_or("default") } else { named }.to_owned();
+        let mut source = Source::find(location.take("kubeconfig").map(PathBuf::from), context, here);
+        let (mut cluster, usual) = match source.read() {
+            Ok((cluster, namespace)) => (Ok(cluster), Some(namespace)),
+            Err(why) => (Err(why), None),
+        };
+        let (namespace, namespace_from) = match usual {
+            _ if !named.is_empty() => (named.into(), "the URL".into()),
+            Some(usual) if is_label(&usual.name, 63) => (usual.name, usual.from),
+            usual => {
+                if let Some(Namespace { from, .. }) = usual {
+                    cluster = Err(format!("{from}: the namespace is not a valid name; name one, as in '{FORM}'"));
+                }
+                ("default".to_owned(), "default".to_owned())
+            }
+        };
+        let typed = location.text.expose().clone();
+        let text = completed(&typed, &namespace, &source);
+        Ok(Self { namespace, namespace_from, prefix, source, cluster, typed, text })
+    }
+
+    /// Returns what a nested run needs to find the same cluster; see [`inherited`].
+    pub(crate) fn resolved(&self, is_rewritten: bool) -> Option<String> {
+        let server = self.cluster.as_ref().ok()?.server.clone();
+        let place = Place { server, namespace: self.namespace.clone(), source: self.source.clone() };
+        inherited::write(&[&self.text, if is_rewritten { &self.text } else { &self.typed }], &place)
+    }
+
+    /// Takes the cluster and the namespace from an enclosing run with the same URL.
+    pub(crate) fn inherit(&mut self, resolved: &str) {
+        let Some(Place { server, namespace, mut source }) = inherited::read(resolved, &self.typed) else { return };
         if !is_label(&namespace, 63) {
-            return Err(format!("the namespace of the kubeconfig is not a valid name; name one, as in '{FORM}'"));
+            return;
         }
-        // A command under the lock may change the current context. Nested runs must still use the same store.
-        let chosen = source.context().filter(|_| context.is_none());
-        let chosen = chosen.map(|name| format!("context={}", utf8_percent_encode(name, NON_ALPHANUMERIC)));
-        let query = location.text.expose().split_once('?').map(|(_, query)| query.to_owned());
-        let query = query.into_iter().chain(chosen).collect::<Vec<_>>().join("&");
-        let text = Secret::new(format!("kubernetes://{namespace}?{query}").trim_end_matches('?').to_owned());
-        Ok(Self { namespace, prefix, source, cluster, text })
+        let is_same = |cluster: &Cluster| cluster.server == server;
+        match source.read() {
+            Ok((cluster, _)) if is_same(&cluster) => (self.cluster, self.source) = (Ok(cluster), source),
+            // The command may have changed the user, who has a kubeconfig of its own.
+            _ if self.cluster.as_ref().is_ok_and(is_same) => {}
+            _ => {
+                self.cluster = Err(format!(
+                    "the enclosing run locks at {server}, to which its kubeconfig no longer leads; restore the file, or name \
+                     the store with --store"
+                ));
+            }
+        }
+        self.text = completed(&self.typed, &namespace, &self.source);
+        (self.namespace, self.namespace_from) = (namespace, "the enclosing run".into());
+    }
+
+    /// Returns whether a plug-in prints the credentials.
+    pub(crate) fn has_plugin(&self) -> bool {
+        self.cluster.as_ref().is_ok_and(|cluster| cluster.plugin.is_some())
     }
 
     /// Returns the URL with its namespace, its context and absolute paths.
     #[must_use]
     pub fn text(&self) -> &str {
-        self.text.expose()
+        &self.text
     }
 
     /// Returns a text that is the same for all URLs of this store with the same address of the server.
@@ -102,6 +153,16 @@ impl fmt::Display for Address {
     }
 }
 
+/// Returns the URL with the namespace and the context, so that an older version finds the same cluster, too.
+fn completed(typed: &str, namespace: &str, source: &Source) -> String {
+    let mut parameters: Vec<String> = typed.split(['?', '&']).skip(1).map(str::to_owned).collect();
+    if !parameters.iter().any(|pair| pair.starts_with("context=")) {
+        let context = source.context.as_ref().map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
+        parameters.extend(context.map(|name| format!("context={name}")));
+    }
+    format!("kubernetes://{namespace}?{}", parameters.join("&")).trim_end_matches('?').to_owned()
+}
+
 /// Returns whether a text has the form of a label of RFC 1123, in lower case.
 fn is_label(text: &str, longest: usize) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
@@ -132,7 +193,8 @@ mod tests {
     fn the_text_of_a_url_names_the_same_store_in_another_directory() {
         let address = parse("", "&prefix=team").expect("a URL");
         assert_eq!(address.text(), "kubernetes://default?kubeconfig=/nonexistent/missing&prefix=team");
-        assert_eq!(Address::parse(address.text(), Path::new("/")), Ok(address));
+        let again = Address::parse(address.text(), Path::new("/")).expect("a URL");
+        assert_eq!((again.identity(), again.source), (address.identity(), address.source));
     }
 
     #[test]

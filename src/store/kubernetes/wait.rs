@@ -9,11 +9,9 @@ use super::lease::{HEAD, Lease, waiter_label};
 use super::watch::{Event, next_event};
 use crate::clock::{self, BootInstant};
 use crate::model::{LevelState, Record};
-use crate::store::WaitFor;
-use crate::store::engine::{
-    Liveness, POLL_AT_HEAD, Read, Remote as _, Server as _, Sleep, Snapshot, Wait, Waits, Woken,
-};
+use crate::store::engine::{Liveness, POLL_AT_HEAD, Read, Remote as _, Sleep, Snapshot, Wait, Waits, Woken};
 use crate::store::net::http::Lines;
+use crate::store::{WaitFor, lock};
 
 /// How long a client relies on a silent watch. Its connection may be dead, and so may all waiters at the head.
 const MAX_SILENCE: Duration = Duration::from_secs(17);
@@ -24,6 +22,8 @@ pub(in crate::store) struct Waiting {
     events: Option<Lines>,
     /// The Lease in the last event, which takes the place of the next read. Its time is only an estimate.
     announced: Option<Snapshot<Lease>>,
+    /// The Lease in the last read, until a watch takes over and would report its deletion.
+    polled: Option<Snapshot<Lease>>,
     /// Whether the server has ended a watch, perhaps because it has forgotten the version of the Lease.
     was_ended: bool,
     is_at_head: bool,
@@ -33,8 +33,15 @@ impl Waits for KubernetesBackend {
     type Waiting = Waiting;
 
     fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Waiting) -> Read<Self> {
-        let last = state.announced.take();
-        let snapshot = if last.is_some() { last } else { self.read(connection, wait.key, deadline(wait))? };
+        let snapshot = match state.announced.take() {
+            Some(announced) => Some(announced),
+            None => self.look(connection, wait.key, deadline(wait))?,
+        };
+        if let Some(deleted) = std::mem::replace(&mut state.polled, snapshot.clone())
+            && snapshot.as_ref().is_some_and(|snapshot| !snapshot.is_stored)
+        {
+            self.restore(connection, &deleted, deadline(wait));
+        }
         if let (WaitFor::Turn(me), Some(snapshot)) = (wait.watch, &snapshot) {
             state.is_at_head = matches!(snapshot.current.standing(*me), LevelState::Waiting(..HEAD));
         }
@@ -60,6 +67,11 @@ impl Waits for KubernetesBackend {
         let events = if let Some(events) = &mut state.events {
             events
         } else {
+            if let Some(name) = snapshot.version.name()
+                && !self.can_watch(connection, name, deadline(wait))?
+            {
+                return pause(sleep.poll_interval(*lock(&self.latency)));
+            }
             let mut selection = self.api.selection(snapshot.version.name());
             if let WaitFor::Turn(me) = wait.watch {
                 selection = format!("{selection}&labelSelector={}", encoded(&waiter_label(*me)));
@@ -73,7 +85,11 @@ impl Waits for KubernetesBackend {
             announced.current.grace = snapshot.current.grace;
             Ok::<_, RequestError>(announced)
         };
-        match next_event(events, wake)? {
+        let event = next_event(events, wake)?;
+        if !matches!(event, Event::End) {
+            state.polled = None;
+        }
+        match event {
             Event::Changed(lease) => state.announced = Some(announced(lease)?),
             Event::Deleted(lease) => self.restore(connection, &announced(lease)?, deadline(wait)),
             Event::Silence => return pause(wake.left()),

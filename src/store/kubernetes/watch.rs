@@ -7,20 +7,71 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::KubernetesBackend;
-use super::api::Api;
+use super::api::{Api, Connection};
 use super::error::RequestError;
 use super::lease::Lease;
 use crate::clock::{self, BootInstant};
 use crate::model::{Key, Record};
-use crate::store::engine::{POLL_AT_HEAD, Remote as _};
+use crate::store::engine::{POLL_AT_HEAD, Remote as _, Server as _};
 use crate::store::net::http::Lines;
-use crate::store::{Changed, Observer, StoreError};
+use crate::store::{Changed, Observer, StoreError, lock};
 
 /// How long a watch of an observer may be silent until it is replaced. Its connection may be dead.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 /// How long the server may take to start a watch of an observer.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the first event of a watch may take, besides a multiple of the time of a write.
+const FIRST_EVENT: Duration = Duration::from_secs(1);
+
+/// How long a client polls before it tries a watch again: at first, and at most. The server may only have been busy.
+const POLLING: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
+
+/// Whether the events of a watch reach this process. A proxy may hold them back until its buffer is full.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Delivery {
+    #[default]
+    Unknown,
+    Prompt,
+    /// The last watch was silent, so the process polls for a `span`.
+    HeldBack {
+        since: BootInstant,
+        span: Duration,
+    },
+}
+
+impl KubernetesBackend {
+    /// Returns whether watches work. Unless that is known, it starts one for this Lease, which the server sends at once.
+    pub(super) fn can_watch(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let span = match *lock(&self.delivery) {
+            Delivery::Prompt => return Ok(true),
+            Delivery::Unknown => POLLING.0,
+            Delivery::HeldBack { since, span } if since.after(span).left().is_zero() => (span * 4).min(POLLING.1),
+            Delivery::HeldBack { .. } => return Ok(false),
+        };
+        let end = until.min(BootInstant::now().after(self.watch_patience()));
+        let events = self.api.watch(connection, &self.api.selection(Some(name)), None, end);
+        let is_prompt = match events.and_then(|mut events| events.next(end)) {
+            Ok(_) => true,
+            Err(failure) if failure.is_timeout() => false,
+            Err(failure) => return Err(failure),
+        };
+        *lock(&self.delivery) =
+            if is_prompt { Delivery::Prompt } else { Delivery::HeldBack { since: BootInstant::now(), span } };
+        Ok(is_prompt)
+    }
+
+    /// Returns how long the start of a watch may take.
+    pub(super) fn watch_patience(&self) -> Duration {
+        FIRST_EVENT + *lock(&self.latency) * 4
+    }
+}
 
 /// What happens next in a watch.
 pub(super) enum Event {
@@ -55,8 +106,25 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn new(backend: &KubernetesBackend, key: Option<&Key>) -> Result<Self, RequestError> {
-        Self::start(Arc::clone(&backend.api), key.cloned(), backend.until())
+    /// Starts to watch. Returns `None` if the events would not arrive.
+    pub(super) fn new(backend: &KubernetesBackend, key: Option<&Key>) -> Result<Option<Self>, RequestError> {
+        let (api, until) = (&backend.api, backend.until());
+        let can_watch = backend.with_connection(until, |connection| {
+            let sent = BootInstant::now();
+            let list = api.send(connection, "list", &format!("{}&limit=1", api.selection(None)), &[], until)?;
+            *lock(&backend.latency) = BootInstant::now().since(sent);
+            let list = list.of_kind("LeaseList")?;
+            let name = list.body["items"][0]["metadata"]["name"].as_str();
+            name.map_or(Ok(true), |name| backend.can_watch(connection, name, until))
+        })?;
+        if !can_watch {
+            return Ok(None);
+        }
+        match Self::start(Arc::clone(api), key.cloned(), backend.until()) {
+            // Without a Lease, only the silent start shows it.
+            Err(failure) if failure.is_timeout() => Ok(None),
+            started => started.map(Some),
+        }
     }
 
     fn start(api: Arc<Api>, key: Option<Key>, until: BootInstant) -> Result<Self, RequestError> {

@@ -20,6 +20,8 @@ pub(in crate::store) enum ServerError {
     Replica,
     /// The tables do not exist and the user may not create them, for this reason.
     Unprepared(String),
+    /// The table would take two rows for one key.
+    NoUniqueKey,
     /// The waiters have all connections that holders do not need.
     Crowded,
 }
@@ -187,6 +189,7 @@ impl ClassifyError for ServerError {
             Self::Refused(error) => classify(&error, address),
             Self::Replica => (ErrorKind::Unreachable, READS_ONLY.into()),
             Self::Unprepared(why) => unprepared(&format!("table '{}'", address.table.prefix()), &why),
+            Self::NoUniqueKey => (ErrorKind::Unfit, address.table.no_key("name")),
             Self::Crowded => (ErrorKind::Crowded, "too few of its connections are left for waiters".into()),
         }
     }

@@ -115,7 +115,8 @@ impl Remote for MysqlBackend {
 
     fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let statement = if scope == Scope::All { self.statements.list() } else { self.statements.list_live() };
-        let listed = self.execute(&[format!("SELECT {CLOCK}"), statement], self.until());
+        let (statements, until) = ([format!("SELECT {CLOCK}"), statement], self.until());
+        let listed = self.with_connection(until, |connection| read::execute(connection, &statements, until));
         let Some(mut results) = RequestError::unless_missing(listed)? else { return Ok(Vec::new()) };
         self.note_clock(&results)?;
         Ok(rows::keys(&self.address.table, results.pop().unwrap_or_default().rows))
@@ -180,7 +181,7 @@ impl Server for MysqlBackend {
     }
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let results = RequestError::unless_missing(connection.execute(&self.statements.read(key), until))?;
+        let results = RequestError::unless_missing(read::execute(connection, &self.statements.read(key), until))?;
         results.map_or(Ok(None), |results| self.parse_read(key, &results))
     }
 

@@ -189,6 +189,7 @@ impl Reader {
     fn add_lines(&mut self, path: &Path, text: &[u8]) -> Result<(), String> {
         // `None` before the first group.
         let mut is_ours = None;
+        let last_line = memchr::memchr_iter(b'\n', text).count();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let place = || format!("'{}', line {}", path.display(), index + 1);
             let wrong = |why: &str| Err(format!("{}: {why}", place()));
@@ -196,6 +197,10 @@ impl Reader {
             match line[..end].trim_ascii() {
                 [] | [b'#' | b';', ..] => {}
                 line if line.contains(&0) => return wrong("it is not text; save the file as UTF-8"),
+                // The client takes the last character for the line break, and silently reads another file or none.
+                [b'!', .., last] if index == last_line && line.ends_with(&[*last]) && *last != b'/' => {
+                    return wrong("end the line with a line break, or the client 'mariadb' does not follow it");
+                }
                 [b'!', directive @ ..] => self.include(directive.trim_ascii(), &place())?,
                 [b'[', rest @ ..] => {
                     let Some(end) = rest.iter().position(|byte| *byte == b']') else {

@@ -2,13 +2,25 @@
 
 use std::collections::HashMap;
 
-use super::error::RequestError;
+use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, Timestamp};
 use crate::store::engine::{Read, Snapshot};
 use crate::store::sql::rows::{self, Row, cell};
+
+/// Executes statements that read records. A replica must not answer them, because it may lag behind.
+pub(super) fn execute(
+    connection: &mut Connection,
+    statements: &[String],
+    until: BootInstant,
+) -> Result<Vec<QueryResult>, RequestError> {
+    if !connection.took_writes {
+        return Err(RequestError::Server(ServerError::Replica));
+    }
+    connection.execute(statements, until)
+}
 
 impl MysqlBackend {
     pub(super) fn read_rows(
@@ -17,7 +29,7 @@ impl MysqlBackend {
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        let results = RequestError::unless_missing(connection.execute(&self.statements.read_many(keys), until))?;
+        let results = RequestError::unless_missing(execute(connection, &self.statements.read_many(keys), until))?;
         let mut results = results.into_iter().flatten().map(|result| result.rows);
         let (liveness, records) = (results.next().unwrap_or_default(), results.next().unwrap_or_default());
         let mut waiters: HashMap<String, Vec<Row>> = HashMap::new();

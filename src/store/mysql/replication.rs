@@ -1,4 +1,4 @@
-//! Finds out whether a server has replicas, or is one, with the rights of an ordinary user.
+//! Finds out whether a server has replicas, or is one, and whether they have a commit, with the rights of an ordinary user.
 //!
 //! MariaDB has counters for both. MySQL shows its replicas only to users with further rights.
 
@@ -14,6 +14,10 @@ use crate::clock::BootInstant;
 const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Slaves_connected', 'Slave_running', \
      'Com_replica_start', 'Com_replica_stop', 'Rpl_semi_sync_master_status', 'Rpl_semi_sync_master_clients', \
      'Rpl_semi_sync_source_status', 'Rpl_semi_sync_source_clients')";
+
+/// Reads how many commits no replica has confirmed, and whether MariaDB still waits for one.
+const UNCONFIRMED: &str =
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_no_tx', 'Rpl_semi_sync_master_status')";
 
 /// The number of samples to find a moment in which no hidden session is at work, and the time between two of them.
 const MAX_SAMPLES: u32 = 20;
@@ -64,6 +68,34 @@ impl Replication {
         };
         Ok(Self { follows, replicas })
     }
+}
+
+/// Executes statements that commit, like [`Connection::execute_some`]. Fails if no replica may have the change.
+///
+/// If `KILL QUERY` ends the wait for a replica, MariaDB reports a success. Only a counter of the whole server shows it.
+pub(super) fn execute_commit(
+    connection: &mut Connection,
+    statements: &[String],
+    until: BootInstant,
+) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
+    if !connection.is_semi_sync {
+        return connection.execute_some(statements, until);
+    }
+    let counted = [&[UNCONFIRMED.into()], statements, &[UNCONFIRMED.into()]].concat();
+    let (mut results, failure) = connection.execute_some(&counted, until)?;
+    if results.is_empty() {
+        return Ok((results, failure));
+    }
+    let before = results.remove(0);
+    if failure.is_none()
+        && let Some(after) = results.pop()
+        // A server that has waited in vain goes on without its replicas, as its administrator has allowed.
+        && after.rows.iter().flatten().flatten().any(|value| value == "ON")
+        && after.rows != before.rows
+    {
+        return Err(RequestError::Timeout);
+    }
+    Ok((results, failure))
 }
 
 /// Looks for the sessions that send the binary log to replicas. Each of them counts as running, even while it is idle.

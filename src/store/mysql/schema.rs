@@ -17,10 +17,6 @@ pub(super) const CLOCK: &str = "CAST(@@timestamp * 1000000 AS UNSIGNED)";
 /// Reads two columns that are both off if the server takes writes. The readers of Aurora have only the second one on.
 pub(super) const READ_ONLY: &str = "@@global.read_only, @@global.innodb_read_only";
 
-/// How long the server waits for the next statement of a transaction, in seconds. Then it ends the session, and a frozen
-/// client blocks others no longer.
-const IDLE_SECONDS: u32 = 1;
-
 /// The longest entry of an overflow queue, in bytes. An index has a limit of 3,072 bytes, and the name takes 804.
 pub(super) const MAX_ENTRY: usize = 2200;
 
@@ -50,17 +46,16 @@ impl Statements {
     }
 
     /// Begins a transaction, locks the row of a key, and reads its record. Waits for the row if `patience` is not `None`,
-    /// for so many seconds.
+    /// for so many seconds. The server ends the session if the next statement does not follow in `idle` seconds.
     ///
     /// Hundreds of clients that ask for the same row would keep all processors of the server busy. So they first queue for a
     /// lock of the server with the name `turnstile`, which costs it nothing. A client that does not get it must not go on, so its
     /// statement fails: the number is too large. Only the row decides who changes the record.
     ///
     /// The clock and the liveness are read after the row is locked.
-    pub(super) fn lock(&self, key: &Key, turnstile: Option<&str>, patience: Option<u64>) -> Vec<String> {
+    pub(super) fn lock(&self, key: &Key, turnstile: Option<&str>, patience: Option<u64>, idle: u128) -> Vec<String> {
         let (seconds, wait) = patience.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
-        let limits =
-            format!("SET SESSION wait_timeout = {IDLE_SECONDS}, innodb_lock_wait_timeout = {}", seconds.max(1));
+        let limits = format!("SET SESSION wait_timeout = {idle}, innodb_lock_wait_timeout = {}", seconds.max(1));
         let pass = turnstile.map(|turnstile| {
             format!("SELECT 9223372036854775807 + IF(GET_LOCK('{turnstile}', {seconds}) <=> 1, 0, 1)")
         });
@@ -237,6 +232,19 @@ impl Statements {
     }
 }
 
+/// Returns the statement that lists the indexes by which no two records have the same name.
+///
+/// Without one, two clients could each insert the row of a key.
+pub(super) fn unique_keys(table: &Table) -> String {
+    let database = table.container().map_or("DATABASE()".into(), |database| format!("'{database}'"));
+    let name = table.prefix().rsplit('.').next().unwrap_or_default();
+    format!(
+        "SELECT index_name FROM information_schema.statistics \
+         WHERE table_schema = {database} AND table_name = '{name}' AND non_unique = 0 \
+         GROUP BY index_name HAVING COUNT(*) = 1 AND MAX(column_name) = 'name'"
+    )
+}
+
 /// Returns the statements that create the tables, if they do not exist.
 pub(super) fn creation(table: &Table) -> [String; 2] {
     let text = "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL";
@@ -261,7 +269,7 @@ pub(super) fn creation(table: &Table) -> [String; 2] {
 /// Returns a script for an administrator. It creates the tables, and grants a user the rights to take locks.
 pub(super) fn script(table: &Table, database: &str, user: &str) -> String {
     let user = user.replace('`', "``");
-    let database = table.prefix().split_once('.').map_or(database, |(database, _)| database).replace('`', "``");
+    let database = table.container().unwrap_or(database).replace('`', "``");
     let [records, liveness] = creation(table);
     let name = |table: String| table.rsplit('.').next().unwrap_or_default().to_owned();
     format!(

@@ -1,7 +1,7 @@
 //! Changes records in transactions.
 //!
 //! The first round trip locks the row of a key and reads its record. The second one writes the changed record and commits.
-//! The server waits only a second for the second one, so that a frozen client does not block others. It refuses to write
+//! The server waits only briefly for the second one, so that a frozen client does not block others. It refuses to write
 //! if the second one arrives after the client has given up.
 //!
 //! Galera has no locks across its nodes. It aborts one of two transactions, and if that happens between two statements of a
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
+use super::replication::execute_commit;
 use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
@@ -21,6 +22,9 @@ use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::store::api::error::shown;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
+
+/// How long the server usually waits for the next statement in a transaction.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Transactions for MysqlBackend {
     const HAS_ROW_LOCKS: bool = true;
@@ -61,7 +65,7 @@ impl Transactions for MysqlBackend {
             // This process was stopped in the transaction.
             return Ok(Swapped::Again);
         }
-        let (results, failure) = connection.execute_some(&statements, until)?;
+        let (results, failure) = execute_commit(connection, &statements, until)?;
         if results.len() <= committed_at {
             let failure = failure.unwrap_or(RequestError::Protocol).at_commit();
             return if self.lacks_overflow(write.call, &failure) { Ok(Swapped::Again) } else { Err(failure) };
@@ -119,15 +123,23 @@ impl MysqlBackend {
             // The server counts whole seconds. If this is too long, the client gives up first.
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
             connection.turnstile = self.turnstile(key);
-            let statements = if connection.is_galera {
+            let mut statements = if connection.is_galera {
                 self.statements.read_to_change(key)
             } else {
-                self.statements.lock(key, connection.turnstile.as_deref(), patience)
+                let idle = self.client.idle_limit(IDLE_TIMEOUT, until).as_millis().div_ceil(1000);
+                self.statements.lock(key, connection.turnstile.as_deref(), patience, idle)
             };
-            let results = connection.execute(&statements, until)?;
+            // A holder goes on without the index: its row exists. The index is read after the row, because another session
+            // may be creating the table.
+            statements.extend(call.is_newcomer.then(|| schema::unique_keys(&self.address.table)));
+            let mut results = connection.execute(&statements, until)?;
+            let unique_keys = if call.is_newcomer { results.pop() } else { None };
             let [.., record, state, liveness] = &results[..] else { return Err(RequestError::Protocol) };
             if !session::takes_writes(state, 2) {
                 return Err(RequestError::Server(ServerError::Replica));
+            }
+            if unique_keys.is_some_and(|keys| keys.rows.is_empty()) {
+                return Err(RequestError::Server(ServerError::NoUniqueKey));
             }
             self.is_shared.store(!connection.is_session(state.number(1)), Ordering::Relaxed);
             self.parse_rows(key, record.rows.first(), &liveness.rows, state.value(0))
@@ -167,6 +179,10 @@ impl MysqlBackend {
         connection: &mut Connection,
         write: &Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
+        if connection.is_semi_sync {
+            // Only the usual way finds out whether a replica has the change.
+            return Ok(Swapped::Again);
+        }
         let update = self.statements.update(&write.after, write.before.version, self.limit(write.call));
         let disappear = write.call.me.filter(|_| self.has_presence()).map(|me| self.disappear_if_changed(me));
         match connection.execute(&[update].into_iter().chain(disappear).collect::<Vec<_>>(), write.call.until) {

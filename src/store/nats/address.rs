@@ -77,6 +77,11 @@ impl Storage {
 }
 
 impl Address {
+    /// Returns the address of the same store through each of its hosts alone.
+    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
+        self.hosts.iter().map(|host| Self { hosts: vec![host.clone()], ..self.clone() }).collect()
+    }
+
     /// Returns the URL, which may contain a password.
     #[must_use]
     pub fn text(&self) -> &str {

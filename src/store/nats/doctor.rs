@@ -42,6 +42,8 @@ struct Facts {
     stream: Option<StreamInfo>,
     /// What the server's monitoring port reports, if it answers.
     monitored: Monitored,
+    /// The size of the account's streams and its limit in bytes, if the user may ask.
+    account: Option<(u64, u64, &'static str)>,
     /// Whether others on the network could read the connection.
     is_exposed: bool,
 }
@@ -58,7 +60,7 @@ struct Monitored {
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 11] = [
+const CHECKS: [Check; 12] = [
     is_old,
     is_new,
     compares_whole_streams,
@@ -66,6 +68,7 @@ const CHECKS: [Check; 11] = [
     is_in_memory,
     has_lost_copies,
     syncs_late,
+    writes_late,
     may_sync_late,
     is_almost_full,
     has_no_bucket,
@@ -88,13 +91,33 @@ impl NatsBackend {
     fn collect(&self, connection: &mut Connection, until: BootInstant) -> Result<Facts, RequestError> {
         let bucket = &self.address.bucket;
         let replies = connection.request(&[plain(bucket.stream_api("INFO"), "")], until)?;
+        let stream = schema::parse_info(&replies[0], &self.address)?;
         Ok(Facts {
             info: connection.info.clone(),
             bucket: bucket.name.clone(),
-            stream: schema::parse_info(&replies[0], &self.address)?,
+            account: stream.as_ref().and_then(|stream| self.account_usage(&stream.config)),
+            stream,
             monitored: monitored(&connection.server).unwrap_or_default(),
             is_exposed: connection.buffered.stream.can_be_read(),
         })
+    }
+
+    /// Returns how much of its limit the account uses for streams like the bucket, and the name of that limit.
+    ///
+    /// Returns `None` if there is no limit, or if the user may not ask.
+    fn account_usage(&self, bucket: &schema::Config) -> Option<(u64, u64, &'static str)> {
+        let until = BootInstant::now().after(AUDIT_TIMEOUT).min(self.until());
+        let api = self.address.bucket.stream_api("INFO");
+        let subject = format!("{}.INFO", api.rsplit_once(".STREAM.INFO.")?.0);
+        let replies = self.connect(until).ok()?.request(&[plain(subject, "")], until).ok()?;
+        let account: Value = serde_json::from_slice(replies.first()?).ok()?;
+        // An account may have limits for each number of replicas.
+        let tier = account["tiers"].get(format!("R{}", bucket.num_replicas)).unwrap_or(&account);
+        let (kind, name) = match &*bucket.storage {
+            "memory" => ("memory", "max_mem of the account"),
+            _ => ("storage", "max_file of the account"),
+        };
+        Some((tier[kind].as_u64()?, tier["limits"][format!("max_{kind}")].as_u64()?, name))
     }
 
     /// Returns the server's time if there is no bucket. Servers from version 2.10 on report it.
@@ -308,14 +331,26 @@ fn syncs_late(facts: &Facts) -> Option<Finding> {
     })
 }
 
-/// Checks the limits of the bucket and of the server. The first one that is nearly reached is reported.
+fn writes_late(facts: &Facts) -> Option<Finding> {
+    facts.stream.as_ref().is_some_and(|stream| stream.config.persist_mode == "async").then(|| {
+        Finding::warning(
+            FindingId::LateSync,
+            "the 'persist_mode' of the bucket is 'async': the server confirms a write before it is in a file",
+            "a crash of the server can lose the most recent locks: other clients can then acquire these keys while the old \
+             holders still run",
+            "use a bucket without that setting: set another '?prefix=', and run 'dlock setup'",
+        )
+    })
+}
+
+/// Checks the limits of the bucket, of the account and of the server. The first one that is nearly reached is reported.
 fn is_almost_full(facts: &Facts) -> Option<Finding> {
     let stream = facts.stream.as_ref()?;
     let of_bucket = u64::try_from(stream.config.max_bytes).ok().map(|limit| (stream.state.bytes, limit, "max_bytes"));
     let of_server = facts.monitored.storage.filter(|_| writes_files(facts));
     let of_server = of_server.map(|(used, limit)| (used, limit, "max_file_store"));
     let is_near = |(used, limit, _): &(u64, u64, _)| *limit > 0 && *used >= limit / 10 * 8;
-    let (used, limit, name) = [of_bucket, of_server].into_iter().flatten().find(is_near)?;
+    let (used, limit, name) = [of_bucket, facts.account, of_server].into_iter().flatten().find(is_near)?;
     Some(Finding::warning(
         FindingId::AlmostFull,
         format!("{} KiB of {} KiB ({name}) are in use", used >> 10, limit >> 10),

@@ -45,6 +45,7 @@ pub(super) struct Config {
     pub(super) discard: String,
     pub(super) storage: String,
     pub(super) num_replicas: u32,
+    pub(super) persist_mode: String,
     max_msgs: i64,
     pub(super) max_bytes: i64,
     max_age: i64,
@@ -149,7 +150,6 @@ pub(super) fn settings(bucket: &Bucket) -> Value {
         "num_replicas": bucket.replicas.unwrap_or(1),
         "max_msgs_per_subject": 1,
         "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_age": 0, "max_msg_size": -1,
-        "duplicate_window": 120_000_000_000_u64,
         "deny_delete": true,
         "allow_rollup_hdrs": true,
     })

@@ -23,12 +23,14 @@ const MAX_VERSION_AGE: Duration = Duration::from_millis(500);
 /// How often to check whether the leader knows a new bucket.
 const NEW_BUCKET_POLL: Duration = Duration::from_millis(20);
 
-/// The part of the largest message, in bytes, that a growing queue leaves free for changes by holders.
+/// The part of the largest message, in bytes, that a growing queue leaves free for changes by holders. A server with
+/// short messages leaves half of one.
 const HOLDER_RESERVE: usize = 32 << 10;
 
 /// Returns the size in bytes beyond which no further waiter may make a record grow.
-pub(super) const fn record_limit(connection: &Connection) -> usize {
-    connection.info.max_payload.saturating_sub(HOLDER_RESERVE)
+pub(super) fn record_limit(connection: &Connection) -> usize {
+    let longest = connection.info.max_payload;
+    longest - HOLDER_RESERVE.min(longest / 2)
 }
 
 impl Transactions for NatsBackend {

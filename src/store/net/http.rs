@@ -19,6 +19,7 @@ use super::cancel::CancelToken;
 use super::error::{ClassifyError, RequestError};
 use super::pool::PooledConnection;
 use super::proxy::Proxy;
+pub(in crate::store) use super::proxy::ProxyRules;
 use super::socket::Endpoint;
 use super::stream::{self, DeadlineSocket, Stream};
 use super::tls::{self, TlsConfig};
@@ -30,6 +31,10 @@ use crate::store::lock;
 
 /// The resolution of the `Date` header.
 pub(in crate::store) const DATE_GRAIN: Duration = Duration::from_secs(1);
+
+/// What a user can do if a proxy writes a `Date` that is not the time of the server.
+pub(in crate::store) const PROXY_REMEDY: &str =
+    "set the clock of the proxy, or let it pass the header (nginx: 'proxy_pass_header Date')";
 
 /// The size of the longest body, or line of a streamed body, in bytes.
 const MAX_BODY: u64 = 64 << 20;
@@ -45,12 +50,19 @@ pub(in crate::store) struct Security {
     pub(in crate::store) server_name: Option<String>,
     /// The URL of a proxy that takes the place of `HTTPS_PROXY`.
     pub(in crate::store) proxy: Option<Secret>,
+    pub(in crate::store) proxy_rules: ProxyRules,
 }
 
 impl Security {
     /// Creates settings that the first `https` connection reads with `read`, for example with [`tls::read`].
     pub(in crate::store) fn new(read: impl Fn() -> Result<ClientConfig, String> + Send + Sync + 'static) -> Self {
-        Self { config: TlsConfig::default(), read: Box::new(read), server_name: None, proxy: None }
+        Self {
+            config: TlsConfig::default(),
+            read: Box::new(read),
+            server_name: None,
+            proxy: None,
+            proxy_rules: ProxyRules::default(),
+        }
     }
 }
 
@@ -182,7 +194,14 @@ impl<B> Response<B> {
         }
     }
 
-    fn time(&self, header: &str) -> Option<Timestamp> {
+    /// Returns the answer with another status.
+    #[cfg(feature = "s3")]
+    pub(in crate::store) fn with_status(self, status: u16) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Returns the time in a header, or `None` if that is missing or malformed.
+    pub(in crate::store) fn time(&self, header: &str) -> Option<Timestamp> {
         let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(self.header(header)?).ok()?;
         Some(Timestamp::from_micros(time.as_microsecond().try_into().ok()?))
     }
@@ -228,15 +247,22 @@ impl Connector for Dialer {
         let Some(ref server @ Endpoint::Tcp(ref host, port)) = endpoint_of(details.uri) else {
             return Err(ureq::Error::BadUri(String::new()));
         };
-        let direct = || server.connect(until).map(|socket| DeadlineSocket::over(socket, until));
-        let stream = if details.needs_tls() {
-            let invalid = |message: String| ureq::Error::Other(message.into());
-            let Security { config, read, server_name, proxy } = &*self.security;
-            let session = config.session(server_name.as_ref().unwrap_or(host), read).map_err(invalid)?;
-            let proxy = proxy.as_ref().map_or_else(|| Proxy::for_host(host, port), Proxy::named).map_err(invalid)?;
-            tls::secured(proxy.map_or_else(direct, |proxy| proxy.tunnel(server, until))?, session)?
-        } else {
-            Stream::Plain(direct()?)
+        let invalid = |message: String| ureq::Error::Other(message.into());
+        let Security { config, read, server_name, proxy, proxy_rules } = &*self.security;
+        let session = details.needs_tls().then(|| config.session(server_name.as_ref().unwrap_or(host), read));
+        let session = session.transpose().map_err(invalid)?;
+        let proxy = match proxy {
+            Some(url) => Proxy::named(url),
+            None if session.is_some() => Proxy::for_host(host, port, *proxy_rules),
+            None => Ok(None),
+        };
+        let socket = match proxy.map_err(invalid)? {
+            Some(proxy) => proxy.tunnel(server, until)?,
+            None => DeadlineSocket::over(server.connect(until)?, until),
+        };
+        let stream = match session {
+            Some(session) => tls::secured(socket, session)?,
+            None => Stream::Plain(socket),
         };
         Ok(Some(Wire { stream, buffers: LazyBuffers::new(BUFFER, BUFFER), exchange: Arc::clone(&self.exchange) }))
     }

@@ -6,6 +6,8 @@ pub(super) mod drivers;
 pub(super) mod error;
 #[cfg(feature = "http")]
 pub(super) mod http;
+#[cfg(feature = "http")]
+pub(super) mod inherited;
 pub(super) mod location;
 pub(super) mod masking;
 pub(super) mod pem;

@@ -52,6 +52,11 @@ impl<C: PooledConnection> ConnectionPool<C> {
         lock(&self.0).push(connection);
     }
 
+    /// Closes the idle connections beyond the first `count`.
+    pub(in crate::store) fn shrink_to(&self, count: usize) {
+        lock(&self.0).truncate(count);
+    }
+
     /// Closes all idle connections.
     pub(in crate::store) fn clear(&self) {
         lock(&self.0).clear();

@@ -23,11 +23,26 @@ pub(super) struct Proxy {
     login: Option<String>,
 }
 
+/// How the tools of a server's maker read the variables.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::store) enum ProxyRules {
+    /// The names in lower case come first.
+    #[default]
+    Python,
+    /// The names in capitals come first, and a server on this machine needs no proxy.
+    Go,
+}
+
 impl Proxy {
     /// Returns the proxy for TLS connections to `host`, or `None` if they are direct.
-    pub(super) fn for_host(host: &str, port: u16) -> Result<Option<Self>, String> {
-        let read =
-            |names: [&str; 2]| names.iter().find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
+    pub(super) fn for_host(host: &str, port: u16, rules: ProxyRules) -> Result<Option<Self>, String> {
+        if rules == ProxyRules::Go && Endpoint::Tcp(host.into(), port).is_local() {
+            return Ok(None);
+        }
+        let read = |[lower, upper]: [&str; 2]| {
+            let names = if rules == ProxyRules::Go { [upper, lower] } else { [lower, upper] };
+            names.iter().find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()))
+        };
         let exceptions = read(["no_proxy", "NO_PROXY"]).unwrap_or_default();
         let url = read(["https_proxy", "HTTPS_PROXY"]).filter(|_| !is_listed(&exceptions, host, port));
         // The message leaves out the URL, which may have a password.

@@ -24,7 +24,8 @@ pub(in crate::store) fn login_name() -> Result<String, String> {
 pub(in crate::store) fn parameter(pair: &str) -> Result<(String, String), String> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     // The '?' or '&' before this may be part of a password. URLs for JDBC have the login here, and do not encode it.
-    if pair.contains('@') && !["user", "username", "password"].contains(&name) {
+    // The contexts of kubeadm and the folders of Jenkins have a '@', too.
+    if pair.contains('@') && !["user", "username", "password", "context", "kubeconfig"].contains(&name) {
         return Err("write '?' and '@' in a password as %3F and %40".into());
     }
     Ok((decode(name)?, decode(value)?))

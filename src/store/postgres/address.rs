@@ -19,11 +19,20 @@ pub struct Address {
     pub(super) hosts: Vec<Server>,
     pub(super) access: Access,
     pub(super) security: Security,
-    /// Whether to skip standbys.
-    pub(super) primary: bool,
+    pub(super) target: Target,
     pub(super) table: Table,
     /// The URL as the user wrote it, with absolute paths.
     pub(super) text: Secret,
+}
+
+/// The kind of server that a client takes: `target_session_attrs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Any,
+    /// No standby.
+    Primary,
+    /// No server whose transactions are read-only by default.
+    ReadWrite,
 }
 
 /// The login, and the settings of a session.
@@ -42,6 +51,11 @@ pub(super) struct Access {
 }
 
 impl Address {
+    /// Returns the address of the same store through each of its hosts alone.
+    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
+        self.hosts.iter().map(|host| Self { hosts: vec![host.clone()], ..self.clone() }).collect()
+    }
+
     /// Returns the URL, which may contain a password.
     #[must_use]
     pub fn text(&self) -> &str {

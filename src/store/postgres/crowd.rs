@@ -13,22 +13,33 @@ use crate::clock::{BootInstant, jitter};
 use crate::store::engine::{Admission, Begun, Call, Server as _};
 use crate::store::lock;
 
-/// Returns whether this user has at least half of its connections, and dlock a quarter and more than a few. A holder that
-/// gives up its connection may not get one again, so it does not make room for other programs.
+/// Reads a row for each limit that applies: of the server, and unless the login is a superuser, of the database and of the login.
 ///
-/// Returns as well whether dlock alone has half of the connections, or all programs of this user have three quarters.
-const USAGE: &str = "SELECT used * 2 >= most AND own * 4 >= most AND own > least(8, most / 2 - 1), \
-     own * 2 >= most OR used * 4 >= most * 3 FROM \
-     (SELECT count(*) AS used, count(*) FILTER (WHERE application_name = current_setting('application_name')) AS own \
-      FROM pg_stat_activity WHERE usename = current_user) AS used, \
-     (SELECT least(current_setting('max_connections')::int, nullif(rolconnlimit, -1)) AS most \
-      FROM pg_roles WHERE rolname = current_user) AS most";
+/// The columns are the limit, the connections that count for it, those of dlock among them, and those of the login.
+const USAGE: &str = "WITH sessions AS (SELECT datname = current_database() AS is_here, usename = session_user AS is_mine, \
+         application_name = current_setting('application_name') AS is_own FROM pg_stat_activity \
+         WHERE datid IS NOT NULL AND usesysid IS NOT NULL), \
+     limits (most, of_database, of_login) AS ( \
+         SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+             - coalesce(current_setting('reserved_connections', true)::int, 0), false, false \
+         UNION ALL SELECT datconnlimit, true, false FROM pg_database WHERE datname = current_database() \
+         UNION ALL SELECT rolconnlimit, false, true FROM pg_roles WHERE rolname = session_user) \
+     SELECT most, count(*), count(*) FILTER (WHERE is_own), count(*) FILTER (WHERE is_mine) \
+     FROM limits JOIN sessions ON (is_here OR NOT of_database) AND (is_mine OR NOT of_login) \
+     WHERE most >= 0 AND NOT ((of_database OR of_login) AND (SELECT rolsuper FROM pg_roles WHERE rolname = session_user)) \
+     GROUP BY most, of_database, of_login";
 
-/// Returns whether at least half as many clients are connected as this user can have. If not, [`USAGE`] is false.
+/// Returns whether the connections of the server are near half of any limit. If not, [`USAGE`] leaves room.
 ///
 /// With a thousand connections, this takes the server a tenth of the time of [`USAGE`].
-const IS_BUSY: &str = "SELECT sum(numbackends) * 2 >= least(current_setting('max_connections')::int, \
-     (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = current_user)) FROM pg_stat_database";
+const IS_BUSY: &str = "SELECT sum(numbackends) * 2 >= least( \
+     current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+         - coalesce(current_setting('reserved_connections', true)::int, 0), \
+     (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()), \
+     (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user)) FROM pg_stat_database";
+
+/// So many connections of dlock are never many, however low a limit is.
+const FEW_CONNECTIONS: u64 = 8;
 
 /// How long a newcomer waits for the row of a key before it checks whether too few connections are left.
 const NEWCOMER_PATIENCE: Duration = Duration::from_millis(30);
@@ -98,7 +109,7 @@ impl PostgresBackend {
     }
 }
 
-/// The two values of [`USAGE`].
+/// What follows from the rows of [`USAGE`].
 #[derive(Default)]
 struct Usage {
     has_many_holders: bool,
@@ -110,11 +121,20 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
     if !is_true(&connection.execute(&[plain(IS_BUSY)], until)?, 0) || !connection.is_direct(until)? {
         return Ok(Usage::default());
     }
-    let results = connection.execute(&[plain(USAGE)], until)?;
-    Ok(Usage { has_many_holders: is_true(&results, 0), has_no_room: is_true(&results, 1) })
+    let mut usage = Usage::default();
+    for row in connection.execute(&[plain(USAGE)], until)?.pop().unwrap_or_default().rows {
+        let numbers: Vec<u64> = row.iter().filter_map(|cell| cell.as_deref()?.parse().ok()).collect();
+        let [limit, used, own, of_login] = numbers[..] else { return Err(RequestError::Protocol) };
+        // A holder that gives up its connection may not get one again, so it does not make room for other logins.
+        usage.has_many_holders |=
+            of_login * 2 >= limit && own * 4 >= limit && own > FEW_CONNECTIONS.min((limit / 2).saturating_sub(1));
+        // Waiters take at most half of what other programs leave free.
+        usage.has_no_room |= own * 2 > limit.saturating_sub(used - own) || of_login * 4 >= limit * 3;
+    }
+    Ok(usage)
 }
 
 /// Returns whether a column of the first result is true.
 fn is_true(results: &[QueryResult], column: usize) -> bool {
-    results.first().and_then(|result| result.value(column)) == Some("t")
+    results.first().is_some_and(|result| result.is_true(column))
 }

@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::PostgresBackend;
-use super::error::RequestError;
+use super::error::{RequestError, in_other_schema, published};
 use super::wire::connection::{Connection, plain, with};
+use crate::store::api::error::shown;
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::{Diagnosis, Finding, FindingId};
 
@@ -15,7 +16,7 @@ const VERSIONS: (u32, u32) = (12, 18);
 /// Reads the settings that matter, and the version as a number.
 const SETTINGS: &str = "SELECT name, setting FROM pg_settings WHERE name IN \
      ('server_version', 'server_version_num', 'synchronous_commit', 'synchronous_standby_names', 'fsync', \
-     'full_page_writes', 'max_connections', 'superuser_reserved_connections')";
+     'full_page_writes', 'max_connections', 'superuser_reserved_connections', 'server_encoding')";
 
 /// Reads the role of the server, and the numbers of its standbys and clients.
 ///
@@ -23,14 +24,17 @@ const SETTINGS: &str = "SELECT name, setting FROM pg_settings WHERE name IN \
 const STATE: &str = "SELECT pg_is_in_recovery(), (SELECT count(*) FROM pg_stat_replication), \
      (SELECT sum(numbackends) FROM pg_stat_database)";
 
-/// Reads whether the tables exist, whether the user may use them, and whether the user may create them.
+/// Reads whether the tables exist, whether the user may use them, and whether the user may create them. Reads as well their
+/// schema, and whether the records are logged.
 const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
          has_table_privilege(records, 'SELECT') AND has_table_privilege(records, 'INSERT') AND \
          has_table_privilege(records, 'UPDATE') AND has_table_privilege(life, 'SELECT') AND \
          has_table_privilege(life, 'INSERT') AND has_table_privilege(life, 'UPDATE') AND \
          has_table_privilege(life, 'DELETE'), \
          (SELECT has_schema_privilege(oid, 'CREATE') FROM pg_namespace \
-          WHERE nspname = coalesce(nullif($3, ''), current_schema())) \
+          WHERE nspname = coalesce(nullif($3, ''), current_schema())), \
+         coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = records), nullif($3, ''), current_schema()), \
+         (SELECT relpersistence = 'u' FROM pg_class WHERE oid = records) \
      FROM (SELECT to_regclass($1) AS records, to_regclass($2) AS life) AS tables";
 
 /// The properties of a server that the checks use.
@@ -48,13 +52,20 @@ struct Facts {
     may_use: bool,
     /// Whether the user may create the tables, or `None` if there is no schema for them.
     may_create: Option<bool>,
+    /// The schema that has the tables, or would get them.
+    schema: Option<String>,
+    /// The other schemas that have such a table.
+    elsewhere: Vec<String>,
+    /// A publication that would include new tables.
+    publication: Option<String>,
+    is_unlogged: bool,
     user: String,
     prefix: String,
 }
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 10] = [
+const CHECKS: [Check; 13] = [
     is_old,
     is_new,
     is_a_standby,
@@ -63,6 +74,9 @@ const CHECKS: [Check; 10] = [
     fails_over_without_locks,
     has_no_room,
     has_no_tables,
+    has_other_tables,
+    is_unlogged,
+    lacks_characters,
     is_behind_a_pooler,
     is_not_encrypted,
 ];
@@ -81,7 +95,7 @@ impl PostgresBackend {
 
     fn collect(&self, connection: &mut Connection) -> Result<Facts, RequestError> {
         let table = &self.address.table;
-        let schema = table.prefix().split_once('.').map_or("", |(schema, _)| schema).to_owned();
+        let schema = table.container().unwrap_or_default().to_owned();
         let tables = with(TABLES, [table.records(), table.liveness(), schema]);
         let results = connection.execute(&[plain(SETTINGS), plain(STATE), tables], self.until())?;
         let [settings, state, tables] = &results[..] else { return Err(RequestError::Protocol) };
@@ -103,6 +117,10 @@ impl PostgresBackend {
             has_tables: tables.value(0) == Some("t"),
             may_use: tables.value(1) == Some("t"),
             may_create: tables.value(2).map(|may| may == "t"),
+            schema: tables.value(3).map(shown),
+            elsewhere: self.find_tables(connection, self.until())?.elsewhere,
+            publication: self.publication(connection, self.until())?,
+            is_unlogged: tables.is_true(4),
             user: self.address.access.user.clone(),
             prefix: table.prefix().to_owned(),
         })
@@ -130,6 +148,7 @@ impl Facts {
         diagnosis.know("connections", connections);
         diagnosis.know("synchronous_commit", self.setting("synchronous_commit"));
         diagnosis.know("changes", if self.must_poll { "looked for" } else { "told" });
+        diagnosis.know("schema", self.schema.as_deref().unwrap_or("none"));
         diagnosis.know("table", format!("{}{}", self.prefix, if self.has_tables { "" } else { ", not there yet" }));
     }
 }
@@ -216,6 +235,13 @@ fn has_no_room(facts: &Facts) -> Option<Finding> {
 
 fn has_no_tables(facts: &Facts) -> Option<Finding> {
     let Facts { user, prefix, .. } = facts;
+    let obstacle = facts.elsewhere.first().map(|schema| in_other_schema(prefix, schema));
+    let obstacle = obstacle.or_else(|| facts.publication.as_ref().map(|name| published(prefix, name)));
+    if let Some((what, remedy)) =
+        obstacle.as_ref().filter(|_| !facts.has_tables).and_then(|text| text.rsplit_once("; "))
+    {
+        return Some(Finding::warning(FindingId::CannotMakeTable, what, "dlock cannot acquire locks", remedy));
+    }
     match (facts.has_tables, facts.may_use, facts.may_create) {
         (true, true, _) => None,
         (true, false, _) => Some(Finding::warning(
@@ -244,6 +270,43 @@ fn has_no_tables(facts: &Facts) -> Option<Finding> {
             "let an administrator run 'dlock setup', or the SQL that 'dlock setup --print' prints",
         )),
     }
+}
+
+fn has_other_tables(facts: &Facts) -> Option<Finding> {
+    let Facts { prefix, elsewhere, .. } = facts;
+    (facts.has_tables && !elsewhere.is_empty()).then(|| {
+        Finding::warning(
+            FindingId::HiddenStore,
+            format!("there is another table '{prefix}' in schema '{}'", elsewhere.join("', and in '")),
+            "each table is a store of its own, and the search_path of a session chooses one: two clients can hold the same key",
+            format!("name the schema in the URL of each client, with '?prefix=SCHEMA.{prefix}'"),
+        )
+    })
+}
+
+fn is_unlogged(facts: &Facts) -> Option<Finding> {
+    let prefix = &facts.prefix;
+    facts.is_unlogged.then(|| {
+        Finding::warning(
+            FindingId::NotPersistent,
+            format!("table '{prefix}' is UNLOGGED"),
+            "a crash empties it, and no standby gets it: other clients can then acquire keys while the old holders still \
+             run, and finished jobs run again",
+            format!("run 'ALTER TABLE {prefix} SET LOGGED'"),
+        )
+    })
+}
+
+fn lacks_characters(facts: &Facts) -> Option<Finding> {
+    let encoding = facts.setting("server_encoding");
+    (!["UTF8", "SQL_ASCII"].contains(&encoding)).then(|| {
+        Finding::warning(
+            FindingId::Unfit,
+            format!("the encoding of the database is {encoding}"),
+            "a run fails if its key or its owner has a character that this encoding lacks",
+            "use a database in UTF8, or accept this finding if all keys and owners fit the encoding",
+        )
+    })
 }
 
 fn is_behind_a_pooler(facts: &Facts) -> Option<Finding> {

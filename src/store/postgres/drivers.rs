@@ -117,7 +117,9 @@ impl Translation {
             ("schema" | "currentschema" | "searchpath" | "schemasearchpath", list) => {
                 self.schema = list.split(',').next().map(|first| first.trim().trim_matches('"').to_owned());
             }
-            ("targetservertype", "primary" | "master" | "preferPrimary") => self.set("target_session_attrs", "primary"),
+            ("targetservertype", "primary" | "master" | "preferPrimary") => {
+                self.set("target_session_attrs", "read-write");
+            }
             ("targetservertype", _) => self.set("target_session_attrs", "standby"),
             ("username", _) => self.set("user", value),
             ("database", _) => self.set("dbname", value),

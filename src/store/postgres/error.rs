@@ -19,6 +19,16 @@ pub(in crate::store) enum ServerError {
     Refused(SqlError),
     /// The server is a standby.
     Standby,
+    /// The server is read-only for this user, and the URL asks for one that is not.
+    ReadOnly,
+    /// The server has committed, but has stopped to wait for its synchronous standby.
+    Unconfirmed,
+    /// The table is not in the `search_path`, but in this schema.
+    InOtherSchema(String),
+    /// The tables do not exist, and this publication would include them.
+    Published(String),
+    /// Row-level security may hide records from this user.
+    HiddenRows,
     /// The tables do not exist and the user may not create them, for this reason.
     Unprepared(String),
     /// The tables do not exist, and there is no schema to create them in.
@@ -98,9 +108,12 @@ impl RequestError {
         ["40001", "40P01", "25P03"].contains(&self.code())
     }
 
-    /// Returns whether a standby refused to write.
+    /// Returns whether the server is a standby.
     pub(super) fn is_from_standby(&self) -> bool {
-        matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_from_standby())
+        match self.cause() {
+            Self::Server(ServerError::Refused(error)) => error.is_from_standby(),
+            failure => matches!(failure, Self::Server(ServerError::Standby)),
+        }
     }
 
     /// Returns whether the row of a key stayed locked: `lock_not_available`, or `query_canceled` if that took several
@@ -114,6 +127,11 @@ impl RequestError {
     /// No other statement of dlock can exceed such a limit.
     pub(super) fn is_full_queue(&self) -> bool {
         self.code() == "54000"
+    }
+
+    /// Returns whether the encoding of the database lacks a character: `untranslatable_character`.
+    pub(super) fn is_untranslatable(&self) -> bool {
+        self.code() == "22P05"
     }
 
     /// Removes the information that nothing was changed, because a statement that does the change is on its way.
@@ -178,15 +196,50 @@ impl ClassifyError for ServerError {
     }
 
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
+        let table = address.table.prefix();
         match self {
             Self::Refused(error) => classify(&error, address),
             Self::Standby => (ErrorKind::Unreachable, STANDBY.into()),
-            Self::Unprepared(why) => unprepared(&format!("table '{}'", address.table.prefix()), &why),
+            Self::ReadOnly => {
+                (ErrorKind::Unreachable, "it is read-only, and 'target_session_attrs' asks for one that is not".into())
+            }
+            Self::Unconfirmed => {
+                (ErrorKind::Unreachable, "its synchronous standby has not confirmed the change".into())
+            }
+            Self::InOtherSchema(schema) => (ErrorKind::Unfit, in_other_schema(table, &schema)),
+            Self::Published(publication) => (ErrorKind::Unprepared, published(table, &publication)),
+            Self::HiddenRows => (ErrorKind::Refused, hidden_rows(address)),
+            Self::Unprepared(why) => unprepared(&format!("table '{table}'"), &why),
             Self::NoSchema => (ErrorKind::Unfit, no_schema(address)),
             Self::NoSession => (ErrorKind::Crowded, "its pooler has no free session, or the server is silent".into()),
             Self::Crowded => (ErrorKind::Crowded, "too few of its connections are left for waiters".into()),
         }
     }
+}
+
+/// Returns the message for a table that the session does not find, although another schema has it.
+pub(super) fn in_other_schema(table: &str, schema: &str) -> String {
+    format!(
+        "its table '{table}' is in schema '{schema}', which is not in the search_path of this session; add \
+         '?prefix={schema}.{table}' to the URL to share the locks, or name another schema there for a store of its own"
+    )
+}
+
+/// Returns the message for missing tables that a run must not create.
+pub(super) fn published(table: &str, publication: &str) -> String {
+    format!(
+        "it has no table '{table}', and a new one would stop the subscribers of publication '{publication}'; use another \
+         database, or create the tables on each subscriber with 'dlock setup --print', and then run 'dlock setup'"
+    )
+}
+
+fn hidden_rows(address: &Address) -> String {
+    let table = address.table.prefix();
+    format!(
+        "row-level security may hide locks in table '{table}' from user '{}'; turn it off, or run 'CREATE POLICY dlock ON \
+         {table} USING (true)', and the same for '{table}_life'",
+        address.access.user
+    )
 }
 
 /// Returns the message for missing tables that cannot be created without a schema.
@@ -222,7 +275,18 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         // too_many_connections
         "53300" => (ErrorKind::Crowded, format!("it says '{text}'")),
         "28000" | "28P01" => (ErrorKind::Refused, format!("it says '{text}'")),
+        // invalid_column_reference: no unique index fits `ON CONFLICT`.
+        "42P10" => (
+            ErrorKind::Unfit,
+            format!(
+                "{}, or the same for '{}_life' with (key, lease)",
+                address.table.no_key("key"),
+                address.table.prefix()
+            ),
+        ),
+        "22P05" => (ErrorKind::Unfit, format!("it says '{text}'; use another key or owner, or a database in UTF8")),
         // insufficient_privilege
+        "42501" if error.message.contains("row-level security") => (ErrorKind::Refused, hidden_rows(address)),
         "42501" => {
             (ErrorKind::Refused, format!("it says '{text}'; 'dlock setup --print' prints what user '{user}' needs"))
         }

@@ -9,6 +9,7 @@ mod address;
 mod crowd;
 mod doctor;
 mod drivers;
+mod encoding;
 mod error;
 mod notify;
 mod overflow;
@@ -18,6 +19,7 @@ mod quiet_queue;
 mod read;
 mod schema;
 mod service;
+mod tables;
 mod transact;
 mod url;
 mod wait;
@@ -68,6 +70,8 @@ pub struct PostgresBackend {
     locked_rows: LockedRows,
     /// Whether notifications do not arrive, so that dlock has to poll.
     polling: AtomicBool,
+    /// Whether the encoding of the database has lacked a character of a record.
+    lacks_characters: AtomicBool,
 }
 
 impl PostgresBackend {
@@ -90,6 +94,7 @@ impl PostgresBackend {
             crowded_until: Mutex::default(),
             locked_rows: LockedRows::default(),
             polling: AtomicBool::new(false),
+            lacks_characters: AtomicBool::new(false),
         }
     }
 
@@ -134,13 +139,10 @@ impl Remote for PostgresBackend {
 
     fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let statement = if scope == Scope::All { &self.statements.list } else { &self.statements.list_live };
-        let Some(mut results) =
-            RequestError::unless_missing(self.execute(&[plain(CLOCK), plain(statement)], self.until()))?
-        else {
-            return Ok(Vec::new());
-        };
-        self.note_clock(&results)?;
-        Ok(rows::keys(&self.address.table, results.pop().unwrap_or_default().rows))
+        let until = self.until();
+        let rows =
+            self.with_connection(until, |connection| self.read_table(connection, plain(statement), None, until))?;
+        Ok(rows::keys(&self.address.table, rows))
     }
 
     fn read_clock(&self) -> Result<Timestamp, RequestError> {

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use serde_json::json;
 
-use super::error::RequestError;
-use super::wire::connection::{Connection, Statement, with};
+use super::error::{RequestError, ServerError};
+use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::Key;
@@ -23,9 +23,37 @@ pub(super) fn query(
 }
 
 impl PostgresBackend {
+    /// Executes a query for the records of `keys`, or else for a list of keys. Fails if the answer may be outdated or incomplete.
+    pub(super) fn read_table(
+        &self,
+        connection: &mut Connection,
+        query: Statement,
+        keys: Option<&[Key]>,
+        until: BootInstant,
+    ) -> Result<Vec<Row>, RequestError> {
+        let results = self.execute_on_tables(connection, &[plain(&self.statements.session), query], until);
+        let Some(mut results) = RequestError::unless_missing(results)? else { return Ok(Vec::new()) };
+        let rows = results.pop().unwrap_or_default().rows;
+        self.note_clock(&results)?;
+        if results[0].is_true(1) {
+            return Err(RequestError::Server(ServerError::Standby));
+        }
+        // A run finds out that the row of its own key is hidden when it cannot insert one.
+        let must_know = |key: &Key| !self.client.creates_store || key.is_hidden() || *key == Key::pauses();
+        if results[0].is_true(2) && keys.is_none_or(|keys| rows.len() < keys.len() && keys.iter().any(must_know)) {
+            self.check_policies(connection, until)?;
+        }
+        Ok(rows)
+    }
+
     /// Reads the record of a key with the version of its row.
     pub(super) fn read_row(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let found = query(connection, with(&self.statements.read, [key.as_str().into()]), until)?;
+        let found = self.read_table(
+            connection,
+            with(&self.statements.read, [key.as_str().into()]),
+            Some(std::slice::from_ref(key)),
+            until,
+        )?;
         found.first().map(|row| self.parse_row(key, row, row.last().cloned().flatten())).transpose()
     }
 
@@ -36,7 +64,7 @@ impl PostgresBackend {
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
         let names = json!(keys.iter().map(Key::as_str).collect::<Vec<_>>()).to_string();
-        let found = query(connection, with(&self.statements.read_many, [names]), until)?;
+        let found = self.read_table(connection, with(&self.statements.read_many, [names]), Some(keys), until)?;
         let by_name: HashMap<&str, &Row> = found.iter().filter_map(|row| Some((cell(row, 3)?, row))).collect();
         Ok(keys
             .iter()

@@ -11,6 +11,7 @@
 //! The liveness of waiters has a table of its own. Otherwise each renewal would rewrite the record of a long queue. This table
 //! also has the overflow queues, see [`crate::store::engine::overflow`].
 
+use super::error::in_other_schema;
 use crate::model::WAITER_TTL;
 use crate::store::engine::notify::WATCHERS;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
@@ -20,9 +21,12 @@ use crate::store::sql::table::Table;
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE";
 
 /// Sets the limits of a transaction in milliseconds: for the wait for a row, for a statement, and for the time between
-/// statements. The last one limits how long a frozen client blocks others.
+/// statements. The last one limits how long a frozen client blocks others. Only a warning tells of a commit that no standby has.
 pub(super) const LIMITS: &str = "SELECT set_config('lock_timeout', $1, true), set_config('statement_timeout', $2, true), \
-     set_config('idle_in_transaction_session_timeout', $3, true)";
+     set_config('idle_in_transaction_session_timeout', $3, true), set_config('client_min_messages', 'warning', true)";
+
+/// Takes an advisory lock, so that only one client at a time creates tables. The number is dlock's own.
+pub(super) const CREATION_LOCK: &str = "SELECT pg_advisory_xact_lock(431350379371)";
 
 /// Reads the server's clock in microseconds since the Unix epoch. `now()` would return the start of the transaction.
 pub(super) const CLOCK: &str = "SELECT (floor(extract(epoch FROM clock_timestamp()) * 1000000))::bigint";
@@ -37,9 +41,11 @@ pub(super) const MAX_ENTRY: usize = 2000;
 /// The statements on the tables.
 #[derive(Debug)]
 pub(super) struct Statements {
+    /// Reads the clock, whether the server is a standby, and whether row-level security applies.
+    pub(super) session: String,
     /// Locks the row of a key until the end of the transaction, and reads its record.
     pub(super) lock: String,
-    /// Reads the clock, the liveness of a key's waiters, and the ID of the server process.
+    /// Reads the clock, the liveness of a key's waiters, the ID of the server process, and whether row-level security applies.
     ///
     /// It must follow the lock: a statement sees the data from when it began, and other clients may change the row
     /// before it is locked. It also sets how long the rest of the transaction waits for a lock.
@@ -57,7 +63,9 @@ pub(super) struct Statements {
     pub(super) read_many: String,
     /// Updates the record of a key.
     pub(super) update: String,
-    /// Inserts the row of a key, if it has none.
+    /// Does the same for a grant. It fails on a table without its primary key, as during a restore.
+    pub(super) grant: String,
+    /// Inserts the row of a key, if it has none. It needs the primary key, too.
     pub(super) insert: String,
     /// Replaces the record of a key, if it has not changed since.
     pub(super) replace: String,
@@ -92,10 +100,12 @@ impl Statements {
             "(SELECT count(*) FROM (SELECT FROM {liveness} AS older WHERE older.key = $1 AND older.lease < $2 \
              AND older.until > {clock} LIMIT {HELPERS}) AS alive) < {HELPERS}"
         );
+        let has_policies = format!("row_security_active('{records}'::regclass)");
         Self {
+            session: format!("SELECT {clock}, pg_is_in_recovery(), {has_policies}"),
             lock: format!("SELECT record FROM {records} WHERE key = $1 FOR UPDATE"),
             clock_and_liveness: format!(
-                "SELECT {clock}, {}, pg_backend_pid(), set_config('lock_timeout', $2, true)",
+                "SELECT {clock}, {}, pg_backend_pid(), {has_policies}, set_config('lock_timeout', $2, true)",
                 expiries("$1")
             ),
             version: format!("SELECT xmin FROM {records} WHERE key = $1"),
@@ -113,7 +123,10 @@ impl Statements {
                 expiries("kept.key")
             ),
             update: format!("UPDATE {records} SET record = $2::json WHERE key = $1"),
-            insert: format!("INSERT INTO {records} (key, record) VALUES ($1, $2::json) ON CONFLICT DO NOTHING"),
+            insert: format!("INSERT INTO {records} (key, record) VALUES ($1, $2::json) ON CONFLICT (key) DO NOTHING"),
+            grant: format!(
+                "INSERT INTO {records} (key, record) VALUES ($1, $2::json) ON CONFLICT (key) DO UPDATE SET record = excluded.record"
+            ),
             replace: format!("UPDATE {records} SET record = $3::json WHERE key = $1 AND record::text = $2"),
             renew_liveness: format!(
                 "INSERT INTO {liveness} (key, lease, until) VALUES ($1, $2, $3::bigint) \
@@ -149,33 +162,77 @@ impl Statements {
     }
 }
 
-/// Returns the statements that create the tables, if they do not exist.
-pub(super) fn creation(table: &Table) -> String {
-    let (records, liveness) = (table.records(), table.liveness());
+/// Returns the query for the other schemas that have a table of dlock with this name, unless the name includes its schema.
+pub(super) fn other_schemas(table: &Table) -> String {
     format!(
-        "CREATE TABLE IF NOT EXISTS {records} (key text COLLATE \"C\" PRIMARY KEY, record json NOT NULL)\n    \
-             WITH (fillfactor = 30, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500,\n          \
-             toast.autovacuum_vacuum_scale_factor = 0, toast.autovacuum_vacuum_threshold = 500);\n\
-         ALTER TABLE {records} ALTER COLUMN record SET STORAGE MAIN;\n\
-         CREATE TABLE IF NOT EXISTS {liveness} (key text COLLATE \"C\", lease text COLLATE \"C\", until bigint NOT NULL, \
-         PRIMARY KEY (key, lease))\n    \
-             WITH (fillfactor = 30, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500);\n"
+        "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+         WHERE {} AND relname = '{}' AND relkind IN ('r', 'p') AND relpersistence <> 't' \
+         AND pg_class.oid IS DISTINCT FROM to_regclass('{}') \
+         AND (SELECT count(*) FROM pg_attribute WHERE attrelid = pg_class.oid AND attname IN ('key', 'record')) = 2 ORDER BY 1",
+        table.container().is_none(),
+        table.prefix(),
+        table.records()
+    )
+}
+
+/// Returns the statements that create the table of the records.
+///
+/// With the low `fillfactor`, the server reuses the page of each row, so the table does not grow with the number of runs.
+pub(super) fn create_records(table: &Table) -> [String; 2] {
+    let records = table.records();
+    [
+        format!(
+            "CREATE TABLE IF NOT EXISTS {records} (key text COLLATE \"C\" PRIMARY KEY, record json NOT NULL)\n      \
+             WITH (fillfactor = 30, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500,\n            \
+             toast.autovacuum_vacuum_scale_factor = 0, toast.autovacuum_vacuum_threshold = 500)"
+        ),
+        format!("ALTER TABLE {records} ALTER COLUMN record SET STORAGE MAIN"),
+    ]
+}
+
+/// Returns the statement that creates the table of the waiters.
+pub(super) fn create_liveness(table: &Table) -> String {
+    format!(
+        "CREATE TABLE IF NOT EXISTS {} (key text COLLATE \"C\", lease text COLLATE \"C\", until bigint NOT NULL, \
+         PRIMARY KEY (key, lease))\n      \
+         WITH (fillfactor = 30, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500)",
+        table.liveness()
     )
 }
 
 /// Returns a script for an administrator. It creates the tables, and grants a user the rights to take locks.
+///
+/// It locks no table that exists. Such a lock would wait for a backup, and all renewals would wait behind it.
 pub(super) fn script(table: &Table, user: &str) -> String {
     let (records, liveness) = (table.records(), table.liveness());
     let user = user.replace('"', "\"\"");
-    let usage = table
-        .prefix()
-        .split_once('.')
-        .map_or_else(String::new, |(schema, _)| format!("GRANT USAGE ON SCHEMA \"{schema}\" TO \"{user}\";\n"));
+    let usage = table.container().map(|schema| format!("GRANT USAGE ON SCHEMA \"{schema}\" TO \"{user}\";\n"));
+    let problem = in_other_schema(table.prefix(), "%").replace('\'', "''").replacen("its ", "", 1);
+    let (lock, elsewhere) = (CREATION_LOCK.replace("SELECT", "PERFORM"), other_schemas(table));
+    let ([create, alter], create_liveness) = (create_records(table), create_liveness(table));
     format!(
-        "BEGIN;\n{}-- All rights that a user of dlock needs:\n{usage}\
-         GRANT SELECT, INSERT, UPDATE ON {records} TO \"{user}\";\n\
-         GRANT SELECT, INSERT, UPDATE, DELETE ON {liveness} TO \"{user}\";\nCOMMIT;\n",
-        creation(table)
+        "BEGIN;
+DO $$
+DECLARE other name;
+BEGIN
+  {lock};
+  IF to_regclass('{records}') IS NULL THEN
+    FOR other IN {elsewhere} LOOP
+      RAISE '{problem}', other, other;
+    END LOOP;
+    {create};
+    {alter};
+  END IF;
+  IF to_regclass('{liveness}') IS NULL THEN
+    {create_liveness};
+  END IF;
+END $$;
+-- All rights that a user of dlock needs:
+{}GRANT SELECT, INSERT, UPDATE ON {records} TO \"{user}\";
+GRANT SELECT, INSERT, UPDATE, DELETE ON {liveness} TO \"{user}\";
+COMMIT;
+",
+        usage.unwrap_or_default()
     )
 }
 

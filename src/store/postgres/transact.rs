@@ -3,31 +3,28 @@
 //! The first round trip locks the row of a key and reads its record. The second one writes the changed record and
 //! commits. The server waits only briefly for the second one, so that a frozen client does not block others.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::error::{RequestError, ServerError};
-use super::schema::{self, BEGIN, LIMITS};
+use super::schema::{BEGIN, LIMITS};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
-use super::{PostgresBackend, Version};
+use super::{PostgresBackend, Version, encoding};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
-use crate::store::api::error::shown;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
 
-/// How long the server waits for the next statement in a transaction.
+/// How long the server usually waits for the next statement in a transaction.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The maximum number of unconfirmed commits that are kept.
 const MAX_UNCONFIRMED: usize = 8;
-
-/// Takes an advisory lock, so that only one client at a time creates tables. The number is dlock's own.
-const CREATION_LOCK: &str = "SELECT pg_advisory_xact_lock(431350379371)";
 
 /// Takes an advisory lock for a key until the end of the transaction. Newcomers queue for it if the row is busy, before they
 /// queue for the row. So the holder and the waiters of a key find few of them ahead.
@@ -58,6 +55,10 @@ impl Transactions for PostgresBackend {
         connection: &mut Connection,
         write: &mut Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
+        let has_odd_entry = write.overflow.own.as_ref().is_some_and(|(entry, _)| !entry.is_ascii());
+        if has_odd_entry && self.lacks_characters.load(Ordering::Relaxed) {
+            write.stay_in_record();
+        }
         if write.after.has_overflow && write.changes_record() {
             write.after.told_at = Some(write.after.last_change());
         }
@@ -89,6 +90,9 @@ impl Transactions for PostgresBackend {
         if failure.allows_retry() {
             log::debug!("{}; retrying", self.error(failure));
             return Ok(Delay::AFTER_COLLISION);
+        }
+        if failure.is_untranslatable() && !self.lacks_characters.swap(true, Ordering::Relaxed) {
+            return Ok(Delay::NONE);
         }
         // Clients that get no notification read the record from time to time.
         if failure.is_full_queue() && std::mem::take(&mut call.notifies) {
@@ -137,13 +141,24 @@ impl PostgresBackend {
             // The server must report a row that stays locked before the time of the operation is over, also after two waits.
             let limit = call.until.left() * 9 / if queues { 20 } else { 10 };
             let lock_limit = limit * 9 / 10;
-            let mut statements = vec![plain(BEGIN), limits(patience.min(lock_limit), limit)];
+            let idle = self.client.idle_limit(IDLE_TIMEOUT, call.until);
+            let mut statements = vec![plain(BEGIN), limits(patience.min(lock_limit), limit, idle)];
             statements.extend(queues.then(|| with(NEWCOMER_LOCK, [self.lock_number(call.key).to_string()])));
             statements.push(with(&self.statements.lock, [name.clone()]));
             // `patience` is only for the row. The write may have to wait too, for example while an index is built.
             statements.push(with(&self.statements.clock_and_liveness, [name, millis(lock_limit)]));
-            let results = connection.execute(&statements, call.until)?;
-            let [_, _, .., row, clock] = &results[..] else { return Err(RequestError::Protocol) };
+            let results = self.execute_on_tables(connection, &statements, call.until);
+            if self.client.creates_store
+                && results.as_ref().is_err_and(RequestError::is_missing_store)
+                && let Some(publication) = self.publication(connection, call.until)?
+            {
+                return Err(RequestError::Server(ServerError::Published(publication)));
+            }
+            let [_, _, .., row, clock] = &results?[..] else { return Err(RequestError::Protocol) };
+            // A run finds out about a hidden row when it cannot insert its own.
+            if clock.is_true(3) && row.rows.is_empty() && (call.lost_races > 0 || !self.client.creates_store) {
+                self.check_policies(connection, call.until)?;
+            }
             connection.set_backend_process(clock.value(2));
             let cells = [row.value(0), clock.value(0), clock.value(1)].map(|cell| cell.map(str::to_owned));
             self.parse_row(call.key, &cells.into(), None)
@@ -165,8 +180,13 @@ impl PostgresBackend {
         }
         let mut statements = self.overflow_statements(write);
         if write.changes_record() {
-            let statement = if write.before.is_stored { &self.statements.update } else { &self.statements.insert };
-            statements.insert(0, with(statement, [key.as_str().into(), text(&write.after)]));
+            let grants = write.after.holders.iter().any(|holder| write.before.current.hold(holder.lease).is_none());
+            let statement = match (write.before.is_stored, grants) {
+                (false, _) => &self.statements.insert,
+                (true, true) => &self.statements.grant,
+                (true, false) => &self.statements.update,
+            };
+            statements.insert(0, with(statement, [key.as_str().into(), self.text(&write.after)]));
             let gone: Vec<String> = write.outdated_liveness().into_iter().map(LevelId::secret).collect();
             if !gone.is_empty() {
                 statements.push(with(&self.statements.delete_liveness, [key.as_str().into(), json!(gone).to_string()]));
@@ -189,8 +209,11 @@ impl PostgresBackend {
         write: &Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
         let limit = write.call.until.left() * 9 / 10;
-        let mut statements =
-            vec![plain(BEGIN), limits(limit, limit), self.replacement(&write.before.current, &write.after)];
+        let mut statements = vec![
+            plain(BEGIN),
+            limits(limit, limit, IDLE_TIMEOUT),
+            self.replacement(&write.before.current, &write.after),
+        ];
         statements.extend(self.channels.of_write(write));
         statements.push(plain("COMMIT"));
         match connection.execute(&statements, write.call.until) {
@@ -202,7 +225,7 @@ impl PostgresBackend {
     }
 
     fn replacement(&self, before: &Record, after: &Record) -> Statement<'_> {
-        with(&self.statements.replace, [before.key.as_str().into(), text(before), text(after)])
+        with(&self.statements.replace, [before.key.as_str().into(), self.text(before), self.text(after)])
     }
 
     /// Reverts the unconfirmed commits of a level that gives up its place.
@@ -229,28 +252,10 @@ impl PostgresBackend {
         has_reverted
     }
 
-    /// Creates the tables if they do not exist.
-    pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
-        let table = &self.address.table;
-        let tables = "SELECT to_regclass($1) IS NOT NULL AND to_regclass($2) IS NOT NULL";
-        let tables = self.execute(&[with(tables, [table.records(), table.liveness()])], until)?;
-        if tables.first().and_then(|result| result.value(0)) == Some("t") {
-            return Ok(());
-        }
-        let creation = schema::creation(table);
-        let mut statements = vec![plain(BEGIN), plain(CREATION_LOCK)];
-        statements.extend(creation.split(';').map(str::trim).filter(|text| !text.is_empty()).map(plain));
-        statements.push(plain("COMMIT"));
-        match self.execute(&statements, until) {
-            // insufficient_privilege
-            Err(failure) if failure.code() == "42501" => {
-                let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
-                Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())
-            }
-            // invalid_schema_name
-            Err(failure) if failure.code() == "3F000" => Err(RequestError::Server(ServerError::NoSchema).unchanged()),
-            results => results.map(drop),
-        }
+    /// Returns a record as the database can store it.
+    fn text(&self, record: &Record) -> String {
+        let text = into_text(record.encode());
+        if self.lacks_characters.load(Ordering::Relaxed) { encoding::spell_out(&text) } else { text }
     }
 }
 
@@ -260,17 +265,13 @@ fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
     is_written && results.last().is_some_and(|result| result.tag == "COMMIT")
 }
 
-/// Returns the statement that limits the wait for a lock, and the time of each statement.
-fn limits(lock: Duration, statement: Duration) -> Statement<'static> {
-    with(LIMITS, [millis(lock), millis(statement), millis(IDLE_TIMEOUT)])
+/// Returns the statement that limits the wait for a lock, the time of each statement, and the time between two.
+fn limits(lock: Duration, statement: Duration, idle: Duration) -> Statement<'static> {
+    with(LIMITS, [millis(lock), millis(statement), millis(idle)])
 }
 
 /// Returns a duration for [`LIMITS`].
 fn millis(span: Duration) -> String {
     // Zero would mean no limit, and the server accepts no greater number than this.
     span.as_millis().clamp(1, 0x7fff_ffff).to_string()
-}
-
-fn text(record: &Record) -> String {
-    into_text(record.encode())
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
-use super::address::{Access, Address};
+use super::address::{Access, Address, Target};
 use super::parameters::Parameters;
 use super::schema::parse_table;
 use super::wire::hosts::servers;
@@ -41,19 +41,19 @@ impl Address {
         let passfile = parameters.take("passfile").map(PathBuf::from);
         let passfile = passfile.or_else(|| home(environment).map(|home| home.join(".pgpass")));
         // A standby grants no locks, so several servers stand for the primary among them.
-        let primary = parameters.choose(
+        let target = parameters.choose(
             "target_session_attrs",
             &[
-                ("any", Some(false)),
-                ("read-write", Some(true)),
-                ("primary", Some(true)),
+                ("any", Some(Target::Any)),
+                ("read-write", Some(Target::ReadWrite)),
+                ("primary", Some(Target::Primary)),
                 ("read-only", None),
                 ("standby", None),
                 ("prefer-standby", None),
             ],
         )?;
-        let primary = primary
-            .unwrap_or(Some(hosts.len() > 1))
+        let target = target
+            .unwrap_or(Some(if hosts.len() > 1 { Target::Primary } else { Target::Any }))
             .ok_or("'target_session_attrs' must not ask for a standby, which grants no locks")?;
         let security = Security::of(&mut parameters, environment)?;
         if security.mode == Mode::VerifyFull && hosts.iter().any(|server| !server.has_host) {
@@ -71,7 +71,7 @@ impl Address {
             return Err("the names of the user, the database and the application must not contain %00".into());
         }
         let table = parse_table(&parameters.take("prefix").unwrap_or_else(|| "dlock".into()))?;
-        Ok(Self { hosts, access, security, primary, table, text })
+        Ok(Self { hosts, access, security, target, table, text })
     }
 }
 
@@ -117,15 +117,18 @@ mod tests {
                 exposed(address.access.password.as_ref()),
                 &*address.access.database,
                 address.table.prefix(),
-                address.primary
+                address.target
             ),
-            ("bob", Some(&b"p@s/s"[..]), "work", "team.locks", true)
+            ("bob", Some(&b"p@s/s"[..]), "work", "team.locks", super::Target::Primary)
         );
         assert_eq!(address.identity(), "postgres://[::1]:5432,c:5432,db.example:7000/work?prefix=team.locks");
         assert!(!format!("{address:?}{address}").contains("p@s"), "{address:?}");
         assert_eq!(parse(address.text()).as_ref(), Ok(&address));
         let address = parse("postgres://bob@h").expect("a URL");
-        assert_eq!((&*address.access.database, address.primary, address.security.mode), ("bob", false, Mode::Prefer));
+        assert_eq!(
+            (&*address.access.database, address.target, address.security.mode),
+            ("bob", super::Target::Any, Mode::Prefer)
+        );
     }
 
     #[test]

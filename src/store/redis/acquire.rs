@@ -5,11 +5,16 @@ use std::time::Duration;
 use super::arguments::{self, sign_of_life_ttl};
 use super::error::RequestError;
 use super::reply::{AcquireReply, Reply, ScriptReply};
-use super::wait::{self, QueuePosition};
+use super::wait::QueuePosition;
 use super::{RedisStore, lock};
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, AcquireResult, Key, WaitMode};
 use crate::store::StoreError;
+
+/// The first time limit for a waiter's request if another server may take over.
+///
+/// A waiter that hangs on a frozen server would miss the offer of the new one. The limit grows if the servers are slow.
+pub(super) const WAITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RedisStore {
     /// Sends a request to acquire a key.
@@ -32,8 +37,14 @@ impl RedisStore {
         conclude: impl Fn(&Reply, AcquireResult) -> Result<T, RequestError>,
     ) -> Result<T, StoreError> {
         let waits = request.patience != WaitMode::None && self.router.has_failover();
-        let reply = self.request_key(key, request, if waits { within.min(wait::ATTEMPT_TIMEOUT) } else { within });
+        let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
+        let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
         let heard = BootInstant::now();
+        *lock(&self.waiter_timeout) = match &reply {
+            Ok(_) => WAITER_TIMEOUT.max(heard.since(sent) * 2),
+            Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,
+            Err(_) => limit,
+        };
         let read = |reply: &Reply| conclude(reply, self.record_answer(request, reply.acquire_result()?, heard));
         reply.and_then(|reply| reply.read(read)).map_err(|failure| self.store_error(failure))
     }

@@ -71,6 +71,12 @@ impl Address {
         }
     }
 
+    /// Returns an address for each node that the URL of a cluster names.
+    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
+        let Servers::Cluster(seeds) = &self.servers else { return Vec::new() };
+        seeds.iter().map(|seed| Self { servers: Servers::Cluster(vec![seed.clone()]), ..self.clone() }).collect()
+    }
+
     /// Removes the passwords from a server's message. A server that does not know `AUTH` repeats its arguments.
     pub(super) fn without_password(&self, message: &str) -> String {
         let sentinels = match &self.servers {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::model::{AcquireRequest, LevelId, Pause, WAITER_TTL, WaitMode};
+use super::reply::{JSON_FIELDS, NUMBER_FIELDS};
+use crate::model::{AcquireRequest, Event, LevelId, Pause, Record, WAITER_TTL, WaitMode};
 
 /// Returns the arguments of `acquire`. In a quorum, the stamp of the server list belongs to them.
 pub(super) fn acquire(request: &AcquireRequest, voter_stamp: Option<&str>) -> String {
@@ -43,6 +44,33 @@ pub(super) fn pause(pause: &Pause, instead_of: Option<LevelId>) -> String {
         args["instead_of"] = level.secret().into();
     }
     args.to_string()
+}
+
+/// Returns the argument of `restore`: the fields of the record with its past, as the script stores them.
+pub(super) fn past(record: &Record) -> String {
+    let fields = [
+        ("success", record.last_success().map(event)),
+        ("scheduled_success", record.scheduled_success.as_deref().map(event)),
+        ("attempt", record.attempt.as_deref().map(event)),
+        ("starts", record.starts.as_ref().map(|starts| json!(starts))),
+        ("schedule", record.schedule.as_ref().map(|schedule| json!(schedule))),
+        ("sequence", record.sequence.map(Value::from)),
+        ("fence", Some(record.fence.0.into())),
+        ("forgotten", record.forgotten.map(|forgotten| json!(forgotten))),
+    ];
+    let known = fields.into_iter().filter_map(|(name, value)| Some((name, value?.to_string())));
+    known.collect::<Value>().to_string()
+}
+
+/// Returns an event as the script stores it.
+fn event(event: &Event) -> Value {
+    let mut object = json!(event);
+    for name in NUMBER_FIELDS.into_iter().chain(JSON_FIELDS) {
+        if let Some(value) = object.get_mut(name) {
+            *value = value.to_string().into();
+        }
+    }
+    object
 }
 
 /// Returns for how long an acquire request counts as a sign of life of the waiter.

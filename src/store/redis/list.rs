@@ -14,6 +14,7 @@ use super::reply::{self, Reply};
 use super::request::Request;
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::time_limit;
 use crate::store::{ErrorKind, Inspected, Listing, Scope, Store as _, StoreError};
 
 /// The maximum number of records in one request.
@@ -40,7 +41,9 @@ impl RedisStore {
     fn inspect_batch(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         let requests: Vec<Request> = keys.iter().map(|key| self.script_request("EVALSHA", key, "look", &[])).collect();
         let mut inspected: Vec<Option<Inspected>> = keys.iter().map(|_| None).collect();
-        for (indexes, answers) in self.router.ask_all(&requests, BootInstant::now().after(self.timeout)) {
+        for (indexes, answers) in
+            self.router.ask_all(&requests, BootInstant::now().after(time_limit::shorten(self.timeout)))
+        {
             match answers {
                 Ok((replies, server)) => {
                     for (index, reply) in indexes.into_iter().zip(replies) {
@@ -61,22 +64,17 @@ impl RedisStore {
         let all = inspected
             .into_iter()
             .zip(keys)
-            .map(|(inspected, key)| inspected.map_or_else(|| self.inspect(key).map(Ok), Ok));
+            .map(|(inspected, key)| inspected.map_or_else(|| of_one_key(self.inspect(key)), Ok));
         all.collect()
     }
 
     fn read_answer(&self, server: &Endpoint, key: &Key, reply: Value) -> Result<Inspected, StoreError> {
         // The server was restarted, or has never seen the script.
         if matches!(&reply, Value::ServerError(error) if error.code() == "NOSCRIPT") {
-            return self.inspect(key).map(Ok);
+            return of_one_key(self.inspect(key));
         }
-        match Reply::read(reply).and_then(|reply| reply.record(key)) {
-            Ok(record) => Ok(Ok(self.current(record))),
-            Err(failure) => match self.store_error(failure.at_server(server)) {
-                error if error.kind() == ErrorKind::Unfit => Ok(Err(error)),
-                error => Err(error),
-            },
-        }
+        let record = Reply::read(reply).and_then(|reply| reply.record(key)).map(|record| self.current(record));
+        of_one_key(record.map_err(|failure| self.store_error(failure.at_server(server))))
     }
 
     /// Returns the keys in the indexes of all slots.
@@ -172,6 +170,14 @@ impl RedisStore {
                 Err(failure) => listing.miss(self.store_error(failure)),
             }
         }
+    }
+}
+
+/// Tells a record that cannot be used, which must not hide the other keys, from a failure of the server.
+fn of_one_key(read: Inspected) -> Result<Inspected, StoreError> {
+    match read {
+        Err(error) if error.kind() != ErrorKind::Unfit => Err(error),
+        read => Ok(read),
     }
 }
 

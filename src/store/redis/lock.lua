@@ -46,6 +46,7 @@ local AHEAD = 10000000      -- microseconds, MAX_CLOCK_SKEW in the model
 local MAX_EVENTS = 32
 local MAX_INTERVENTIONS = 8
 local MAX_HOSTS = 8         -- hosts whose last refused run is kept
+local MAX_MARKS = 16
 local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences still rise, since they contain the clock
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
 local WAKE_KEPT = 60        -- seconds that a message waits for a client that is reconnecting
@@ -82,7 +83,7 @@ local elsewhere
 if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
-    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'forget' or op == 'remove'
+    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'mark' or op == 'forget' or op == 'remove'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -291,6 +292,7 @@ local function crowd_of_holds()
     if hold.pause then crowd.paused = true else add(crowd, hold.mode) end
     local owner = terms_of(hold.info).owner
     if owner then crowd.owners[owner] = true end
+    crowd.revoked = crowd.revoked or hold.revoked
   end
   return crowd
 end
@@ -299,6 +301,7 @@ end
 local function fits(crowd, other)
   local mode, terms = other.mode, terms_of(other.info)
   if crowd.paused and not terms.ignore_pause or terms.owner and crowd.owners[terms.owner] then return false end
+  if terms.replace and crowd.revoked then return false end
   if mode == 'exclusive' then return crowd.count == 0 end
   if mode == 'shared' then return crowd.shared end
   return crowd.slots and crowd.count < math.min(crowd.size, mode.slots)
@@ -376,12 +379,13 @@ local function place_ahead(ask)
   local paused = crowd_of_holds().paused
   local place = paused and terms.ignore_pause and pass_pause(terms)
   if call('ZSCORE', queue, ask.lease) or not place and not terms.first then return end
+  if terms.replace and terms.ignore_pause then place = 0 end
   if not place then
     local known = waiting_terms()
     place = 0
     for at, lease in ipairs(call('ZRANGE', queue, 0, -1)) do
       local other = known[lease] or {}
-      if other.first or paused and other.ignore_pause and place == at - 1 then place = at end
+      if other.first and not terms.replace or paused and other.ignore_pause and place == at - 1 then place = at end
     end
   end
   if place < call('ZCARD', queue) then return place end
@@ -403,6 +407,10 @@ local function superseded(own, newest)
   return {'refused', 'lost', state, newest}
 end
 
+local function is_kept_out(terms) return not terms.ignore_pause and crowd_of_holds().paused end
+
+local function may_supersede(one, other) return not (other.ignore_pause and is_kept_out(one)) end
+
 -- Returns the refusal of a request that may neither get the key nor wait for it, or nil.
 local function obstacle(ask)
   local terms, newest = ask.terms, fields.sequence
@@ -414,7 +422,7 @@ local function obstacle(ask)
     if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
   end
   for _, other in pairs(terms.sequence and waiting_terms() or {}) do
-    if not newest or is_lower(newest, other.sequence) then newest = other.sequence end
+    if (not newest or is_lower(newest, other.sequence)) and may_supersede(other, terms) then newest = other.sequence end
   end
   return superseded(terms.sequence, newest)
 end
@@ -424,10 +432,11 @@ local function dismiss(lease)
   tell(lease, 'dismissed')
 end
 
--- Sends away the waiters with a lower build number than `sequence`, and those of `owner`. Both may be missing.
-local function dismiss_all(sequence, owner)
-  for lease, other in pairs((sequence or owner) and waiting_terms() or {}) do
-    if is_lower(other.sequence, sequence) or owner and other.owner == owner then dismiss(lease) end
+-- Sends away the waiters with a lower build number than `terms`, and those of `owner`. Both may be missing.
+local function dismiss_all(terms, owner)
+  for lease, other in pairs((terms.sequence or owner) and waiting_terms() or {}) do
+    local is_older = is_lower(other.sequence, terms.sequence) and may_supersede(terms, other)
+    if is_older or owner and other.owner == owner then dismiss(lease) end
   end
 end
 
@@ -435,16 +444,23 @@ local function apply_terms(terms)
   if not fields.sequence or is_lower(fields.sequence, terms.sequence) then set_field('sequence', terms.sequence) end
   -- The number has to stay, even if an earlier grant to the same build is taken back.
   for _, hold in ipairs(terms.sequence and holds or {}) do
-    if terms_of(hold.info).sequence == terms.sequence then
+    local has_number = terms_of(hold.info).sequence == terms.sequence
+    for _, level in ipairs(hold.levels) do
+      has_number = has_number or level.step ~= nil and level.step.build_number == terms.sequence
+    end
+    if has_number then
       hold.sequence_before, changed['h:' .. hold.lease] = terms.sequence, hold
     end
   end
-  dismiss_all(terms.sequence, terms.ttl_ms and terms.owner)
+  -- No pause keeps this request out, whatever its terms.
+  dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
 end
 
-local function take_back_sequence(lease)
-  local hold = find(lease)
-  local own = hold and #hold.levels == 1 and terms_of(hold.info).sequence
+local function take_back_sequence(id)
+  local hold, _, level = find_level(id)
+  if not hold then return end
+  local own = level.step and level.step.build_number
+    or id == hold.lease and #hold.levels == 1 and terms_of(hold.info).sequence
   if own and own == fields.sequence then set_field('sequence', hold.sequence_before) end
 end
 
@@ -459,13 +475,19 @@ local function note_removal(lease, by)
 end
 
 local function remove_waiter(lease, by)
-  if find(lease) then return {'held'} end
+  if find_level(lease) then return {'held'} end
   dismiss(lease)
   note_removal(lease, by)
   return {'removed'}
 end
 
 -- Operations ------------------------------------------------------------------------------------------------
+
+-- Removes a level. The end of a step raises the fence, like that of a hold.
+local function remove_level(hold, place)
+  if table.remove(hold.levels, place).step then fence = fence + 1 end
+  changed['h:' .. hold.lease] = hold
+end
 
 -- Notes if the last run has left the lease of an owner. An unlock that has waited for it then takes effect.
 local function note_last_run(hold)
@@ -488,8 +510,7 @@ local function prune(caller)
     for _, level in ipairs(hold.levels) do last = math.max(last, tonumber(level['until'])) end
     for place = #hold.levels, 1, -1 do
       if not is_before(hold.levels[place]['until']) then
-        table.remove(hold.levels, place)
-        changed['h:' .. hold.lease] = hold
+        remove_level(hold, place)
       end
     end
     note_last_run(hold)
@@ -537,8 +558,11 @@ local function may_be_paused()
   return 0
 end
 
-local function granted(hold)
-  return {'granted', hold.fence, #hold.levels, int(math.max(tonumber(hold.granted_at) - tonumber(hold.asked_at), 0)),
+-- Returns the grant of the level `id`. A step has a fencing token of its own, which the runs nested in it share.
+local function granted(hold, id)
+  local token = hold.fence
+  for _, level in ipairs(id ~= hold.lease and hold.levels or {}) do token = level.step and level.step.fence or token end
+  return {'granted', token, #hold.levels, int(math.max(tonumber(hold.granted_at) - tonumber(hold.asked_at), 0)),
     may_be_paused(), hold.slot or hold.mode == 'exclusive' and 1 or 0}
 end
 
@@ -549,25 +573,57 @@ end
 
 local function later(span) return int(now + tonumber(span)) end
 
+-- Returns whether the fence differs from the one that the caller expects.
+local function contradicts(ask)
+  if not ask.if_fence then return false end
+  if ask.fence then return tonumber(ask.if_fence) < fence end
+  return ask.if_fence ~= int(fence)
+end
+
+-- Returns the refusal if a proposed fence cannot be used, or nil.
+local function objection(ask)
+  local ahead = tonumber(ask.fence) - now
+  if ahead >= AHEAD then return {'refused', 'ahead', int(ahead)} end
+  if not ask.again and tonumber(ask.fence) <= fence then return {'refused', 'fence', int(fence)} end
+end
+
+-- Raises the fence for a grant, and returns the fencing token of that grant.
+local function next_fence(ask)
+  -- A counter alone would repeat values after a failover or a restored snapshot. The clock does not.
+  local own = tonumber(ask.fence or math.max(fence + 1, now))
+  fence = math.max(fence, own)
+  return int(own)
+end
+
 local function enter_again(ask)
   local hold, refusal = find(ask.lease), obstacle(ask)
   if refusal then return refusal end
   if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
-  if ask.terms.owner and not belongs_to(hold, ask.terms.owner) then return {'refused', 'lost'} end
-  local inner = ask.mode
-  if ask.if_fence and ask.if_fence ~= int(fence) then return {'refused', 'fence', int(fence)} end
+  local terms, inner = ask.terms, ask.mode
+  if terms.owner and not belongs_to(hold, terms.owner) then return {'refused', 'lost'} end
+  local is_inside = not terms.inside
+  for _, id in ipairs(terms.inside or {}) do is_inside = is_inside or find_level(id) == hold end
+  if not is_inside then return {'refused', 'lost'} end
+  if contradicts(ask) then return {'refused', 'fence', int(fence)} end
   local contained = hold.mode == 'exclusive' or hold.mode == inner
     or type(hold.mode) == 'table' and type(inner) == 'table'
   if not contained then return {'refused', 'narrower', cjson.encode({mode = hold.mode})} end
   if #hold.levels > tonumber(ask.max_reentry) then return {'refused', 'too deep', ask.max_reentry} end
-  hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl)}
+  refusal = ask.fence and objection(ask)
+  if refusal then return refusal end
+  local step
+  if terms.owner and not terms.ttl_ms then
+    step = {fence = next_fence(ask), process = cjson.decode(ask.info).process, build_number = terms.sequence}
+    if terms.sequence then hold.sequence_before = fields.sequence end
+  end
+  apply_terms(ask.terms)
+  hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step}
   if ask.min_hold ~= '0' then
     hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
   end
   if ask.terms.owner and not hold.attended then hold.attended, hold.entered = true, true end
-  apply_terms(ask.terms)
   changed['h:' .. hold.lease] = hold
-  return granted(hold)
+  return granted(hold, ask.level)
 end
 
 -- Returns the lowest number of a slot that no hold has.
@@ -585,10 +641,7 @@ local function grant(ask, ticket)
     if waiter then asked_at = cjson.decode(waiter).asked_at end
     leave_queue(ask.lease)
   end
-  -- A counter alone would repeat values after a failover or a restored snapshot. The clock does not.
-  local own = tonumber(ask.fence or math.max(fence + 1, now))
-  fence = math.max(fence, own)
-  local hold = {lease = ask.lease, mode = ask.mode, fence = int(own), granted_at = int(now), asked_at = asked_at,
+  local hold = {lease = ask.lease, mode = ask.mode, fence = next_fence(ask), granted_at = int(now), asked_at = asked_at,
     levels = {{id = ask.level, ticket = ticket or next_ticket(), ['until'] = later(ask.ttl)}},
     attended = ask.attended, revoked = false, info = ask.info}
   if ask.min_hold ~= '0' then hold.hold_until = later(ask.min_hold) end
@@ -599,21 +652,7 @@ local function grant(ask, ticket)
   changed['h:' .. ask.lease] = hold
   count('grants')
   note('granted', hold, asked_at)
-  return granted(hold)
-end
-
--- Returns whether the fence differs from the one that the caller expects.
-local function contradicts(ask)
-  if not ask.if_fence then return false end
-  if ask.fence then return tonumber(ask.if_fence) < fence end
-  return ask.if_fence ~= int(fence)
-end
-
--- Returns the refusal if a proposed fence cannot be used, or nil.
-local function objection(ask)
-  local ahead = tonumber(ask.fence) - now
-  if ahead >= AHEAD then return {'refused', 'ahead', int(ahead)} end
-  if not ask.again and tonumber(ask.fence) <= fence then return {'refused', 'fence', int(fence)} end
+  return granted(hold, ask.level)
 end
 
 -- Returns the caller's ticket if it is in the queue, and whether it fits all holders and all waiters ahead of it.
@@ -654,19 +693,66 @@ local function keep_line()
   end
 end
 
+-- Asks an attended holder to give the key back, or takes it at once if `force` is set. An unattended or cooling lease
+-- ends at once, too. Returns the event, or nil if nothing has changed.
+local function unlock_lease(lease, force, by)
+  local hold, at = find(lease)
+  if not hold then return end
+  local ends = force or not hold.attended or #hold.levels == 0
+  local word, text = ends and 'evicted' or 'revoked', nil
+  if hold.pause then
+    text = event('resumed', hold, now - tonumber(hold.granted_at), nil, by)
+  elseif ends or not hold.revoked then
+    note(word, hold, hold.granted_at, by)
+    text = noted[#noted]
+    if ends then count('evictions') else hold.revoked, changed['h:' .. lease] = true, hold end
+  end
+  if ends then finish(at) end
+  for _, level in ipairs(hold.levels) do tell(level.id, word) end
+  return text
+end
+
+-- Returns the build number in the data of a user, and the key for which it counts if that is another one.
+local function build_of(info)
+  local main, number = info:match('"build_of":%[(".-"),(%d+)%]')
+  return number or terms_of(info).sequence, main
+end
+
+-- Makes room for a request with --replace, as in src/model/replace.rs.
+local function replace(ask)
+  local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
+  local number, main = build_of(ask.info)
+  local known = queued and {} or waiting_terms()
+  for _, lease in ipairs(next(known) and call('ZRANGE', queue, 0, -1) or {}) do
+    if known[lease] and known[lease].replace and may_supersede(ask.terms, known[lease]) then
+      local other, others_main = build_of(cjson.decode(call('HGET', waiters, lease)).info)
+      if not number or not other or other == number and others_main == main then remove_waiter(lease, by) end
+    end
+  end
+  if is_kept_out(ask.terms) then return end
+  local asked_at = queued and tonumber(cjson.decode(queued).asked_at) or math.huge
+  local spares_since = math.min(ask.terms.spares_since or math.huge, asked_at + 1)
+  for _, hold in ipairs({unpack(holds)}) do
+    local other, others_main = build_of(hold.info)
+    local is_older = tonumber(hold.asked_at) < spares_since
+      and (not number or others_main == main and is_lower(other, number))
+    if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end
+  end
+end
+
 local function acquire(ask)
   local hold = find_level(ask.level)
   if hold then
     -- Write the hold again, so that a WAIT after this call covers it.
     changed['h:' .. hold.lease] = hold
-    return granted(hold)
+    return granted(hold, ask.level)
   end
   hold = find(ask.lease)
   if ask.again and hold then
     -- Adds a level to a lease that other nodes have already granted.
     hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl)}
     changed['h:' .. hold.lease] = hold
-    return granted(hold)
+    return granted(hold, ask.level)
   end
   if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
   -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
@@ -677,6 +763,7 @@ local function acquire(ask)
     return refusal
   end
   if contradicts(ask) then return {'refused', 'fence', int(fence)} end
+  if ask.terms.replace and ask.good_for ~= '0' and not ask.if_fence then replace(ask) end
   local place = place_ahead(ask)
   local ticket, admitted = admits(ask, place)
   if admitted and not (ask.if_fence and crowd_of_holds().count > 0) then
@@ -696,7 +783,7 @@ local function acquire(ask)
     is_queue_empty = false
     call('HSET', waiters, ask.lease, cjson.encode({mode = ask.mode, asked_at = int(now), info = ask.info}))
     if place then move_up(ask.lease, place) end
-    dismiss_all(ask.terms.sequence)
+    dismiss_all(ask.terms)
   end
   call('ZADD', life, later(ask.good_for), ask.lease)
   if not ticket then keep_line() end
@@ -749,8 +836,7 @@ local function release(id, own)
     leave_queue(id)
     return {'unqueued'}
   end
-  table.remove(hold.levels, place)
-  changed['h:' .. hold.lease] = hold
+  remove_level(hold, place)
   note_last_run(hold)
   if hold.revoked then call('DEL', wake .. id) end
   local text, ending = note_ending(hold, id, own)
@@ -770,7 +856,7 @@ local function withdraw(lease)
   local hold = find(lease)
   take_back_sequence(lease)
   local answer = release(lease, '')
-  if answer[1] ~= 'freed' then return answer end
+  if answer[1] ~= 'freed' or not hold then return answer end
   local kept = {}
   for _, text in ipairs(call('LRANGE', events, 0, -1)) do
     local event = cjson.decode(text)
@@ -786,38 +872,13 @@ local function withdraw(lease)
   return answer
 end
 
--- Asks attended holders to give the key back, or takes it from them if `force` is set.
---
--- An unattended or cooling lease ends at once. The events record who asked for it.
+-- Unlocks the leases in the arguments from number `first` on. The events record who asked for it.
 local function unlock(force, by, first)
   local ended, told = 0, 0
   for number = first, #ARGV do
-    local lease = ARGV[number]
-    local hold, at = find(lease)
-    if hold then
-      local word = 'revoked'
-      if force or not hold.attended or #hold.levels == 0 then
-        word = 'evicted'
-        if hold.pause then
-          note_intervention(event('resumed', hold, now - tonumber(hold.granted_at), nil, by))
-        else
-          note('evicted', hold, hold.granted_at, by)
-          note_intervention(noted[#noted])
-          count('evictions')
-        end
-        finish(at)
-        ended = ended + 1
-      else
-        if not hold.revoked then
-          hold.revoked = true
-          changed['h:' .. lease] = hold
-          note('revoked', hold, hold.granted_at, by)
-          note_intervention(noted[#noted])
-        end
-        told = told + 1
-      end
-      for _, level in ipairs(hold.levels) do tell(level.id, word) end
-    end
+    local text = unlock_lease(ARGV[number], force, by)
+    if text then note_intervention(text) end
+    if find(ARGV[number]) then told = told + 1 elseif text then ended = ended + 1 end
   end
   return {'unlocked', ended, told}
 end
@@ -855,7 +916,7 @@ local function forget(state)
     local kind = cjson.decode(text).kind
     if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
   end
-  local past = 'success secondary_success schedule scheduled_success attempt sequence refused interventions'
+  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
   for field in past:gmatch('%S+') do
     fields[field], changed[field], gone[#gone + 1] = nil, nil, field
   end
@@ -864,6 +925,49 @@ local function forget(state)
   noted, changed.forgotten = {}, state
   next_ticket()
   return {'forgotten'}
+end
+
+-- Replaces the starts of the job, as in src/model/job_note.rs.
+local function note_start(id, starts)
+  local hold = find_level(id)
+  if not hold then return {'not yours'} end
+  if hold.revoked then return {'revoked'} end
+  changed.starts = starts
+  next_ticket()
+  return {'noted'}
+end
+
+local function raise_mark(name, rank)
+  if not (fields.schedule or fields.success) then return {'no job'} end
+  local kept = {}
+  for _, mark in ipairs(cjson.decode(fields.marks or '[]')) do
+    if mark.name ~= name then
+      kept[#kept + 1] = mark
+    elseif not is_lower(mark.rank, rank) then
+      return {'reached'}
+    end
+  end
+  kept[#kept + 1] = {name = name, rank = rank}
+  if #kept > MAX_MARKS then table.remove(kept, 1) end
+  changed.marks = cjson.encode(kept)
+  next_ticket()
+  return {'noted'}
+end
+
+-- Takes over the parts of a key's past that other nodes of a quorum have, as far as they are newer.
+local function restore(past)
+  local function number(text, name) return text and tonumber(cjson.decode(text)[name]) or 0 end
+  -- The key was forgotten after the caller has read it.
+  if number(fields.forgotten, 'at') > number(past.forgotten, 'at') then return {'outdated'} end
+  if #raw == 0 then set_field('forgotten', past.forgotten) end
+  local ages = {success = 'fence', scheduled_success = 'fence', attempt = 'fence', starts = 'fence', schedule = 'at'}
+  for field, age in pairs(ages) do
+    if number(past[field], age) > number(changed[field] or fields[field], age) then set_field(field, past[field]) end
+  end
+  if not fields.sequence or is_lower(fields.sequence, past.sequence) then set_field('sequence', past.sequence) end
+  -- A later 'forget' outdates the past by this fence.
+  if #holds == 0 then fence = math.max(fence, tonumber(past.fence)) end
+  return {'restored'}
 end
 
 -- Updates what a voter of a quorum knows about itself. Returns nothing if it must not vote for this list.
@@ -1027,6 +1131,7 @@ else
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
   if op == 'release' then
     if fields.removed then note_removal(ARGV[4]) end
+    if ARGV[5] == '' then take_back_sequence(ARGV[4]) end
     answer = release(ARGV[4], ARGV[5])
     local is_holder = answer[1] ~= 'unqueued' and answer[1] ~= 'not yours'
     if is_holder and ARGV[6] == '1' and not fields.pauses_seen then changed.pauses_seen = '1' end
@@ -1034,6 +1139,9 @@ else
   if op == 'withdraw' then answer = withdraw(ARGV[4]) end
   if op == 'pause' then answer = pause(cjson.decode(ARGV[4])) end
   if op == 'remove' then answer = remove_waiter(ARGV[4], ARGV[5]) end
+  if op == 'start' then answer = note_start(ARGV[4], ARGV[5]) end
+  if op == 'mark' then answer = raise_mark(ARGV[4], ARGV[5]) end
+  if op == 'restore' then answer = restore(cjson.decode(ARGV[4])) end
   if op == 'forget' then answer = forget(ARGV[4]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end
 end
@@ -1096,8 +1204,12 @@ for what, value in pairs(counts) do changed[what] = int(value) end
 local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept()
 local last = int(last_end())
 
+-- Each node of a ring or a cluster has the id of the store. An older dlock would list these copies, and would wait for
+-- their release before it changes the nodes of a ring.
+local is_listed = key ~= 'dlock:id:ring' and not key:find('^dlock:id:%d+$')
+
 -- Update the indexes before the record. If the server refuses one of these commands, no lease is left behind.
-if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
+if is_listed and (answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' or op == 'restore') then
   if call('ZADD', index, last, key) == 1 then
     call('ZREMRANGEBYSCORE', index, '-inf', int(now - KEPT * 1000000))
     -- A pause finds its keys in the index, which may have lost this one before its record.
@@ -1108,7 +1220,7 @@ if answer[1] == 'granted' or answer[1] == 'until' or answer[1] == 'paused' then
   end
   call('EXPIRE', index, KEPT)
 end
-if volatile or #gone > 0 or next(changed) then
+if is_listed and (volatile or #gone > 0 or next(changed)) then
   if stays then call('ZADD', in_use, is_kept() and '+inf' or last, key) else call('ZREM', in_use, key) end
 end
 if answer[1] == 'granted' then retire() end

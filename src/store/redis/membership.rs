@@ -19,7 +19,7 @@ const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
 
 /// The fields of a record that exist while the key is free.
-const KEPT_FIELDS: [&str; 17] = [
+const KEPT_FIELDS: [&str; 19] = [
     "fence",
     "layout",
     "last_ticket",
@@ -31,6 +31,8 @@ const KEPT_FIELDS: [&str; 17] = [
     "schedule",
     "scheduled_success",
     "attempt",
+    "starts",
+    "marks",
     "sequence",
     "removed",
     "forgotten",

@@ -12,11 +12,13 @@ mod connection;
 mod doctor;
 mod error;
 mod fan_out;
+mod id_copies;
 mod list;
 mod membership;
 mod pool;
 mod reply;
 mod request;
+mod role;
 mod router;
 mod script;
 mod sentinel;
@@ -30,6 +32,7 @@ mod watch;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -52,9 +55,10 @@ use wait::QueuePosition;
 use super::{Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, lock};
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
+    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::os::time_limit;
 
 /// The characters of a key that are percent-encoded in names.
 ///
@@ -72,6 +76,10 @@ pub struct RedisStore {
     voter_stamp: Option<String>,
     /// The time limit of requests that have none of their own.
     timeout: Duration,
+    /// Whether the next read has to ask whether the server is a replica. A run finds that out by its write.
+    must_ask_role: AtomicBool,
+    /// The present time limit of a waiter's request; see [`acquire::WAITER_TIMEOUT`].
+    waiter_timeout: Mutex<Duration>,
     /// The queue positions of this process's waiters, from the server's last replies.
     positions: Mutex<HashMap<LevelId, QueuePosition>>,
     /// The server's clock in its last reply, and the local time of that reply.
@@ -93,6 +101,8 @@ impl RedisStore {
             member: None,
             voter_stamp: None,
             timeout,
+            must_ask_role: AtomicBool::new(false),
+            waiter_timeout: Mutex::new(acquire::WAITER_TIMEOUT),
             positions: Mutex::default(),
             last_clock: Mutex::default(),
             test_clock: Mutex::default(),
@@ -176,7 +186,7 @@ impl RedisStore {
 
     /// Runs an operation of the lock script on a key.
     fn run_script(&self, key: &Key, op: &str, args: &[&str], within: Duration) -> Result<ScriptReply, RequestError> {
-        self.run_script_for(None, 0, key, op, args, within)
+        self.run_script_for(None, 0, key, op, args, time_limit::shorten(within))
     }
 
     /// Runs an operation like [`Self::run_script`], with the options of a lease.
@@ -342,8 +352,10 @@ impl Store for RedisStore {
         let mut args = vec![if force { "1" } else { "0" }.to_owned(), json!(by).to_string()];
         args.extend(leases.iter().map(|lease| lease.secret()));
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let reply = self.run_script(key, "unlock", &args, self.timeout);
-        reply.and_then(|reply| reply.read(Reply::unlocked)).map_err(|failure| self.store_error(failure))
+        let unlock = |key| self.run_script(key, "unlock", &args, self.timeout)?.read(Reply::unlocked);
+        // The key itself comes last, so that the caller finds it again after a failure.
+        let unlocked = self.with_copies(key).iter().rev().try_fold(Unlocked::default(), |_, key| unlock(key));
+        unlocked.map_err(|failure| self.store_error(failure))
     }
 
     fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
@@ -353,8 +365,16 @@ impl Store for RedisStore {
 
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         let args = arguments::pause(pause, instead_of);
-        let reply = self.run_script(key, "pause", &[&args], self.timeout);
-        reply.map(drop).map_err(|failure| self.store_error(failure))
+        let write = |key| self.run_script(key, "pause", &[&args], self.timeout).map(drop);
+        self.with_copies(key).iter().try_for_each(write).map_err(|failure| self.store_error(failure))
+    }
+
+    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
+        self.read_copies(key, beside)
+    }
+
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        self.router.cluster()?.server_of(self.slot(key)).ok().map(|server| self.address.name_of(&server))
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
@@ -369,12 +389,24 @@ impl Store for RedisStore {
         reply.map(drop).map_err(|failure| self.store_error(failure))
     }
 
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        let reply = match note {
+            JobNote::Start { level, starts } => {
+                let args = [&*level.secret(), &json!(starts).to_string()];
+                self.run_script_for(None, self.address.replicas, key, "start", &args, within)
+            }
+            JobNote::Mark(mark) => self.run_script(key, "mark", &[&mark.name, &mark.rank.to_string()], within),
+        };
+        reply.and_then(|reply| reply.is("noted")).map_err(|failure| self.store_error(failure))
+    }
+
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
         let reply = self.run_script(key, "forget", &[&json!(state).to_string()], self.timeout);
         reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        self.check_role()?;
         let reply = self.run_script(key, "look", &[], self.timeout);
         let record = reply.and_then(|reply| reply.read(|reply| reply.record(key)));
         Ok(self.current(record.map_err(|failure| self.store_error(failure))?))
@@ -387,11 +419,12 @@ impl Store for RedisStore {
     }
 
     fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        self.check_role()?;
         self.inspect_keys(keys)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        let until = BootInstant::now().after(self.timeout);
+        let until = BootInstant::now().after(time_limit::shorten(self.timeout));
         let now = self.read_clock(until).map_err(|failure| self.store_error(failure))?;
         self.store_clock(Some(now));
         Ok(now)
@@ -402,6 +435,7 @@ impl Store for RedisStore {
     }
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
+        self.check_role()?;
         self.list_keys(scope)
     }
 

@@ -16,11 +16,22 @@ use crate::model::{
 use crate::store::Membership;
 
 /// Fields with numbers that the script stores as strings, because Lua would round them.
-const NUMBER_FIELDS: [&str; 9] =
-    ["sequence_before", "fence", "granted_at", "asked_at", "hold_until", "until", "ticket", "at", "micros"];
+pub(super) const NUMBER_FIELDS: [&str; 11] = [
+    "rank",
+    "build_number",
+    "sequence_before",
+    "fence",
+    "granted_at",
+    "asked_at",
+    "hold_until",
+    "until",
+    "ticket",
+    "at",
+    "micros",
+];
 
-/// Fields with JSON that the script stores as strings and never reads.
-const JSON_FIELDS: [&str; 3] = ["info", "ending", "by"];
+/// Fields with JSON that the script stores as strings, so that their numbers and unknown parts stay as they are.
+pub(super) const JSON_FIELDS: [&str; 3] = ["info", "ending", "by"];
 
 /// The reply of a script: a status word, followed by its values.
 pub(super) struct Reply(Vec<Value>);
@@ -269,6 +280,8 @@ impl Reply {
             "schedule": as_sent("schedule").transpose()?,
             "scheduled_success": event("scheduled_success")?,
             "attempt": event("attempt")?,
+            "starts": as_sent("starts").transpose()?,
+            "marks": list("marks")?,
             "forgotten": as_sent("forgotten").transpose()?,
             "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,
             "sequence": fields.get("sequence").map(|number| parse_number(number)).transpose()?,
@@ -351,12 +364,12 @@ fn parse_number(number: &str) -> Result<Json, RequestError> {
 }
 
 /// Returns whether the reply gives something that must not be lost: a lease, an extension, a place in the queue, or
-/// the end of a job.
+/// the start or the end of a job.
 pub(super) fn must_persist(reply: &Value) -> bool {
     let Value::Array(parts) = reply else { return false };
     matches!(
         parts.first().and_then(text),
-        Some("granted" | "until" | "queued" | "freed" | "left" | "cooling" | "removed")
+        Some("granted" | "until" | "queued" | "freed" | "left" | "cooling" | "removed" | "noted")
     )
 }
 

@@ -3,6 +3,8 @@
 //! dlock asks all sentinels, and believes those that know of the latest failover. If these differ, the majority
 //! decides. The server that they name must confirm that it is a master. Source: "Guidelines for Redis clients with
 //! support for Redis Sentinel", which asks one sentinel after the other and believes the first.
+//!
+//! Sentinels compare the replicas only once per second. So they may promote one that lacks a lease, unless all have confirmed it.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -7,9 +7,9 @@ use redis::{Value, cmd};
 use super::error::RequestError;
 use super::reply::{self, Reply};
 use super::request::Request;
-use super::{RedisStore, lock};
+use super::{RedisStore, arguments, lock};
 use crate::clock::BootInstant;
-use crate::model::{AcquireRequest, Key, LevelId, Released};
+use crate::model::{AcquireRequest, Key, LevelId, Record, Released};
 use crate::store::multi::quorum::{NodeUptime, Origin, Vote, Voter};
 use crate::store::{StoreError, WaitFor};
 
@@ -42,6 +42,11 @@ impl Voter for RedisStore {
         self.cancel_unanswered(key, level, "withdraw");
         lock(&self.positions).remove(&level);
         reply.and_then(|reply| reply.read(Reply::released)).map_err(|failure| self.store_error(failure))
+    }
+
+    fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError> {
+        let reply = self.run_script(&past.key, "restore", &[&arguments::past(past)], within);
+        reply.map(drop).map_err(|failure| self.store_error(failure))
     }
 
     fn await_word(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<bool, StoreError> {

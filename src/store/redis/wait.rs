@@ -43,11 +43,6 @@ const END_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// is short enough to take an offer before the waiter is passed over, and to pass over the others.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The time limit for a waiter's acquire request if another server may take over.
-///
-/// A waiter that hangs on a frozen server would miss the offer of the new one.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The maximum number of redirections while waiting.
 const MAX_REDIRECTS: usize = 4;
 
@@ -230,7 +225,7 @@ impl RedisStore {
 
     /// Takes a message from one of the lists, or returns `None` if there is none within `span`.
     ///
-    /// The server may exceed that by `grace`. This number of idle connections stays `reserved`.
+    /// The server may exceed that by `grace`. A holder leaves this number of idle connections `reserved`.
     fn pop(
         &self,
         key: &Key,
@@ -248,6 +243,8 @@ impl RedisStore {
             let refusal = match &popped {
                 Ok(refusal @ Value::ServerError(_)) => Some(refusal),
                 Ok(_) => None,
+                // The server may only be slow. The next renewal of a holder has no time to look for it again.
+                Err(failure) if failure.is_timeout() && reserved > 0 => None,
                 Err(_) => {
                     self.router.update_route(slot, &server, None);
                     None

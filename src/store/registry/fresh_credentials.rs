@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
+    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::store::api::listing::Listed;
 use crate::store::{
     Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
 };
@@ -142,6 +143,10 @@ impl Store for RefreshingStore {
         self.request(|store| store.set_schedule(key, schedule))
     }
 
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        self.request_within(within, |store, within| store.note_job(key, note, within))
+    }
+
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
         self.request(|store| store.forget(key, state))
     }
@@ -152,6 +157,27 @@ impl Store for RefreshingStore {
 
     fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         self.request(|store| store.inspect_head(key))
+    }
+
+    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
+        self.request(|store| store.inspect_copies(key, beside))
+    }
+
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        self.store.shard_of(key)
+    }
+
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        // Only Kubernetes has such lists, and it reads its credentials again by itself.
+        self.store.inspect_listed(is_wanted)
+    }
+
+    fn parallel_requests(&self) -> usize {
+        self.store.parallel_requests()
+    }
+
+    fn log_in(&self) -> Result<(), StoreError> {
+        self.store.log_in()
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -41,7 +41,9 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
     Ok(match url {
         StoreUrl::File(path) => Arc::new(RecordStore::new(FileBackend::open(path, may_create)?)),
         #[cfg(feature = "redis")]
-        StoreUrl::Redis(address) => Arc::new(RedisStore::new(address, timeout)),
+        StoreUrl::Redis(address) if may_create => Arc::new(RedisStore::new(address, timeout)),
+        #[cfg(feature = "redis")]
+        StoreUrl::Redis(address) => Arc::new(RedisStore::new(address, timeout).for_reading()),
         #[cfg(feature = "redis")]
         StoreUrl::Ring(servers) => Arc::new(ring(servers, timeout)),
         #[cfg(feature = "redis")]

@@ -1,42 +1,46 @@
-//! Finds credentials as the AWS CLI does, and replaces them before they expire.
+//! Keeps the credentials of a store, and replaces them before they expire.
 //!
-//! A thread asks programs and services, so that a slow one delays no heartbeat while the old credentials are valid.
+//! A thread asks programs and services, so that a slow one delays no heartbeat while the old credentials are valid. Those
+//! stay in use until there are new ones: a source such as an OIDC token may work only once.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use reqsign_aws_v4::{
-    AssumeRoleWithWebIdentityCredentialProvider, Credential, DefaultCredentialProvider, ECSCredentialProvider,
-    EnvCredentialProvider, IMDSv2CredentialProvider, ProcessCredentialProvider, ProfileCredentialProvider,
-};
-use reqsign_core::{Context, ProvideCredentialDyn};
+use reqsign_aws_v4::Credential;
 
 use super::error::{Reported, RequestError};
-use super::runtime::{self, block_on};
-use crate::clock::BootInstant;
+use super::profile::Files;
+use super::runtime::Host;
+use super::source::Source;
+use crate::clock::{BootInstant, wall_clock};
+use crate::message_code::log_warn;
 use crate::model::Timestamp;
 use crate::signal;
-use crate::store::api::error::shown;
 use crate::store::lock;
+use crate::store::net::http::Security;
 
 /// How long before their end credentials are replaced.
 const EARLY: Duration = Duration::from_secs(5 * 60);
+
+/// How long before their end dlock warns if the source may still bring new ones.
+const LATE: Duration = Duration::from_secs(60);
 
 /// The time between two attempts to replace credentials that the server still accepts.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The credentials of a store.
 pub(super) struct Credentials {
-    context: Context,
+    security: Arc<Security>,
+    region: String,
     state: Mutex<State>,
     fetched: Condvar,
 }
 
-/// Credentials, and the name of their source.
+/// Credentials and their source.
 #[derive(Clone)]
 pub(super) struct Found {
     pub(super) credential: Credential,
-    pub(super) source: &'static str,
+    pub(super) source: Arc<Source>,
 }
 
 #[derive(Default)]
@@ -44,96 +48,128 @@ struct State {
     /// See [`Address::creds`](super::url::Address::creds).
     file: Option<String>,
     found: Option<Found>,
+    /// The error of the last fetch.
     failure: Option<Reported>,
+    /// Whether the server has refused a request since the last fetch.
+    is_doubted: bool,
     is_fetching: bool,
     fetched_at: Option<BootInstant>,
+    has_warned: bool,
 }
 
 impl Credentials {
-    pub(super) fn new(context: Context, file: Option<String>) -> Arc<Self> {
-        Arc::new(Self { context, state: Mutex::new(State { file, ..State::default() }), fetched: Condvar::new() })
+    pub(super) fn new(security: Arc<Security>, region: &str, file: Option<String>) -> Arc<Self> {
+        let state = Mutex::new(State { file, ..State::default() });
+        Arc::new(Self { security, region: region.into(), state, fetched: Condvar::new() })
     }
 
-    /// Returns the credentials for a request. `now` is the server's time, since that of this host may be wrong.
-    pub(super) fn get(self: &Arc<Self>, now: Timestamp, until: BootInstant) -> Result<Found, RequestError> {
+    /// Returns the credentials for a request. `now` is the server's time if it is known, since that of this host may be wrong.
+    pub(super) fn get(self: &Arc<Self>, now: Option<Timestamp>, until: BootInstant) -> Result<Found, RequestError> {
         let mut state = lock(&self.state);
-        let expires_soon = |found: &Found| {
-            let end = found.credential.expires_in.and_then(|end| u64::try_from(end.as_second()).ok());
-            end.is_some_and(|end| end <= now.after(EARLY).micros() / 1_000_000)
-        };
+        let left = state.found.as_ref().and_then(|found| time_left(&found.credential, now));
         let may_retry = state.fetched_at.is_none_or(|at| at.after(RETRY).left().is_zero());
-        if !state.is_fetching && state.found.as_ref().is_none_or(|found| expires_soon(found) && may_retry) {
+        let is_doubted = std::mem::take(&mut state.is_doubted);
+        let is_due = state.found.is_none() || is_doubted || may_retry && left.is_some_and(|left| left <= EARLY);
+        if is_due && !state.is_fetching {
             let (this, file) = (Arc::clone(self), state.file.clone());
-            let fetch = move || this.fetch(file);
-            signal::spawn("credentials", fetch)?;
-            (state.is_fetching, state.failure) = (true, None);
+            signal::spawn("credentials", move || this.fetch(file.as_deref(), now))?;
+            state.is_fetching = true;
         }
-        let waited = self.fetched.wait_timeout_while(state, until.left(), |it| it.is_fetching && it.found.is_none());
+        // Credentials that were refused once may still work, so they get the other half of the time.
+        let patience = match &state.found {
+            None => until.left(),
+            Some(_) if is_doubted || left == Some(Duration::ZERO) => until.left() / 2,
+            Some(_) => Duration::ZERO,
+        };
+        let waited = self.fetched.wait_timeout_while(state, patience, |state| state.is_fetching);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        let late = || Reported::NoCredentials { why: "their source did not answer in time".into(), may_pass: true };
-        state.found.clone().ok_or_else(|| RequestError::Server(state.failure.clone().unwrap_or_else(late)))
+        state.found.clone().ok_or_else(|| RequestError::Server(state.why_no_others().unwrap_or_else(too_slow)))
     }
 
-    /// Drops credentials that the server has refused, so that the next request asks their source again.
-    pub(super) fn forget(&self, refused: &Credential) {
-        lock(&self.state).found.take_if(|found| are_equal(&found.credential, refused));
+    /// Lets the next request ask the source again, unless the `refused` credentials have been replaced meanwhile.
+    pub(super) fn doubt(&self, refused: &Credential) {
+        let mut state = lock(&self.state);
+        state.is_doubted |= state.found.as_ref().is_some_and(|found| are_equal(&found.credential, refused));
     }
 
-    /// Takes the credentials from another file, or from the usual sources.
+    /// Returns why the source has brought no new credentials, or `None` if it has answered.
+    pub(super) fn why_no_others(&self) -> Option<Reported> {
+        lock(&self.state).why_no_others()
+    }
+
+    /// Lets the next request take the credentials from another file, or from the usual sources.
     pub(super) fn use_file(&self, file: Option<String>) {
         let mut state = lock(&self.state);
-        (state.file, state.found) = (file, None);
+        (state.file, state.is_doubted) = (file, true);
     }
 
-    fn fetch(&self, file: Option<String>) {
-        let result = find(&self.context, file);
+    fn fetch(&self, file: Option<&str>, now: Option<Timestamp>) {
+        let result = self.ask_source(file, now);
         let mut state = lock(&self.state);
-        match result {
-            Ok(found) => state.found = Some(found),
-            Err(failure) => state.failure = Some(failure),
-        }
+        let is_new = |new: &Found| state.found.as_ref().is_none_or(|old| !are_equal(&old.credential, &new.credential));
+        let can_renew = result.as_ref().is_ok_and(|new| is_new(new) && !new.source.is_fixed());
+        state.failure = result.map(|found| state.found = Some(found)).err();
         (state.is_fetching, state.fetched_at) = (false, Some(BootInstant::now()));
+        if !can_renew {
+            state.warn_of_end(now);
+        }
         self.fetched.notify_all();
     }
+
+    fn ask_source(&self, file: Option<&str>, now: Option<Timestamp>) -> Result<Found, Reported> {
+        let final_error = |why| Reported::NoCredentials { why, may_pass: false };
+        let known = lock(&self.state).found.as_ref().map(|found| Arc::clone(&found.source));
+        let source = match (file.map_or_else(|| Source::find(Files::read(), &self.region), Source::in_file), known) {
+            // Another program may write new keys to the files. The command under the lock may write another login there.
+            (Ok(new), Some(known)) if file.is_none() && known.name != "file" && !new.is_like(&known) => known,
+            (Ok(new), _) => Arc::new(new),
+            (Err(_), Some(known)) => known,
+            (Err(why), None) => return Err(final_error(why)),
+        };
+        let host = Host::new(Arc::clone(&self.security));
+        let credential = source.ask(&host, &self.region);
+        let credential = credential.map_err(|why| Reported::NoCredentials { why, may_pass: host.may_pass() })?;
+        // A script may have replaced the keys in the variables, and left the time of the old ones.
+        if time_left(&credential, now) == Some(Duration::ZERO) && !source.is_fixed() {
+            return Err(final_error(format!("{} ({}): its credentials have expired", source.name, source.from)));
+        }
+        Ok(Found { credential, source })
+    }
+}
+
+impl State {
+    fn why_no_others(&self) -> Option<Reported> {
+        if self.is_fetching { Some(too_slow()) } else { self.failure.clone() }
+    }
+
+    /// Warns once if the credentials end soon although the source has just been asked.
+    fn warn_of_end(&mut self, now: Option<Timestamp>) {
+        let Some(Found { credential, source }) = &self.found else { return };
+        let (why, is_final) = match &self.failure {
+            Some(Reported::NoCredentials { why, may_pass }) => (why.clone(), !may_pass),
+            _ => (format!("{} ({}): there are no newer ones", source.name, source.from), source.is_fixed()),
+        };
+        let limit = if is_final { EARLY } else { LATE };
+        let Some(left) = time_left(credential, now).filter(|left| !left.is_zero() && *left <= limit) else { return };
+        if !std::mem::replace(&mut self.has_warned, true) {
+            let left = humantime::format_duration(left);
+            log_warn!(Refused, "the credentials for S3 end in {left}, and so does each lease of this process: {why}");
+        }
+    }
+}
+
+fn too_slow() -> Reported {
+    Reported::NoCredentials { why: "their source did not answer in time".into(), may_pass: true }
+}
+
+/// Returns for how many whole seconds credentials are valid, or `None` if they have no end.
+fn time_left(credential: &Credential, now: Option<Timestamp>) -> Option<Duration> {
+    let end = u64::try_from(credential.expires_in?.as_second()).unwrap_or_default();
+    let now = now.map_or_else(wall_clock, |now| Duration::from_micros(now.micros()));
+    Some(Duration::from_secs(end.saturating_sub(now.as_secs())))
 }
 
 pub(super) fn are_equal(a: &Credential, b: &Credential) -> bool {
     (&a.access_key_id, &a.secret_access_key, &a.session_token)
         == (&b.access_key_id, &b.secret_access_key, &b.session_token)
-}
-
-/// Asks the sources in turn. A source that fails ends the search: the next one may stand for another account.
-fn find(context: &Context, file: Option<String>) -> Result<Found, Reported> {
-    type Source = (&'static str, Box<dyn ProvideCredentialDyn<Credential = Credential>>);
-    let (sources, remedy): (Vec<Source>, _) = if let Some(file) = file {
-        let remedy = format!("'{file}' cannot be read, or has no keys in a section [default]");
-        let profile = ProfileCredentialProvider::new().with_profile("default").with_config_file(&file);
-        (vec![("file", Box::new(profile.with_credentials_file(file)))], remedy)
-    } else {
-        let profile = DefaultCredentialProvider::builder().no_env().no_process().no_web_identity().no_ecs().no_imds();
-        let sources: Vec<Source> = vec![
-            ("variables", Box::new(EnvCredentialProvider::new())),
-            ("profile", Box::new(profile.build())),
-            ("credential_process", Box::new(ProcessCredentialProvider::new())),
-            ("web identity", Box::new(AssumeRoleWithWebIdentityCredentialProvider::new())),
-            ("container role", Box::new(ECSCredentialProvider::new())),
-            ("instance role", Box::new(IMDSv2CredentialProvider::new())),
-        ];
-        (sources, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE".into())
-    };
-    for (source, provider) in sources {
-        match block_on(provider.provide_credential_dyn(context)) {
-            Ok(None) => {}
-            Ok(Some(credential)) => return Ok(Found { credential, source }),
-            Err(error) => {
-                // What follows a colon comes from the source, and may contain secrets.
-                let why = shown(error.to_string().split(": ").next().unwrap_or_default());
-                let is_last = source == "instance role";
-                let why = if is_last { format!("{source}: {why}; {remedy}") } else { format!("{source}: {why}") };
-                return Err(Reported::NoCredentials { why, may_pass: error.is_retryable() && !is_last });
-            }
-        }
-    }
-    let profile = runtime::variable("AWS_PROFILE").map(|name| format!("the profile '{name}' has none; "));
-    Err(Reported::NoCredentials { why: profile.unwrap_or_default() + &remedy, may_pass: false })
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::S3Backend;
 use super::error::RequestError;
-use super::request::{Condition, hash};
+use super::request::{Condition, Object, hash};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
 use crate::store::lock;
@@ -33,6 +33,12 @@ pub(super) struct Checked {
     at: Timestamp,
 }
 
+impl Checked {
+    pub(super) fn of(object: &Object) -> Option<Self> {
+        serde_json::from_slice(&object.body).ok()
+    }
+}
+
 /// The progress of a check. A server that takes one write a second needs longer for it than one request for a key may take.
 #[derive(Default)]
 pub(super) struct Probe {
@@ -46,7 +52,7 @@ pub(super) struct Probe {
 impl S3Backend {
     /// Returns the name of the object that has the result for this endpoint.
     pub(super) fn check_object(&self) -> String {
-        format!("checks/{}.json", &hash(self.address.base.as_bytes())[..16])
+        format!("checks/{}.json", &hash(self.address.server.base.as_bytes())[..16])
     }
 
     /// Returns a good result of the last day: the `known` one, that in the bucket, or a new one.
@@ -57,26 +63,45 @@ impl S3Backend {
         until: BootInstant,
     ) -> Result<Checked, RequestError> {
         let now = self.client.clock.now();
-        let is_valid = |it: &Checked| it.bucket == self.address.base && now.since(it.at).max(it.at.since(now)) < VALID;
+        let is_valid =
+            |it: &Checked| it.bucket == self.address.server.base && now.since(it.at).max(it.at.since(now)) < VALID;
         if let Some(known) = known.filter(is_valid) {
             return Ok(known);
         }
         let name = self.check_object();
-        let stored = |connection: &mut _| {
+        if !self.is_unchecked.load(Ordering::Relaxed) {
             let (object, _) = self.get(connection, &name, until)?;
-            Ok::<_, RequestError>(object.and_then(|it| serde_json::from_slice(&it.body).ok()).filter(is_valid))
+            if let Some(stored) = object.as_ref().and_then(Checked::of).filter(is_valid) {
+                return Ok(stored);
+            }
+            self.is_unchecked.store(true, Ordering::Relaxed);
+        }
+        self.probe(connection, &mut lock(&self.probe), until)?;
+        // Other clients may have done the same meanwhile, and some servers take only one write a second.
+        let (object, _) = self.get(connection, &name, until)?;
+        let checked = match object.as_ref().and_then(Checked::of).filter(is_valid) {
+            Some(stored) => stored,
+            None => self.save_check(connection, object.map(|object| object.etag).as_deref(), now, until)?,
         };
-        if let Some(stored) = stored(connection)? {
-            return Ok(stored);
-        }
-        let mut probe = lock(&self.probe);
-        self.probe(connection, &mut probe, until)?;
-        if let Some(stored) = stored(connection)? {
-            return Ok(stored);
-        }
-        let checked = Checked { bucket: self.address.base.clone(), at: now };
+        self.is_unchecked.store(false, Ordering::Relaxed);
+        Ok(checked)
+    }
+
+    /// Replaces the result with this `etag` by a good one, unless another client is faster.
+    fn save_check(
+        &self,
+        connection: &mut Connection,
+        etag: Option<&str>,
+        now: Timestamp,
+        until: BootInstant,
+    ) -> Result<Checked, RequestError> {
+        let (name, checked) = (self.check_object(), Checked { bucket: self.address.server.base.clone(), at: now });
         let body = serde_json::to_vec(&checked).map_err(|_| RequestError::Protocol)?;
-        self.put(connection, &name, &body, Condition::None, until)?;
+        let is_written = self.put(connection, &name, &body, Condition::of(etag), until)?.is_some();
+        if !is_written && etag.is_some() && self.get(connection, &name, until)?.0.map(|it| it.etag).as_deref() == etag {
+            self.note_refused_etag(etag, etag);
+            self.put(connection, &name, &body, Condition::of(etag), until)?;
+        }
         Ok(checked)
     }
 

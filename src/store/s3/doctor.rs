@@ -10,8 +10,8 @@ use super::request::Condition;
 use crate::clock::{self, BootInstant};
 use crate::signal;
 use crate::store::engine::{Remote as _, Server as _};
-use crate::store::net::http::Connection;
-use crate::store::{Diagnosis, Finding};
+use crate::store::net::http::{Connection, PROXY_REMEDY};
+use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The object that the clients of the race write.
 const RACE: &str = "checks/race.json";
@@ -35,8 +35,12 @@ impl S3Backend {
     pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
         let (mut diagnosis, address, until) = (Diagnosis::default(), &self.address, self.until());
         diagnosis.know("bucket", &address.bucket);
-        diagnosis.know("region", &address.region);
-        diagnosis.know("credentials", self.credentials.get(self.estimate_time(), until)?.source);
+        diagnosis.know("server_from", &address.server.endpoint_from);
+        diagnosis.know("region", &address.server.region);
+        diagnosis.know("region_from", &address.server.region_from);
+        let source = self.login(until)?.source;
+        diagnosis.know("credentials", source.name);
+        diagnosis.know("credentials_from", &source.from);
         self.list("checks")?;
         let mut probe = Probe::default();
         while let Err(failure) = self.with_connection(until, |connection| self.probe(connection, &mut probe, until)) {
@@ -52,10 +56,32 @@ impl S3Backend {
             ));
         }
         diagnosis.know("conditions", "obeyed, also in a race");
-        if address.base.starts_with("http:") && !address.server.is_local() {
+        if address.server.endpoint.is_some() {
+            diagnosis.know("time", "from the header 'Date'; a proxy that writes its own needs the clock of the server");
+        }
+        diagnosis.findings.extend(self.with_connection(self.until(), |connection| self.compare_clocks(connection))?);
+        if address.server.base.starts_with("http:") && address.server.address().is_some_and(|it| !it.is_local()) {
             diagnosis.findings.push(Finding::not_encrypted("use an endpoint with 'https://'"));
         }
         Ok(diagnosis)
+    }
+
+    /// Writes an object, and compares the time that the server gives it with the `Date` of the answers around that.
+    fn compare_clocks(&self, connection: &mut Connection) -> Result<Option<Finding>, RequestError> {
+        let (old, before) = self.get(connection, RACE, self.until())?;
+        let (etag, body) = (old.map(|object| object.etag), getrandom::u64().unwrap_or_default().to_string());
+        match self.put(connection, RACE, body.as_bytes(), Condition::of(etag.as_deref()), self.until()) {
+            Ok(Some(_)) => {}
+            // Another `doctor` has just written it, or the server takes one write a second.
+            _ => return Ok(None),
+        }
+        let (new, after) = self.get(connection, RACE, self.until())?;
+        let Some(offset) = new.and_then(|object| after.offset_from(object.modified?, before.sent)) else {
+            return Ok(None);
+        };
+        let what = format!("the header 'Date' is {offset} the time that the server gives its objects");
+        let why = "a proxy writes its own 'Date': clients behind it can take keys that others hold";
+        Ok(Some(Finding::warning(FindingId::ClocksApart, what, why, PROXY_REMEDY)))
     }
 
     /// Lets clients replace the same version of an object at once. Returns `false` if two of them succeed.

@@ -118,14 +118,17 @@ impl ClassifyError for Reported {
             }
         };
         let (answer, bucket) = (format!("{status} {code}").trim_end().to_owned(), &address.bucket);
-        match (status, region.filter(|region| *region != address.region && !region.is_empty())) {
+        match (status, region.filter(|region| *region != address.server.region && !region.is_empty())) {
             (301 | 307 | 400, Some(region)) => {
                 (ErrorKind::Unfit, format!("the bucket '{bucket}' is in another region; add '?region={region}'"))
             }
             _ if is_about_credentials => (ErrorKind::Refused, format!("it refuses the credentials ({answer})")),
             _ if code == "NoSuchBucket" => (ErrorKind::Unfit, format!("it has no bucket '{bucket}'; create it first")),
             (401 | 403, _) => {
-                let remedy = "'dlock setup --print' shows the policy that dlock needs";
+                let mut remedy = "'dlock setup --print' shows the policy that dlock needs".to_owned();
+                if action == "s3:PutObject" && address.sse.is_none() {
+                    remedy += ", and '?sse=' is for a bucket that demands encryption";
+                }
                 (ErrorKind::Refused, format!("it refuses {action} in the bucket '{bucket}' ({answer}); {remedy}"))
             }
             (501, _) => (ErrorKind::Unfit, format!("it does not support conditional writes ({answer})")),

@@ -5,30 +5,35 @@
 //! | `keys/KEY.json` | the record; see [`transact`] |
 //! | `checks/…` | when the server was last found to obey conditions; see [`conditions`] |
 //!
-//! The time comes from the `Date` of the server's answers. dlock never deletes an object.
+//! The time comes from the `Date` of the server's answers; see [`time`]. dlock never deletes an object.
 
 mod auth;
 mod conditions;
 mod doctor;
 mod error;
+mod ini;
+mod policy;
+mod profile;
 mod request;
 mod runtime;
+mod server;
+mod source;
+mod time;
 mod transact;
 mod url;
 mod wait;
 mod watch;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
-
-use serde_json::json;
 
 use self::auth::Credentials;
 use self::conditions::Probe;
 use self::error::{Reported, RequestError};
 use self::transact::{KEYS, Version};
 pub use self::url::Address as S3Address;
+use crate::message_code::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::engine::{Client, Remote, Server as _};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
@@ -45,23 +50,29 @@ pub struct S3Backend {
     /// Whether the server wants `If-Match` without quotes.
     wants_bare_etags: AtomicBool,
     probe: Mutex<Probe>,
+    /// Whether the bucket is known to lack a good check of the conditions. A repeated attempt then needs fewer requests.
+    is_unchecked: AtomicBool,
 }
 
 impl S3Backend {
     /// Creates the backend without a request. `timeout` limits the operations that have no timeout of their own.
     #[must_use]
     pub fn new(address: &S3Address, timeout: Duration) -> Self {
-        let files = Tls { ca: address.ca.clone(), identity: None };
+        let files = Tls { ca: address.server.ca.clone(), identity: None };
         let security = Arc::new(Security::new(move || tls::read(&files)));
-        let context = runtime::with_services(address, Arc::clone(&security));
+        if let Some(why) = &address.unused_files {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| log_warn!(Config, "{why}; dlock takes no settings from the files of the AWS CLI"));
+        }
         Self {
             client: Client::new(address.identity(), address.to_string(), false, timeout),
-            credentials: Credentials::new(context.clone(), address.creds.clone()),
+            credentials: Credentials::new(Arc::clone(&security), &address.server.region, address.creds.clone()),
             address: address.clone(),
             security,
-            context,
+            context: runtime::for_signing(),
             wants_bare_etags: AtomicBool::new(false),
             probe: Mutex::default(),
+            is_unchecked: AtomicBool::new(false),
         }
     }
 
@@ -83,6 +94,9 @@ impl Remote for S3Backend {
     const LEAST_TTL: Duration = Duration::from_secs(2);
 
     const READ_BATCH: usize = 1;
+
+    /// Each request takes tens of milliseconds, and S3 takes thousands in a second.
+    const PARALLEL: usize = 32;
 
     fn client(&self) -> &Client<Connection, Version> {
         &self.client
@@ -107,7 +121,7 @@ impl Remote for S3Backend {
 
     fn read_clock(&self) -> Result<Timestamp, RequestError> {
         let until = self.until();
-        let (_, time) = self.with_connection(until, |connection| self.get(connection, &self.check_object(), until))?;
+        let (_, time) = self.with_connection(until, |connection| self.ask_time(connection, until))?;
         Ok(self.client.clock.note_coarse(time))
     }
 
@@ -124,16 +138,7 @@ impl Remote for S3Backend {
         DATE_GRAIN
     }
 
-    /// Returns a policy for IAM. Without the right to list the whole bucket, AWS does not tell that an object is missing.
     fn setup_script(&self) -> Option<String> {
-        let S3Address { bucket, path, region, .. } = &self.address;
-        let partitions = [("cn-", "aws-cn"), ("us-gov-", "aws-us-gov")];
-        let partition = partitions.iter().find(|(start, _)| region.starts_with(start)).map_or("aws", |(_, name)| name);
-        let bucket = format!("arn:{partition}:s3:::{bucket}");
-        let statements = json!([
-            { "Effect": "Allow", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": format!("{bucket}/{path}/*") },
-            { "Effect": "Allow", "Action": ["s3:ListBucket"], "Resource": bucket },
-        ]);
-        Some(format!("{:#}\n", json!({ "Version": "2012-10-17", "Statement": statements })))
+        Some(policy::of(&self.address))
     }
 }

@@ -4,17 +4,21 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest as _, Md5};
 use percent_encoding::utf8_percent_encode;
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::SignRequest as _;
 use ring::digest::{SHA256, digest};
 
 use super::S3Backend;
-use super::auth::are_equal;
+use super::auth::{Found, are_equal};
 use super::error::{Reported, RequestError};
 use super::runtime::block_on;
 use super::url::PLAIN;
 use crate::clock::BootInstant;
+use crate::model::Timestamp;
 use crate::store::engine::{CoarseTime, Remote as _, Server as _};
 use crate::store::net::http::{Connection, Method, Request, Response};
 
@@ -22,15 +26,16 @@ use crate::store::net::http::{Connection, Method, Request, Response};
 pub(super) struct Object {
     pub(super) body: Vec<u8>,
     pub(super) etag: String,
+    /// When the server has written it, by its own clock.
+    pub(super) modified: Option<Timestamp>,
 }
 
 /// The `ETag` of an object after a write, if the server has named it.
 pub(super) struct Stamp(pub(super) Option<String>);
 
-/// What a write demands of the object.
+/// What a write demands of the object. Each has a condition, because the policies of some buckets demand one.
 #[derive(Clone, Copy)]
 pub(super) enum Condition<'a> {
-    None,
     Missing,
     Unchanged(&'a str),
 }
@@ -63,18 +68,18 @@ impl S3Backend {
     ) -> Result<(Option<Object>, CoarseTime), RequestError> {
         let target = format!("{}/{name}", self.address.path);
         let header = known.map_or(("cache-control", "no-cache"), |etag| ("if-none-match", etag));
-        let response = self.send(connection, &Method::GET, &target, Some(header), &[], until)?;
-        let missing = |header| RequestError::Config(format!("its answers have no valid header '{header}'"));
+        let response = self.send(connection, &Method::GET, &target, &[header], &[], until)?;
+        let no_etag = || RequestError::Config("its answers have no valid header 'ETag'".into());
         let etag = match (response.status, known) {
-            (200, _) => Some(response.header("etag").ok_or_else(|| missing("ETag"))?.to_owned()),
+            (200, _) => Some(response.header("etag").ok_or_else(no_etag)?.to_owned()),
             (304, Some(known)) => Some(known.to_owned()),
             _ => match Reported::of(&response, "s3:GetObject") {
                 reported if reported.has_code("NoSuchKey") => None,
                 reported => return Err(RequestError::Server(reported)),
             },
         };
-        let time = response.date().ok_or_else(|| missing("Date"))?;
-        Ok((etag.map(|etag| Object { body: response.body, etag }), time))
+        let (time, modified) = (self.time_of(&response)?, response.time("last-modified"));
+        Ok((etag.map(|etag| Object { body: response.body, etag, modified }), time))
     }
 
     /// Writes an object of the store. Returns `None` if the condition does not hold.
@@ -87,15 +92,19 @@ impl S3Backend {
         until: BootInstant,
     ) -> Result<Option<Stamp>, RequestError> {
         let header = match condition {
-            Condition::None => None,
-            Condition::Missing => Some(("if-none-match", "*")),
+            Condition::Missing => ("if-none-match", "*"),
             Condition::Unchanged(etag) if self.wants_bare_etags.load(Ordering::Relaxed) => {
-                Some(("if-match", etag.trim_matches('"')))
+                ("if-match", etag.trim_matches('"'))
             }
-            Condition::Unchanged(etag) => Some(("if-match", etag)),
+            Condition::Unchanged(etag) => ("if-match", etag),
         };
+        // A bucket with Object Lock demands a checksum.
+        let checksum = BASE64_STANDARD.encode(Md5::digest(body));
+        let mut headers = vec![header, ("content-md5", &checksum)];
+        headers.extend(self.address.sse.as_deref().map(|kind| ("x-amz-server-side-encryption", kind)));
+        headers.extend(self.address.kms_key.as_deref().map(|key| ("x-amz-server-side-encryption-aws-kms-key-id", key)));
         let response =
-            self.send(connection, &Method::PUT, &format!("{}/{name}", self.address.path), header, body, until)?;
+            self.send(connection, &Method::PUT, &format!("{}/{name}", self.address.path), &headers, body, until)?;
         if response.status == 200 {
             return Ok(Some(Stamp(response.header("etag").map(String::from))));
         }
@@ -112,12 +121,9 @@ impl S3Backend {
         let prefix = format!("{}/{folder}/", self.address.path);
         let (mut names, mut next) = (BTreeMap::new(), String::new());
         loop {
-            let (target, until) =
-                (format!("?{next}list-type=2&prefix={}", utf8_percent_encode(&prefix, PLAIN)), self.until());
-            let response = self.with_connection(until, |it| self.send(it, &Method::GET, &target, None, &[], until))?;
-            if response.status != 200 {
-                return Err(RequestError::Server(Reported::of(&response, "s3:ListBucket")));
-            }
+            let until = self.until();
+            let response =
+                self.with_connection(until, |connection| self.list_page(connection, folder, &next, until))?;
             if let Some(time) = response.date() {
                 self.client.clock.note_coarse(time);
             }
@@ -135,41 +141,76 @@ impl S3Backend {
         }
     }
 
+    /// Reads one page of the list of a folder. `parameters` has a `&` after each one.
+    pub(super) fn list_page(
+        &self,
+        connection: &mut Connection,
+        folder: &str,
+        parameters: &str,
+        until: BootInstant,
+    ) -> Result<Response, RequestError> {
+        let prefix = format!("{}/{folder}/", self.address.path);
+        let target = format!("?{parameters}list-type=2&prefix={}", utf8_percent_encode(&prefix, PLAIN));
+        let response = self.send(connection, &Method::GET, &target, &[], &[], until)?;
+        if response.status != 200 {
+            return Err(RequestError::Server(Reported::of(&response, "s3:ListBucket")));
+        }
+        Ok(response)
+    }
+
+    /// Returns the credentials for a request, and their source.
+    pub(super) fn login(&self, until: BootInstant) -> Result<Found, RequestError> {
+        let now = self.client.clock.estimate().map(|(_, now)| now);
+        self.credentials.get(now, until).map_err(RequestError::unchanged)
+    }
+
     /// Sends a request. It is only sent again if the server refuses its credentials and there are newer ones.
     fn send(
         &self,
         connection: &mut Connection,
         method: &Method,
         target: &str,
-        header: Option<(&str, &str)>,
+        headers: &[(&str, &str)],
         body: &[u8],
         until: BootInstant,
     ) -> Result<Response, RequestError> {
-        let credential = || self.credentials.get(self.estimate_time(), until).map(|found| found.credential);
         let mut send = |credential: &Credential| {
             let invalid = || RequestError::Login("the credentials contain invalid characters".into()).unchanged();
-            let request = Request::builder().method(method).uri(format!("{}/{target}", self.address.base));
-            let request = header.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+            let request = Request::builder().method(method).uri(format!("{}/{target}", self.address.server.base));
+            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
             let request = request.header("x-amz-content-sha256", hash(body)).body(());
             let (mut head, ()) = request.map_err(|_| invalid())?.into_parts();
-            let signer = RequestSigner::new("s3", &self.address.region);
+            let signer = RequestSigner::new("s3", &self.address.server.region);
+            // The server decides whether the credentials have expired. The signer would ask the clock of this host.
+            let credential = &Credential { expires_in: None, ..credential.clone() };
             block_on(signer.sign_request(&self.context, &mut head, Some(credential), None)).map_err(|_| invalid())?;
-            let response = connection.send(Request::from_parts(head, body), until);
+            let response = connection.send(Request::from_parts(head, body), until).map(with_true_status);
             // MinIO closes the connection after it has refused a write, and does not say so.
             if method == Method::PUT && !response.as_ref().is_ok_and(|response| response.status == 200) {
                 connection.close();
             }
             response
         };
-        let first = credential().map_err(RequestError::unchanged)?;
+        let first = self.login(until)?.credential;
         let response = send(&first)?;
         if !matches!(response.status, 400 | 403) || !Reported::of(&response, "").is_about_credentials() {
             return Ok(response);
         }
-        self.credentials.forget(&first);
-        let second = credential().map_err(RequestError::unchanged)?;
-        if are_equal(&first, &second) { Ok(response) } else { send(&second) }
+        self.credentials.doubt(&first);
+        let second = self.login(until)?.credential;
+        if !are_equal(&first, &second) {
+            return send(&second);
+        }
+        self.credentials.why_no_others().map_or(Ok(response), |why| Err(RequestError::Server(why).unchanged()))
     }
+}
+
+/// Gives an error the status 500 if it has 200. A server may send that before it knows the result.
+fn with_true_status(response: Response) -> Response {
+    // The body of a record is JSON, and may have any text.
+    let body = response.body.trim_ascii_start();
+    let is_error = response.status == 200 && body.starts_with(b"<") && memchr::memmem::find(body, b"<Error>").is_some();
+    if is_error { response.with_status(500) } else { response }
 }
 
 /// Returns the SHA-256 of bytes in hexadecimal digits.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll, Waker};
 use std::time::Duration;
 use std::{env, fmt, thread};
@@ -18,7 +19,8 @@ use ring::{digest, hmac};
 use ureq::http::Response;
 
 use super::error::Reported;
-use super::url::Address;
+use super::profile::{Section, Setting};
+use super::request::elements;
 use crate::clock::BootInstant;
 use crate::store::net::http::{self, Connection, Request, Security};
 use crate::sys::{self, SignalState};
@@ -30,10 +32,11 @@ const SOURCE_LIMIT: Duration = Duration::from_secs(30);
 /// The same for a metadata service. Outside of EC2 its address may be silent.
 const METADATA_LIMIT: Duration = Duration::from_secs(2);
 
-/// Returns a variable, unless it is empty. CI systems set the variables of missing secrets to that.
-pub(super) fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
-}
+/// The codes with which STS reports a passing failure, although their status is 400.
+const PASSING: [&str; 4] = ["IDPCommunicationError", "Throttling", "ThrottlingException", "RequestLimitExceeded"];
+
+/// The path of the config file that dlock makes up for `reqsign`.
+const CONFIG: &str = "dlock:config";
 
 /// Runs a future. Those of this module never wait for a wake-up.
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -46,45 +49,100 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-fn variables() -> StaticEnv {
-    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with("AWS_"));
-    StaticEnv {
-        home_dir: env::home_dir(),
-        envs: names.filter_map(|name| variable(&name).map(|it| (name, it))).collect(),
+/// Returns a context that can only sign.
+pub(super) fn for_signing() -> Context {
+    Context::new().with_crypto(Hashes)
+}
+
+/// This machine, during one attempt to get credentials.
+#[derive(Clone)]
+pub(super) struct Host {
+    security: Arc<Security>,
+    may_pass: Arc<AtomicBool>,
+}
+
+impl Host {
+    pub(super) fn new(security: Arc<Security>) -> Self {
+        Self { security, may_pass: Arc::default() }
+    }
+
+    /// Returns whether the last request has failed in a way that may be over soon.
+    pub(super) fn may_pass(&self) -> bool {
+        self.may_pass.load(Ordering::Relaxed)
+    }
+
+    /// Returns a context that can read files and ask services.
+    pub(super) fn context(&self) -> Context {
+        self.with_config("")
+    }
+
+    /// Returns a context in which this text is the config file. `reqsign` reads the real ones differently from the AWS CLI.
+    pub(super) fn with_config(&self, config: &str) -> Context {
+        for_signing().with_env(variables()).with_file_read(Disk(config.into())).with_http_send(self.clone())
+    }
+
+    /// Returns a context that runs these words in place of each program. `reqsign` knows only one kind of quotes.
+    pub(super) fn with_program(&self, words: &[String]) -> Context {
+        self.context().with_command_execute(Program(words.into()))
+    }
+
+    /// Returns a context with the settings of a profile for the metadata service of EC2.
+    pub(super) fn for_instance(&self, profile: &Section) -> Context {
+        let mut variables = variables();
+        for key in ["ec2_metadata_service_endpoint", "ec2_metadata_service_endpoint_mode"] {
+            if let Some(setting) = profile.get(key) {
+                variables.envs.entry(format!("AWS_{}", key.to_uppercase())).or_insert(setting.value);
+            }
+        }
+        self.context().with_env(variables)
     }
 }
 
-/// Returns a context that reads variables and files, and can sign.
-pub(super) fn with_files() -> Context {
-    Context::new().with_env(variables()).with_file_read(Host).with_crypto(Host)
+/// Returns the variables that `reqsign` has to read itself.
+fn variables() -> StaticEnv {
+    let names = [
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+        "AWS_EC2_METADATA_DISABLED",
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE",
+        "AWS_SSO_ENDPOINT",
+    ];
+    let set = names.into_iter().filter_map(Setting::of_variable).map(|setting| (setting.from, setting.value));
+    StaticEnv { home_dir: env::home_dir(), envs: set.chain([("AWS_CONFIG_FILE".into(), CONFIG.into())]).collect() }
 }
 
-/// Returns a context that can also run programs and ask services.
-pub(super) fn with_services(address: &Address, security: Arc<Security>) -> Context {
-    let mut variables = variables();
-    variables.envs.entry("AWS_REGION".into()).or_insert_with(|| address.region.clone());
-    with_files().with_env(variables).with_command_execute(Host).with_http_send(Services(security))
-}
-
+/// The files of this machine, and the text of [`CONFIG`].
 #[derive(Debug)]
-struct Host;
+struct Disk(String);
 
-impl FileRead for Host {
+impl FileRead for Disk {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
+        if path == CONFIG {
+            return Ok(self.0.clone().into_bytes());
+        }
         let contents = user_file::read(Path::new(path), 1);
         contents.map(|it| it.bytes().to_vec()).map_err(|_| Error::config_invalid(format!("cannot read '{path}'")))
     }
 }
 
-impl CommandExecute for Host {
-    async fn command_execute<'a>(&'a self, program: &'a str, args: &'a [&'a str]) -> Result<CommandOutput> {
+/// A program and its arguments.
+#[derive(Debug)]
+struct Program(Vec<String>);
+
+impl CommandExecute for Program {
+    async fn command_execute<'a>(&'a self, _: &'a str, _: &'a [&'a str]) -> Result<CommandOutput> {
+        let (program, args) = self.0.split_first().ok_or_else(|| Error::config_invalid("it names no program"))?;
+        // Only a shell knows `NAME=VALUE` before a program, and the value may be a secret.
+        if program.contains('=') && !Path::new(program).exists() {
+            return Err(Error::config_invalid("it begins with a variable; write 'env' before it"));
+        }
         run(program, args)
             .map_err(|error| Error::config_invalid(format!("'{program}' failed ({})", sys::words(&error))))
     }
 }
 
 /// Runs a program. Its stderr is dropped, because it may show secrets.
-fn run(program: &str, args: &[&str]) -> io::Result<CommandOutput> {
+fn run(program: &str, args: &[String]) -> io::Result<CommandOutput> {
     // Unlike a pipe, a socket has a timeout.
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_read_timeout(Some(SOURCE_LIMIT))?;
@@ -95,14 +153,17 @@ fn run(program: &str, args: &[&str]) -> io::Result<CommandOutput> {
     drop(command);
     let mut stdout = Vec::new();
     if ours.take(1 << 20).read_to_end(&mut stdout).is_err() {
-        child.kill()?;
+        crate::process::kill_helper(&mut child)?;
     }
     // If SIGCHLD is ignored, the status is lost, and the output decides.
     let status = child.wait().map_or(0, |status| status.code().unwrap_or(-1));
     Ok(CommandOutput { status, stdout, stderr: Vec::new() })
 }
 
-impl CryptoProvider for Host {
+#[derive(Debug)]
+struct Hashes;
+
+impl CryptoProvider for Hashes {
     fn sha1(&self, input: &[u8]) -> Result<[u8; 20]> {
         sized(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input).as_ref())
     }
@@ -125,16 +186,20 @@ fn sized<const N: usize>(hash: &[u8]) -> Result<[u8; N]> {
 }
 
 /// Sends requests to the services that provide credentials.
-struct Services(Arc<Security>);
-
-impl HttpSend for Services {
+impl HttpSend for Host {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let (head, body) = request.into_parts();
         let server = http::endpoint_of(&head.uri).ok_or_else(|| Error::config_invalid("its URL is not valid"))?;
-        let limit = if head.uri.path().starts_with("/latest/") { METADATA_LIMIT } else { SOURCE_LIMIT };
-        let answer = Connection::new(server.clone(), Arc::clone(&self.0))
-            .send::<Reported>(Request::from_parts(head, &body), BootInstant::now().after(limit))
-            .map_err(|_| Error::unexpected(format!("{server} does not answer")).set_retryable(true))?;
+        let is_metadata = head.uri.path().starts_with("/latest/");
+        let until = BootInstant::now().after(if is_metadata { METADATA_LIMIT } else { SOURCE_LIMIT });
+        let mut connection = Connection::new(server.clone(), Arc::clone(&self.security));
+        let answer = connection.send::<Reported>(Request::from_parts(head, &body), until);
+        let is_passing = |answer: &http::Response| {
+            let body = String::from_utf8_lossy(&answer.body);
+            matches!(answer.status, 408 | 429 | 500..) || elements(&body, "Code").any(|code| PASSING.contains(&code))
+        };
+        self.may_pass.store(answer.as_ref().map_or(!is_metadata, is_passing), Ordering::Relaxed);
+        let answer = answer.map_err(|_| Error::unexpected(format!("{server} does not answer")))?;
         let mut response = Response::new(Bytes::from(answer.body));
         *response.status_mut() = answer.status.try_into().map_err(|_| Error::unexpected("its status is not valid"))?;
         *response.headers_mut() = answer.headers;
@@ -142,8 +207,8 @@ impl HttpSend for Services {
     }
 }
 
-impl fmt::Debug for Services {
+impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Services")
+        f.write_str("Host")
     }
 }

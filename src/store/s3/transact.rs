@@ -47,7 +47,12 @@ struct Stored<R> {
 
 impl Server for S3Backend {
     fn connect(&self, _: BootInstant) -> Result<Connection, RequestError> {
-        Ok(Connection::new(self.address.server.clone(), self.security.clone()))
+        let unknown = |why: &str| RequestError::Config(why.into()).unchanged();
+        if let Some(why) = &self.address.problem {
+            return Err(unknown(why));
+        }
+        let server = self.address.server.address().ok_or_else(|| unknown("its URL is not valid"))?;
+        Ok(Connection::new(server, self.security.clone()))
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -55,7 +60,23 @@ impl Server for S3Backend {
     }
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        self.read_again(connection, key, None, until)
+        let snapshot = self.read_again(connection, key, None, until)?;
+        if snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stored) {
+            return Ok(snapshot);
+        }
+        // A change may follow, which must not have the time of an error.
+        let (check, time) = self.ask_time(connection, until)?;
+        let version = Version { checked: check.as_ref().and_then(Checked::of), ..Version::default() };
+        Ok(Some(self.client.clock.snapshot(key, None, time, version)))
+    }
+
+    fn read_many(
+        &self,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        Ok(keys.iter().map(|key| self.read_again(connection, key, None, until)).collect())
     }
 
     fn swap(
@@ -74,18 +95,20 @@ impl Server for S3Backend {
         // The reply may be lost, or a proxy may have sent the write twice. Only the object tells.
         let found = match &written {
             // MinIO accepts `If-Match` for a deleted object. A release may then bring back a free key, which does no harm.
-            Ok(Some(Stamp(etag))) => {
-                return Ok(Swapped::Written(etag.is_some().then(|| Version { etag: etag.clone(), ..next })));
+            Ok(Some(Stamp(etag @ Some(_)))) => {
+                return Ok(Swapped::Written(Some(Version { etag: etag.clone(), ..next })));
             }
             // Without that read, the caller must not conclude that nothing has changed.
-            Ok(None) => self.read(connection, key, until).map_err(|_| RequestError::Timeout)?,
+            Ok(_) => self.read_again(connection, key, None, until).map_err(|_| RequestError::Timeout)?,
             Err(RequestError::Unchanged(_)) => None,
-            Err(_) => self.read(connection, key, until).ok().flatten(),
+            Err(_) => self.read_again(connection, key, None, until).ok().flatten(),
         };
         let found = found.map(|snapshot| snapshot.version).unwrap_or_default();
         match written {
             _ if found.writes.contains(&id) => Ok(Swapped::Written(None)),
-            Ok(_) => {
+            // The answer had no `ETag`, and the object lacks the write.
+            Ok(Some(_)) => Err(RequestError::Protocol),
+            Ok(None) => {
                 self.note_refused_etag(etag.as_deref(), found.etag.as_deref());
                 Ok(Swapped::Lost)
             }

@@ -1,20 +1,23 @@
 //! Parses the URL of an S3 store, `s3://BUCKET[/PATH][?…]`, and completes it from the settings of the AWS CLI.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use reqsign_aws_v4::SharedConfig;
 
-use super::runtime::{self, variable};
+use super::profile::Files;
+use super::server::{Named, Server, Settings};
 use crate::model::Key;
-use crate::store::net::http::{self, Uri};
+use crate::store::net::inherited;
 use crate::store::net::location::{Location, Value};
-use crate::store::net::socket::Endpoint;
-use crate::store::net::url::written;
+use crate::store::net::url::{parameter, written};
 
 /// The parameters that a URL can have.
-const PARAMETERS: [&str; 4] = ["endpoint", "region", "ca", "creds"];
+const PARAMETERS: [&str; 6] = ["endpoint", "region", "ca", "creds", "sse", "kms_key"];
+
+/// The values of `sse`.
+const OWN_KEYS: &str = "AES256";
+const KMS: &str = "aws:kms";
 
 /// The characters that a URL and the name of an object have as they are.
 pub(super) const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -31,15 +34,18 @@ pub struct Address {
     pub(super) bucket: String,
     /// The start of the names of all objects, without a `/` at its end.
     pub(super) path: String,
-    /// The URL of another server than AWS.
-    pub(super) endpoint: Option<String>,
-    pub(super) region: String,
-    /// The URL of the bucket, without a `/` at its end.
-    pub(super) base: String,
-    pub(super) server: Endpoint,
-    pub(super) ca: Option<PathBuf>,
+    pub(super) server: Server,
+    /// Why the server is unknown. It is then only a guess, and gets no request. `dlock setup --print` needs none.
+    pub(super) problem: Option<String>,
+    /// Why the files of the AWS CLI cannot be used, although the server does not depend on them.
+    pub(super) unused_files: Option<String>,
     /// A file that replaces all other sources of credentials.
     pub(super) creds: Option<String>,
+    /// The encryption that each write asks for, and its key.
+    pub(super) sse: Option<String>,
+    pub(super) kms_key: Option<String>,
+    /// The URL as the user wrote it, with absolute paths.
+    typed: String,
     text: String,
 }
 
@@ -66,43 +72,41 @@ impl Address {
         if path.len() > PART || !path.split('/').all(is_name) {
             return Err("the path has up to 200 letters, digits, '-', '_', '.' and '/'".into());
         }
-        let profile = runtime::block_on(SharedConfig::new().load(&runtime::with_files())).ok();
-        let endpoint = location.take("endpoint").or_else(|| variable("AWS_ENDPOINT_URL_S3"));
-        let endpoint = endpoint.or_else(|| variable("AWS_ENDPOINT_URL"));
-        let endpoint = endpoint.or_else(|| Some(profile.as_ref()?.endpoint_url()?.into()));
-        let endpoint = endpoint.map(|url| url.trim_end_matches('/').to_ascii_lowercase());
-        let region = location.take("region").or_else(|| variable("AWS_REGION"));
-        let region = region.or_else(|| Some(profile.as_ref()?.region()?.into())).unwrap_or_else(|| "us-east-1".into());
-        if !is_name(&region) {
-            return Err("a region has letters, digits and '-'".into());
-        }
-        let domain = format!("s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
-        let base = match &endpoint {
-            Some(endpoint) => format!("{endpoint}/{bucket}"),
-            // The certificate of AWS does not cover such names as hosts.
-            None if bucket.contains(['.', '_']) => format!("https://{domain}/{bucket}"),
-            None => format!("https://{bucket}.{domain}"),
+        let (sse, kms_key) = encryption(&mut location)?;
+        let creds = location.take("creds");
+        let named =
+            Named { endpoint: location.take("endpoint"), region: location.take("region"), ca: location.take("ca") };
+        let guess = Server::find(bucket, &named, Settings::None, here)?;
+        let files = Files::read();
+        let found = Server::find(bucket, &named, files.as_ref().map_or(Settings::Variables, Settings::All), here);
+        let (server, problem, unused_files) = match (found, files.err()) {
+            (Ok(server), Some(why)) if server.endpoint.is_none() => (server, Some(why), None),
+            (Ok(server), unused_files) => (server, None, unused_files),
+            (Err(why), _) => (guess, Some(why), None),
         };
-        let url = base
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| !base.contains(['@', '?', '#']) && url.path().len() <= bucket.len() + 1);
-        let server = url.as_ref().and_then(http::endpoint_of);
-        let server = server.ok_or("write 'endpoint' or AWS_ENDPOINT_URL as 'https://HOST[:PORT]'")?;
-        // A nested run must find the same store, even if its command has changed the variables.
-        let mut parameters = location.parameters.clone();
-        parameters.extend(endpoint.clone().map(|endpoint| ("endpoint".into(), endpoint)));
-        parameters.push(("region".into(), region.clone()));
-        let ca = location.take("ca").or_else(|| variable("AWS_CA_BUNDLE"));
-        let ca = ca.or_else(|| Some(profile.as_ref()?.get("ca_bundle")?.into())).map(|file| here.join(file));
-        let (creds, text) = (location.take("creds"), written(text, &parameters, PLAIN_VALUE));
-        Ok(Self { bucket: bucket.into(), path: path.into(), endpoint, region, base, server, ca, creds, text })
+        let typed = location.text.expose().clone();
+        let text = completed(&typed, &server);
+        let (bucket, path) = (bucket.into(), path.into());
+        Ok(Self { bucket, path, server, problem, unused_files, creds, sse, kms_key, typed, text })
+    }
+
+    /// Returns what a nested run needs to find the same server; see [`inherited`].
+    pub(crate) fn resolved(&self, is_rewritten: bool) -> Option<String> {
+        inherited::write(&[&self.text, if is_rewritten { &self.text } else { &self.typed }], &self.server)
+    }
+
+    /// Takes the server from an enclosing run with the same URL.
+    pub(crate) fn inherit(&mut self, resolved: &str) {
+        if let Some(server) = inherited::read::<Server>(resolved, &self.typed) {
+            (self.text, self.problem) = (completed(&self.typed, &server), None);
+            self.server = server;
+        }
     }
 
     /// Returns a text that is the same for all URLs of this store.
     #[must_use]
     pub fn identity(&self) -> String {
-        let endpoint = self.endpoint.as_ref().map(|endpoint| format!("?endpoint={endpoint}"));
+        let endpoint = self.server.endpoint.as_ref().map(|endpoint| format!("?endpoint={endpoint}"));
         format!("s3://{}/{}{}", self.bucket, self.path, endpoint.unwrap_or_default())
     }
 
@@ -115,11 +119,39 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "s3 at {}", self.server)
+        match self.server.address().filter(|_| self.problem.is_none()) {
+            Some(server) => write!(f, "s3 at {server}"),
+            None => f.write_str("s3"),
+        }
     }
 }
 
-fn is_name(text: &str) -> bool {
+/// Returns the URL with the endpoint and the region, so that an older version finds the same server, too.
+fn completed(typed: &str, server: &Server) -> String {
+    let pairs = typed.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
+    let pairs = pairs.filter_map(|pair| parameter(pair).ok());
+    let mut parameters: Vec<_> = pairs.filter(|(name, _)| name != "endpoint" && name != "region").collect();
+    // An endpoint with a path is not valid as a parameter.
+    let endpoint = server.endpoint.clone().filter(|endpoint| endpoint.matches('/').count() == 2);
+    parameters.extend(endpoint.map(|endpoint| ("endpoint".into(), endpoint)));
+    parameters.push(("region".into(), server.region.clone()));
+    written(typed, &parameters, PLAIN_VALUE)
+}
+
+/// Takes the parameters `sse` and `kms_key`.
+fn encryption(location: &mut Location) -> Result<(Option<String>, Option<String>), String> {
+    let (sse, key) = (location.take("sse"), location.take("kms_key"));
+    let is_key = |key: &str| key.split([':', '/']).any(is_name) && key.bytes().all(|byte| byte.is_ascii_graphic());
+    match (sse.as_deref(), key.as_deref()) {
+        (None | Some(OWN_KEYS | KMS), None) => Ok((sse, None)),
+        (None | Some(KMS), Some(text)) if is_key(text) => Ok((Some(KMS.into()), key)),
+        (None | Some(KMS), Some(_)) => Err("'kms_key' is the id, the alias or the ARN of a key".into()),
+        (Some(OWN_KEYS), Some(_)) => Err(format!("'kms_key' needs 'sse={KMS}'")),
+        (Some(_), _) => Err(format!("'sse' is {OWN_KEYS} or {KMS}")),
+    }
+}
+
+pub(super) fn is_name(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) && text.contains(|c| c != '.')
 }
 

@@ -33,6 +33,11 @@ impl Table {
         &self.prefix
     }
 
+    /// Returns the schema or the database that the prefix names, if it does.
+    pub(in crate::store) fn container(&self) -> Option<&str> {
+        self.prefix.split_once('.').map(|(container, _)| container)
+    }
+
     /// Returns the quoted name of the table for records.
     pub(in crate::store) fn records(&self) -> String {
         self.quoted("")
@@ -41,6 +46,15 @@ impl Table {
     /// Returns the quoted name of the table for the liveness of waiters.
     pub(in crate::store) fn liveness(&self) -> String {
         self.quoted("_life")
+    }
+
+    /// Returns the message for a table whose `column` is not its primary key.
+    pub(in crate::store) fn no_key(&self, column: &str) -> String {
+        let prefix = &self.prefix;
+        format!(
+            "table '{prefix}' has no primary key on '{column}', so two clients could get the same lock; if no restore is running, delete its \
+             duplicate rows and run 'ALTER TABLE {prefix} ADD PRIMARY KEY ({column})'"
+        )
     }
 
     fn quoted(&self, suffix: &str) -> String {

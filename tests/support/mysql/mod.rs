@@ -137,6 +137,9 @@ impl Server {
                 all.push("--skip-log-bin".into());
             }
             all.extend(["--mysqlx=OFF", "--secure-file-priv="].map(str::to_owned));
+            // The server would look for its plug-ins beside the link by which it is started.
+            let server = fs::canonicalize(find(&program())).expect("it exists");
+            all.push(format!("--plugin-dir={}", server.with_file_name("../lib/mysql/plugin").display()));
         }
         let janitor = Some(start_janitor(&dir));
         let child = spawn(&host, &dir, &all);

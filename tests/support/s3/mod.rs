@@ -30,6 +30,9 @@ pub(crate) const GARAGE: &str = "garage";
 pub(crate) const ACCESS_KEY: &str = "GK0123456789abcdef01234567";
 pub(crate) const SECRET_KEY: &str = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2";
 
+/// The name of the key with which `MinIO` can encrypt.
+pub(crate) const KMS_KEY: &str = "locks-key";
+
 /// A running server. It is killed on drop.
 pub(crate) struct Server {
     program: &'static str,
@@ -105,6 +108,7 @@ impl Server {
             MINIO => {
                 server.env("MINIO_ROOT_USER", ACCESS_KEY).env("MINIO_ROOT_PASSWORD", SECRET_KEY);
                 server.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+                server.env("MINIO_KMS_SECRET_KEY", format!("{KMS_KEY}:{}=", "A".repeat(43)));
                 // These let it use a directory in memory, and take a crowd of clients.
                 server.env("MINIO_CI_CD", "1").env("MINIO_API_ODIRECT", "off").env("MINIO_API_REQUESTS_MAX", "1000");
                 format!("server --quiet --address {host}:{PORT} --certs-dir certs data")

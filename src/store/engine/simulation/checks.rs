@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use super::memory::Stored;
 use crate::clock::BootInstant;
-use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, Record, Terms, Timestamp};
+use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, OwnerInfo, Record, Terms, Timestamp, Waiter};
 use crate::store::engine::overflow;
 
 /// What has happened in a simulation.
@@ -22,8 +22,8 @@ pub(super) struct Outcome {
     deployed: Option<u64>,
     /// The waiters whose removal the store has confirmed.
     removed: Vec<LeaseId>,
-    /// The clients that have left the line, and may have come back.
-    left: BTreeSet<LeaseId>,
+    /// The leases of scripts that a request with `--replace` has taken. Nothing stops such a script.
+    replaced: Vec<LeaseId>,
 }
 
 /// How often the situations have occurred that the rules are about.
@@ -35,6 +35,8 @@ pub(super) struct Counts {
     /// The number of runs that have entered the lease of their owner.
     pub(super) entries: u64,
     pub(super) removals: u64,
+    /// The number of holders that a request with `--replace` has stopped.
+    pub(super) replacements: u64,
     pub(super) grants_in_pause: u64,
     /// The number of keepers that were asked to release their key.
     pub(super) unlocked_keepers: u64,
@@ -53,6 +55,7 @@ impl Counts {
         self.overflows += other.overflows;
         self.entries += other.entries;
         self.removals += other.removals;
+        self.replacements += other.replacements;
         self.grants_in_pause += other.grants_in_pause;
         self.unlocked_keepers += other.unlocked_keepers;
         self.grants_of_spare += other.grants_of_spare;
@@ -100,6 +103,9 @@ pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) 
     let Terms { sequence, owner, ttl_ms, .. } = request.info.parse_terms();
     let run_of = owner.filter(|_| attended && ttl_ms.is_none());
     give_up(level);
+    if is_replaced(level) {
+        return;
+    }
     let (mut others, deployed) = OUTCOME.with_borrow(|outcome| (outcome.claims.clone(), outcome.deployed));
     others.retain(|other| other.key == *key);
     let leases: BTreeMap<_, _> = others.iter().filter(|it| it.lease != lease).map(|it| (it.lease, it.mode)).collect();
@@ -117,6 +123,31 @@ pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) 
         outcome.deployed = deployed.max(sequence);
         outcome.claims.push(Claim { key: key.clone(), lease, level, mode, run_of, deadline });
     });
+}
+
+fn is_replaced(level: LevelId) -> bool {
+    OUTCOME.with_borrow(|outcome| outcome.replaced.contains(&level))
+}
+
+/// Notes that the store has told a client within its deadline that its level is gone.
+pub(super) fn lose_early(level: LevelId) {
+    if !is_replaced(level) {
+        fail("a holder that is told within its deadline that it has lost its lease");
+    }
+}
+
+/// Notes the holders that a write has stopped for a request with `--replace`.
+fn note_replacements(before: &Record, after: &Record) {
+    for was in leases(before).filter(|was| !was.revoked) {
+        if after.events.iter().any(|event| event.lease == was.lease.short() && event.by.iter().any(OwnerInfo::replaces))
+        {
+            count(&Counts { replacements: 1, ..Counts::default() });
+            if !was.attended || was.entered {
+                OUTCOME.with_borrow_mut(|outcome| outcome.replaced.push(was.lease));
+                give_up(was.lease);
+            }
+        }
+    }
 }
 
 /// Notes that a client no longer relies on a level.
@@ -180,6 +211,7 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
     let (line, is_paused) = (line(after), after.record.pauses().next().is_some());
     check_order(before, &after.record, &line, now);
     check_terms(&before.record, &after.record, &granted);
+    note_replacements(&before.record, &after.record);
     if line.iter().any(|it| it.is_in_overflow && it.terms != Terms::default()) {
         fail("a waiter with terms in the overflow queue");
     }
@@ -213,22 +245,19 @@ fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) 
         [&before.record, &others].into_iter().any(|record| overflow::is_overtaken(client.asked_at, record))
     };
     let place = |line: &[InLine], lease| line.iter().position(|it| it.lease == lease);
-    let has_left = |client: &InLine| OUTCOME.with_borrow(|outcome| outcome.left.contains(&client.lease));
-    let leaving = old.iter().map(|it| it.lease).filter(|lease| place(new, *lease).is_none());
-    OUTCOME.with_borrow_mut(|outcome| outcome.left.extend(leaving));
     for (was, waiter) in old.iter().enumerate().filter(|(_, it)| it.until.is_some_and(|until| until > now)) {
         let Some(ahead) = place(new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
         let has_passed = |other: &InLine| {
             let may_share = other.until.is_none() && other.mode.fits([waiter.mode].into_iter());
             // A client that was cut off may get its old place again. If it is far too late for that, it joins the record.
             let is_back = || other.asked_at <= waiter.asked_at || is_overtaken(other);
-            let has_right = other.terms.first && !waiter.terms.first
+            let has_right = other.terms.replace
+                || other.terms.first && !waiter.terms.first
                 || other.terms.ignore_pause && !waiter.terms.ignore_pause && (is_paused || waiter.is_in_overflow);
             // A waiter with terms joins the record at once. It has only passed the overflow queue when it gets the key.
             let was_behind = if waiter.is_in_overflow && other.terms != Terms::default() {
                 let is_later = |it: &InLine| it.terms == Terms::default() && it.asked_at > waiter.asked_at;
-                let has_lost_place =
-                    old[..was].iter().filter(|it| it.until.is_some()).any(is_later) || old[..=was].iter().any(has_left);
+                let has_lost_place = old[..was].iter().filter(|it| it.until.is_some()).any(is_later);
                 other.until.is_none() && before.record.hold(other.lease).is_none() && !has_lost_place
             } else {
                 place(&old, other.lease).is_none_or(|its| its > was)
@@ -243,11 +272,18 @@ fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) 
 
 /// Checks the rules for build numbers, owners, slots, pauses and removed waiters.
 fn check_terms(before: &Record, after: &Record, granted: &[&Holder]) {
-    let numbers = granted.iter().filter_map(|holder| holder.terms().sequence);
-    let mut numbers = numbers.chain(after.queue.iter().filter_map(|waiter| waiter.terms().sequence));
-    let highest = numbers.clone().max().max(after.sequence);
-    if after.sequence < before.sequence || numbers.any(|number| Some(number) < highest) {
+    let builds = granted.iter().map(|holder| holder.terms()).chain(after.queue.iter().map(Waiter::terms));
+    let builds = builds.filter(|terms| terms.sequence.is_some());
+    let is_superseded = |own: &Terms| {
+        // A pause may have kept the newer build out.
+        let mut rivals = builds.clone().filter(|other| other.ignore_pause || !own.ignore_pause);
+        own.sequence < after.sequence || rivals.any(|other| own.sequence < other.sequence)
+    };
+    if after.sequence < before.sequence || builds.clone().any(is_superseded) {
         fail("a superseded build that waits or gets the key");
+    }
+    if granted.iter().any(|holder| holder.terms().replace) && leases(after).any(|holder| holder.revoked) {
+        fail("a run that starts beside a holder that it replaces");
     }
     let (mut owners, mut slots) = (BTreeSet::new(), BTreeSet::new());
     if !leases(after).filter_map(|holder| holder.terms().owner.as_ref()).all(|owner| owners.insert(owner)) {

@@ -1,19 +1,20 @@
 //! A simulated `dlock run` that uses the real wait and the real renewals, and checks what users rely on.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use super::checks::{self, Counts};
-use super::{FAULTS_END, below, pick, up_to};
+use super::{FAULTS_END, below, pick, request, up_to};
 use crate::clock::{BootInstant, sleep};
 use crate::holder::renewals::Renewals;
 use crate::holder::wait::{
     Answer, Attempt, Claim, End, Ended, Goal, Joining, PoolClaim, Step, Wait, WaitLimit, perform,
 };
 use crate::holder::{Lease, Timeouts, new_lease_id};
-use crate::model::{AcquireRequest, CommandExit, Key, LevelState, Mode, OwnerInfo, WAITER_TTL, WaitMode};
+use crate::model::{AcquireRequest, CommandExit, Key, LevelState};
 use crate::store::{ErrorKind, Store, StoreError, lock};
 
 pub(super) const TTL: Duration = Duration::from_secs(15);
@@ -34,7 +35,7 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
         let signal_at = (below(5) == 0).then(|| BootInstant::now().after(up_to(TTL)));
         let limit = WaitLimit::new(Timeouts { wait, store: STORE_TIMEOUT }, BootInstant::now());
         let run = Run { wait, limit, signal_at, has_faults };
-        let (store, mut request) = (open(), request(wait));
+        let (store, mut request) = (open(), request(new_lease_id().expect("the seed provides it"), TTL, wait));
         let answer = match below(if is_alone { 1 } else { 4 }) {
             1 => {
                 let requests = keys.iter().map(|key| (key.clone(), request.clone())).collect();
@@ -55,23 +56,6 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
         {
             hold(&*store, lease, request, is_alone && !has_faults);
         }
-    }
-}
-
-fn request(wait: Option<Duration>) -> AcquireRequest {
-    let lease = new_lease_id().expect("the seed provides it");
-    AcquireRequest {
-        lease,
-        level: lease,
-        mode: Mode::Exclusive,
-        ttl: Some(TTL),
-        patience: if wait == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
-        if_fence: None,
-        proposal: None,
-        min_hold: Duration::ZERO,
-        max_reentry: 0,
-        attended: true,
-        info: OwnerInfo::default(),
     }
 }
 
@@ -135,7 +119,7 @@ struct Seen {
 
 impl Run {
     /// Waits like [`crate::holder::wait::wait`]. After each step, it catches up with what the main thread has done meanwhile.
-    fn wait_for(&self, mut goal: impl Goal) -> Result<Answer, StoreError> {
+    fn wait_for(&self, mut goal: impl Goal<Found = Infallible>) -> Result<Answer, StoreError> {
         let started = BootInstant::now();
         let mut limit = self.limit;
         let (wait, mut step) = Wait::start(&goal, limit);

@@ -30,7 +30,7 @@ use self::network::Network;
 use self::process::{Process, TIMEOUT};
 use self::weather::Forecast;
 use crate::clock::BootInstant;
-use crate::model::Key;
+use crate::model::{AcquireRequest, Key, LeaseId, Mode, OwnerInfo, WAITER_TTL, WaitMode};
 use crate::os::simulated_time::{self, random};
 use crate::store::RecordStore;
 use crate::store::retry::REQUEST_TIMEOUT;
@@ -56,8 +56,16 @@ enum Workload {
     Plain,
     /// Half of the requests have terms, and one client is an operator.
     Pipelines,
+    /// The same, and some requests have `--replace`.
+    Replacements,
     /// The clients have time limits and get signals, and the server is often busy.
     Load,
+}
+
+impl Workload {
+    const fn has_terms(self) -> bool {
+        matches!(self, Self::Pipelines | Self::Replacements)
+    }
 }
 
 /// Returns a random number below `limit`.
@@ -74,20 +82,39 @@ fn up_to(span: Duration) -> Duration {
     Duration::from_micros(1 + below(span.as_micros().try_into().expect("it is short")))
 }
 
+/// Returns the request of a run for an exclusive lease. `wait` is the value of `-w`.
+fn request(lease: LeaseId, ttl: Duration, wait: Option<Duration>) -> AcquireRequest {
+    AcquireRequest {
+        lease,
+        level: lease,
+        mode: Mode::Exclusive,
+        ttl: Some(ttl),
+        patience: if wait == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
+        if_fence: None,
+        proposal: None,
+        min_hold: Duration::ZERO,
+        max_reentry: 0,
+        attended: true,
+        info: OwnerInfo::default(),
+    }
+}
+
 /// Runs one simulation. Returns its number of steps, and what has happened.
 fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
     let steps = simulated_time::run(seed, || {
         let grain = pick(&[Duration::from_micros(1), Duration::from_millis(1), Duration::from_secs(1)]);
         let (rarity, forecast) = match workload {
             Workload::Load => (pick(&[100, u64::MAX]), Forecast::random()),
-            Workload::Plain | Workload::Pipelines => (pick(&[20, 100, 1000]), Forecast::default()),
+            Workload::Plain | Workload::Pipelines | Workload::Replacements => {
+                (pick(&[20, 100, 1000]), Forecast::default())
+            }
         };
         let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, rarity, forecast));
         let start = |number| {
             let store = RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
             let (network, keys) = (Arc::clone(&network), ["k", "spare"].map(|key| Key::parse(key).expect("a key")));
             move || match (workload, number) {
-                (Workload::Pipelines, 0) => operator::run(&store, &keys[0]),
+                (Workload::Pipelines | Workload::Replacements, 0) => operator::run(&store, &keys[0]),
                 (Workload::Load, _) => {
                     let backend = || MemoryBackend::new(Arc::clone(&network), grain, bug, REQUEST_TIMEOUT);
                     client::run(|| Arc::new(RecordStore::new(backend())), number == 0, rarity < u64::MAX);
@@ -95,7 +122,7 @@ fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
                 _ => Process { store, network, keys, workload }.run(),
             }
         };
-        (0..pick(&[2, 3, 5, 8, 8, 12, 30]) + u32::from(workload == Workload::Pipelines)).map(start).collect()
+        (0..pick(&[2, 3, 5, 8, 8, 12, 30]) + u32::from(workload.has_terms())).map(start).collect()
     });
     (steps, OUTCOME.take())
 }
@@ -109,6 +136,7 @@ fn simulate_many(workload: Workload) -> Option<Counts> {
     for seed in (harness::seed()..).take(cases.unwrap_or(usize::MAX)) {
         let (more, outcome) = simulate(seed, workload, None);
         assert_eq!(outcome.violation, None, "with DLOCK_TEST_SEED={seed}");
+        harness::finish_round();
         steps += more;
         counts.add(&outcome.counts);
         if cases.is_none() && steps >= 1_000_000 {
@@ -132,6 +160,12 @@ fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
     assert!(grants.min(overflows) > 1_000, "{counts:?}");
     let rare = [entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare];
     assert!(rare.into_iter().all(|count| count > 10), "{counts:?}");
+}
+
+#[test]
+fn a_million_steps_of_replacements_with_faults_break_no_rule() {
+    let Some(counts) = simulate_many(Workload::Replacements) else { return };
+    assert!(counts.grants > 1_000 && counts.replacements > 100, "{counts:?}");
 }
 
 #[test]

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::memory::MemoryBackend;
 use super::network::Network;
-use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, up_to};
+use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, request, up_to};
 use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, OwnerInfo, Record, Released, Renewed,
-    Request, Terms, WAITER_TTL, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed, Request,
+    Terms, WaitMode,
 };
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 const TTL_MS: u64 = 5_000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
 
-/// How often a waiter that ignores pauses repeats its request, and a run with a pool reads its keys.
+/// How often a waiter that ignores pauses or replaces holders repeats its request, and a run with a pool reads its keys.
 const POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Process {
@@ -51,30 +51,21 @@ impl Process {
     fn run_once(&self, patience: Option<Duration>) -> Result<(), Ended> {
         let lease = new_id();
         let modes = [Mode::Exclusive, Mode::Exclusive, Mode::Shared, Mode::Slots(NonZeroU32::MIN.saturating_add(1))];
-        let mut request = AcquireRequest {
-            lease,
-            level: lease,
-            mode: pick(&modes),
-            ttl: Some(TTL),
-            patience: if patience == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
-            if_fence: None,
-            proposal: None,
-            min_hold: Duration::ZERO,
-            max_reentry: 0,
-            attended: true,
-            info: OwnerInfo::default(),
-        };
+        let mut request = AcquireRequest { mode: pick(&modes), ..request(lease, TTL, patience) };
         let until = patience.map(|patience| BootInstant::now().after(patience));
-        if self.workload == Workload::Pipelines {
+        if self.workload.has_terms() {
             if below(2) == 0 {
                 request.info.change_terms(|terms| *terms = random_terms());
+                if self.workload == Workload::Replacements && below(4) == 0 {
+                    request.info.change_terms(|terms| (terms.replace, terms.first) = (true, true));
+                }
                 request.attended = request.info.parse_terms().ttl_ms.is_none();
             }
             match below(6) {
                 0 => return self.use_pool(&request, until),
                 1 => {
                     request.attended = true;
-                    request.info.set_keeper();
+                    request.info.set_keeper(None);
                     request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().map(|_| TTL_MS));
                 }
                 _ => {}
@@ -86,7 +77,9 @@ impl Process {
     /// Reads both keys and requests one that looks free, until it has got one: `dlock run --or`.
     fn use_pool(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<(), Ended> {
         let mut request = AcquireRequest { patience: WaitMode::None, attended: true, ..request.clone() };
-        request.info.change_terms(|terms| (terms.sequence, terms.ttl_ms, terms.first) = (None, None, false));
+        request.info.change_terms(|terms| {
+            *terms = Terms { owner: terms.owner.take(), ignore_pause: terms.ignore_pause, ..Terms::default() };
+        });
         loop {
             self.live()?;
             let looks_free = |key: &&Key| {
@@ -138,7 +131,7 @@ impl Process {
             self.live()?;
             match self.store.release(key, request.level, Some(CommandExit::default()), TIMEOUT) {
                 Ok(Released::NotYours) if is_known && deadline.is_some_and(|deadline| !deadline.left().is_zero()) => {
-                    checks::fail("a holder that is told within its deadline that it has lost its lease");
+                    checks::lose_early(request.level);
                 }
                 Ok(_) => return Ok(asked.is_some()),
                 Err(error) => is_known &= !error.maybe_done,
@@ -162,7 +155,8 @@ impl Process {
                 Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(AcquireResult::Queued(_)) => {
-                    let longest = if request.info.parse_terms().ignore_pause { POLL } else { Duration::MAX };
+                    let terms = request.info.parse_terms();
+                    let longest = if terms.ignore_pause || terms.replace { POLL } else { Duration::MAX };
                     let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.
                     let _ = self.store.await_change(key, &WaitFor::Turn(request.level), Some(timeout));
@@ -188,7 +182,7 @@ impl Process {
             match (renewals > 0).then(|| self.store.renew(key, request.level, TTL, TIMEOUT)) {
                 Some(Ok(Renewed::Until(_))) if !deadline.left().is_zero() => deadline = deadline_of(asked),
                 Some(Ok(Renewed::NotYours)) if !deadline.left().is_zero() => {
-                    checks::fail("a holder that is told within its deadline that it has lost its lease");
+                    checks::lose_early(request.level);
                 }
                 _ => {}
             }
@@ -215,6 +209,7 @@ fn random_terms() -> Terms {
         owner,
         first: below(4) == 0,
         ignore_pause: below(4) == 0,
+        ..Terms::default()
     }
 }
 

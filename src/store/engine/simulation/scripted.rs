@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use super::memory::{Connection, Refusal, RequestError};
 use crate::clock::BootInstant;
-use crate::model::{
-    AcquireRequest, AcquireResult, Key, LeaseId, Mode, OwnerInfo, Record, Timestamp, WAITER_TTL, WaitMode,
-};
+use crate::model::{AcquireRequest, AcquireResult, Key, LeaseId, Record, Timestamp};
 use crate::store::engine::{
     Admission, Client, Entry, Liveness, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait, Waits,
     Write,
@@ -181,19 +179,7 @@ fn lease(number: u8) -> LeaseId {
 }
 
 fn request(number: u8) -> AcquireRequest {
-    AcquireRequest {
-        lease: lease(number),
-        level: lease(number),
-        mode: Mode::Exclusive,
-        ttl: Some(TIMEOUT),
-        patience: WaitMode::SignOfLife(WAITER_TTL),
-        if_fence: None,
-        proposal: None,
-        min_hold: Duration::ZERO,
-        max_reentry: 0,
-        attended: true,
-        info: OwnerInfo::default(),
-    }
+    super::request(lease(number), TIMEOUT, None)
 }
 
 #[test]

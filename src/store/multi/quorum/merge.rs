@@ -38,6 +38,11 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
         .map(Box::new);
     merged.attempt =
         records.iter().filter_map(|record| record.attempt.as_deref()).max_by_key(last_end).cloned().map(Box::new);
+    merged.starts =
+        records.iter().filter_map(|record| record.starts.clone()).max_by_key(|starts| (starts.fence, starts.count));
+    for mark in records.iter().flat_map(|record| &record.marks) {
+        merged.raise(mark);
+    }
     merged.schedule = records.iter().filter_map(|record| record.schedule.clone()).max_by_key(|schedule| schedule.at);
     // A minority may have missed that the key was forgotten, or that a grant was taken back.
     let has_reached = |number: &u64| records.iter().filter(|record| record.sequence >= Some(*number)).count();

@@ -9,8 +9,10 @@ mod error;
 mod forget;
 mod merge;
 mod node;
+mod past;
 mod pauses;
 mod propose;
+mod release;
 mod tally;
 mod voter;
 mod wait;
@@ -20,7 +22,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use self::node::{Answered, Node, Round, timeout_errors};
+use self::node::{Node, Round, timeout_errors};
 use self::tally::majority;
 pub use self::voter::{NodeUptime, Origin, Vote, Voter};
 
@@ -28,9 +30,10 @@ use super::doctor;
 use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Refusal,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
+    Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::os::time_limit;
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl,
     WaitFor, lock,
@@ -41,9 +44,6 @@ const GRACE: Duration = Duration::from_millis(20);
 
 /// How long to wait until nodes that may have something of a lease were sent the request that ends it.
 const SEND_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// The same for nodes that are late anyway and, as far as is known, have nothing of the lease.
-const LATE_SEND_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// A store that keeps each lease on a majority of its nodes.
 pub struct Quorum {
@@ -62,6 +62,8 @@ pub struct Quorum {
 struct State {
     /// Levels that were released. A late request must not acquire them again.
     ended: HashSet<LevelId>,
+    /// Levels that were requested with a build number.
+    builds: HashSet<LevelId>,
     waiting: HashMap<LevelId, wait::QueueWait>,
     /// The waits for other changes than an offer, kept between two calls of [`Store::await_change`].
     idle_waits: Vec<wait::QueueWait>,
@@ -111,7 +113,7 @@ impl Quorum {
         ask: impl Fn(&dyn Voter, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Vec<(usize, T)>, StoreError> {
         let began = BootInstant::now();
-        let mut until = began.after(within);
+        let mut until = began.after(time_limit::shorten(within));
         let mut round = self.ask_all(until, ask);
         let (mut answers, mut errors) = (Vec::new(), Vec::new());
         while let Some((index, answer)) = round.next(until) {
@@ -134,7 +136,7 @@ impl Quorum {
 
     /// Does the work of [`Store::inspect`], with a timeout.
     fn inspect_within(&self, key: &Key, within: Duration) -> Result<Option<Record>, StoreError> {
-        Ok(self.merge(key, self.read(key, within)?))
+        Ok(self.merge(key, &self.read(key, within)?))
     }
 
     /// Returns the records of a key on the nodes that answer.
@@ -143,33 +145,16 @@ impl Quorum {
         self.gather(within, move |node, _| node.inspect(&key))
     }
 
-    /// Merges the records of a key, and corrects the nodes that have other pauses.
-    fn merge(&self, key: &Key, records: Vec<(usize, Option<Record>)>) -> Option<Record> {
-        self.repeat_forget(key, &records);
-        let has_added = self.correct_pauses(key, &records).has_added;
-        let merged = merge::merge(self.nodes.len(), records.into_iter().map(|(_, record)| record).collect())?;
+    /// Merges the records of a key, and corrects the nodes that have other pauses or lack a part of its past.
+    fn merge(&self, key: &Key, records: &[(usize, Option<Record>)]) -> Option<Record> {
+        self.repeat_forget(key, records);
+        let has_added = self.correct_pauses(key, records).has_added;
+        let merged = merge::merge(self.nodes.len(), records.iter().map(|(_, record)| record.clone()).collect())?;
+        self.restore_past(&merged, records);
         if has_added && *key == Key::pauses() {
             self.correct_all_keys(&merged);
         }
         Some(merged)
-    }
-
-    /// Waits until the nodes have been sent the request that ends a level, because this process may exit right after
-    /// it.
-    ///
-    /// Nodes that were late already are not waited for.
-    fn finish_sending(&self, round: &mut Round<Released>, level: LevelId, mut collect: impl FnMut(Answered<Released>)) {
-        let voted = lock(&self.voted);
-        let all_late = round.cancel_late(&self.nodes, |index| voted.contains(&(index, level)));
-        drop(voted);
-        let spans: &[Duration] = if all_late { &[LATE_SEND_TIMEOUT] } else { &[GRACE, SEND_TIMEOUT] };
-        for span in spans {
-            let until = BootInstant::now().after(*span);
-            while let Some(answered) = round.next(until) {
-                collect(answered);
-            }
-            round.cancel_all(&self.nodes);
-        }
     }
 
     /// Re-enters a lease on all nodes that have it.
@@ -186,6 +171,8 @@ impl Quorum {
                 Err(error) => errors.push((index, error)),
             }
             if grants.len() == self.majority() {
+                // A node that has lost the enclosing run gives the lower fencing token of its lease.
+                grants.sort_by_key(|grant| std::cmp::Reverse(grant.fence));
                 return Ok(AcquireResult::Granted(grants[0]));
             }
         }
@@ -231,7 +218,10 @@ impl Store for Quorum {
     }
 
     fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        if ask.level == ask.lease { self.propose(key, ask, within) } else { self.reenter(key, ask, within) }
+        self.state().builds.extend(ask.info.parse_terms().sequence.map(|_| ask.level));
+        // A run that enters the lease of its owner excludes others, and gets a fencing token, like the holder of a lease.
+        let is_exclusive = ask.level == ask.lease || ask.info.parse_terms().is_step();
+        if is_exclusive { self.propose(key, ask, within) } else { self.reenter(key, ask, within) }
     }
 
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
@@ -272,51 +262,7 @@ impl Store for Quorum {
         ending: Option<CommandExit>,
         within: Duration,
     ) -> Result<Released, StoreError> {
-        let until = BootInstant::now().after(within);
-        let asked = key.clone();
-        // Each majority must know a success that later runs depend on.
-        let must_be_recorded = ending.as_ref().is_some_and(CommandExit::must_be_recorded);
-        let counts = |answer: &Released| !must_be_recorded || *answer != Released::NotYours;
-        let mut round = {
-            let mut state = self.state();
-            state.ended.insert(level);
-            let complete = state.nodes_with_pauses.clone();
-            state.waiting.remove(&level);
-            state.idle_waits.retain(|wait| !wait.is_for(key, &WaitFor::Hold(level)));
-            Round::begin_with_index(&self.nodes, 0..self.nodes.len(), until, move |index, node, within| {
-                let mut ending = ending.clone();
-                // A node that may lack a pause must go on asking clients to read the list, because that corrects it.
-                if let Some(exit) = &mut ending {
-                    exit.pauses_seen &= complete.contains(&index);
-                }
-                node.release(&asked, level, ending, within)
-            })
-        };
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        let mut collect = |(index, answer): Answered<Released>| match answer {
-            Ok(answer) => answers.push(answer),
-            Err(error) => errors.push((index, error)),
-        };
-        let mut count = 0;
-        while let Some(answered) = round.next(until) {
-            count += usize::from(answered.1.as_ref().is_ok_and(counts));
-            collect(answered);
-            if count == self.majority() {
-                break;
-            }
-        }
-        if count == self.majority() {
-            self.finish_sending(&mut round, level, collect);
-        }
-        let gone = answers.iter().filter(|answer| **answer == Released::NotYours).count();
-        if count < self.majority() && gone < self.majority() {
-            errors.extend(timeout_errors(&self.nodes, &round.silent));
-            return Err(self.majority_error(errors));
-        }
-        let is = |answer: Released| answers.contains(&answer);
-        let best =
-            [Released::Freed, Released::Cooling, Released::Left, Released::Unqueued].into_iter().find(|a| is(*a));
-        Ok(best.filter(|_| gone < self.majority()).unwrap_or(Released::NotYours))
+        self.release_on_all(key, level, ending, within)
     }
 
     fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
@@ -342,6 +288,9 @@ impl Store for Quorum {
             // A read gives the pause to nodes that have lost it.
             [key, &Key::pauses()].into_iter().try_for_each(|key| self.inspect_within(key, within).map(drop))?;
         }
+        if ["done", "attempts", "late", "superseded"].contains(&&*run.reason) {
+            self.complete_all_nodes(key);
+        }
         let (key, run) = (key.clone(), run.clone());
         self.gather(within, move |node, within| node.note_refusal(&key, &run, within)).map(drop)
     }
@@ -349,6 +298,10 @@ impl Store for Quorum {
     fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
         let (key, schedule) = (key.clone(), schedule.clone());
         self.gather(self.timeout, move |node, _| node.set_schedule(&key, &schedule)).map(drop)
+    }
+
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        self.note_job_on_all(key, note, within)
     }
 
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
@@ -369,7 +322,8 @@ impl Store for Quorum {
 
     fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         let asked = keys.to_vec();
-        let records = self.gather(self.timeout, move |node, _| node.inspect_all(&asked))?;
+        let mut records = self.gather(self.timeout, move |node, _| node.inspect_all(&asked))?;
+        records.extend(self.read_slow_nodes(keys, &records));
         let mut columns: Vec<_> = records.into_iter().map(|(index, records)| (index, records.into_iter())).collect();
         let row = |key| {
             let row = columns.iter_mut().filter_map(|(index, records)| Some((*index, records.next()?)));
@@ -379,7 +333,9 @@ impl Store for Quorum {
                     errors.into_iter().filter_map(|(index, error)| Some((index, error.err()?))).collect(),
                 ));
             }
-            Ok(self.merge(key, records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect()))
+            let records: Vec<_> =
+                records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect();
+            Ok(self.merge(key, &records))
         };
         Ok(keys.iter().map(row).collect())
     }

@@ -66,7 +66,7 @@ impl Quorum {
             |own: Option<&Record>| pauses.iter().all(|pause| own.is_some_and(|own| own.hold(pause.lease).is_some()));
         let complete = seen.iter().filter(|(_, own)| has_all(own.as_ref()));
         self.state().nodes_with_pauses = complete.map(|(index, _)| *index).collect();
-        Ok(self.merge(&Key::pauses(), seen))
+        Ok(self.merge(&Key::pauses(), &seen))
     }
 
     /// Gives the pauses in force to the nodes that lack them, and ends all others.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{AcquireRequest, AcquireResult, Key, LevelId, Released};
+use crate::model::{AcquireRequest, AcquireResult, Key, LevelId, Record, Released};
 use crate::store::{Store, StoreError, WaitFor};
 
 /// A store that can vote on the leases of a quorum.
@@ -29,6 +29,13 @@ pub trait Voter: Store {
     /// # Errors
     /// [`StoreError`]: it is unknown whether the request was withdrawn.
     fn withdraw(&self, key: &Key, level: LevelId, within: Duration) -> Result<Released, StoreError>;
+
+    /// Takes over the successes, the schedule, the attempts and the build number of `past`, as far as they are newer.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a voter of another crate may not know this")]
+    fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Waits like [`Store::await_change`], and returns whether there was a notification before the timeout.
     ///

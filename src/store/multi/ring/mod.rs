@@ -8,7 +8,7 @@ mod hash_ring;
 mod membership;
 mod reconfigure;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,9 +23,10 @@ use super::doctor;
 use super::fan_out::fan_out;
 use super::observer::Observers;
 use crate::clock::BootInstant;
+use crate::message_code::log_info;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
+    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::{
     Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
@@ -105,6 +106,18 @@ impl Ring {
         }
     }
 
+    /// Takes the id of the ring from a node that has left it, and may join another one. A node that is down keeps it.
+    fn take_id_from(&self, name: &str) {
+        let key = Key::store_id(&self.identity);
+        let taken = (self.connect)(name, self.timeout).and_then(|node| {
+            let ids: Vec<_> = node.inspect(&key)?.iter().flat_map(Record::pauses).map(|pause| pause.lease).collect();
+            if ids.is_empty() { Ok(()) } else { node.revoke(&key, &ids, true, &OwnerInfo::default()).map(drop) }
+        });
+        if let Err(error) = taken {
+            log_info!(NotNotified, "cannot take the id of the ring from a node that has left it: {error}");
+        }
+    }
+
     /// Runs a request that may be the first one on a new ring. Installs the node list if it is missing.
     fn change<T>(
         &self,
@@ -174,6 +187,14 @@ fn os_error(what: &str, error: &io::Error) -> StoreError {
     StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::sys::words(error))).before_anything()
 }
 
+/// Returns the results of the nodes that answer, unless none does.
+fn of_nodes_that_answer(mut results: Vec<Inspected>) -> Result<Vec<Option<Record>>, StoreError> {
+    if results.iter().any(Result::is_ok) {
+        results.retain(|result| !result.as_ref().is_err_and(StoreError::is_temporary));
+    }
+    results.into_iter().collect()
+}
+
 impl Store for Ring {
     fn identity(&self) -> &str {
         &self.identity
@@ -221,7 +242,7 @@ impl Store for Ring {
     }
 
     fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        if *key == Key::pauses() {
+        if key.is_on_each_node() {
             let unlocked = self.ask_all(|node| node.revoke(key, leases, force, by))?;
             return unlocked.into_iter().reduce(Result::and).unwrap_or_else(|| Ok(Unlocked::default()));
         }
@@ -234,7 +255,7 @@ impl Store for Ring {
 
     fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
         let request = |node: &dyn Node| self.change(node, self.timeout, |node, _| node.pause(key, pause, instead_of));
-        if *key != Key::pauses() {
+        if !key.is_on_each_node() {
             return request(self.node_of(key));
         }
         // Each node has the list, so that no key depends on another node. A failure does not keep the others from it.
@@ -246,11 +267,22 @@ impl Store for Ring {
     }
 
     fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
-        let mut copies = self.ask_all(|node| self.or_if_blank(node.inspect(&Key::pauses()), || None))?;
-        if copies.iter().any(Result::is_ok) {
-            copies.retain(|copy| !copy.as_ref().is_err_and(StoreError::is_temporary));
+        let copies = self.ask_all(|node| self.or_if_blank(node.inspect(&Key::pauses()), || None))?;
+        Ok(of_nodes_that_answer(copies)?.into_iter().flatten().collect())
+    }
+
+    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
+        if let Some(beside) = beside {
+            return Ok(vec![self.or_if_blank(self.node_of(beside).inspect(key), || None)?]);
         }
-        copies.into_iter().filter_map(Result::transpose).collect()
+        // `dlock setup` needs the copies while the nodes still have another list.
+        let names: Vec<&str> = self.list.names().collect();
+        let copies = fan_out(&names, |name| (self.connect)(name, self.timeout)?.inspect(key));
+        of_nodes_that_answer(copies.map_err(|error| os_error("cannot start a thread", &error))?)
+    }
+
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        Some(self.node_of(key).describe())
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
@@ -259,6 +291,10 @@ impl Store for Ring {
 
     fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
         self.change(self.node_of(key), self.timeout, |node, _| node.set_schedule(key, schedule))
+    }
+
+    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        self.node_of(key).note_job(key, note, within)
     }
 
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
@@ -328,8 +364,14 @@ impl Store for Ring {
 
     fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
         let connect = |name: &str| (self.connect)(name, self.timeout);
+        let old =
+            self.ask_all(|node| node.step(Step::Look))?.into_iter().flatten().flat_map(|reply| reply.roll.lists());
         Ok(match self.reconfiguration(Claim::Replace, &connect)?.install(keep_waiting)? {
             ReconfigureOutcome::Done => {
+                let removed = old.flat_map(|list| {
+                    list.names().filter(|name| !self.list.has(name)).map(str::to_owned).collect::<Vec<_>>()
+                });
+                removed.collect::<BTreeSet<_>>().iter().for_each(|name| self.take_id_from(name));
                 self.spread_pauses();
                 SetupOutcome::Ready
             }

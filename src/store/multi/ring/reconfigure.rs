@@ -279,7 +279,7 @@ impl KeyAssignment {
         &self.names[self.hashing.node_of(key.as_str())]
     }
 
-    /// Returns the keys that are not assigned to the node with this name. Each node has the list of pauses.
+    /// Returns the keys that are not assigned to the node with this name. Each node has the list of pauses, and the id.
     fn elsewhere(&self, mut keys: Vec<Key>, name: &str) -> Vec<Key> {
         keys.retain(|key| self.of_key(key) != name && *key != Key::pauses());
         keys

@@ -45,6 +45,7 @@ enum State {
 }
 
 /// A connection to a server.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(in crate::store) struct Connection {
     pub(in crate::store) server: Endpoint,
     pub(in crate::store) buffered: BufferedStream,
@@ -61,6 +62,8 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) took_writes: bool,
     /// Whether the server is a node of a Galera cluster.
     pub(in crate::store) is_galera: bool,
+    /// Whether the server is MariaDB, and lets commits wait for a replica.
+    pub(in crate::store) is_semi_sync: bool,
 }
 
 /// The result of a statement: its rows as text, or the number of rows that it has changed.
@@ -104,6 +107,7 @@ impl Connection {
             session: 0,
             took_writes: false,
             is_galera: false,
+            is_semi_sync: false,
         }
     }
 

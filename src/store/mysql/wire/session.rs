@@ -22,16 +22,21 @@ const GROUP_SETTINGS: &str = "SET SESSION autocommit = 1 /*!80014 , group_replic
 /// Does the same for a node of Galera: before reads, updates, deletes and inserts.
 const GALERA_SETTINGS: &str = "SET SESSION wsrep_sync_wait = 7, wsrep_dirty_reads = 0";
 
+/// Reads whether MariaDB lets commits wait for a replica. MySQL skips the comment.
+const SEMI_SYNC: &str = "0 /*M!100303 + @@global.rpl_semi_sync_master_enabled */";
+
 /// Prepares a session after its login.
 pub(in crate::store) fn prepare(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
     let mut statements: Vec<String> = SETTINGS.map(Into::into).into();
     // The last two fail on a server that does not know their variables.
-    statements.extend([format!("SELECT {READ_ONLY}"), GROUP_SETTINGS.into(), "SELECT @@wsrep_on".into()]);
+    statements.extend([format!("SELECT {READ_ONLY}, {SEMI_SYNC}"), GROUP_SETTINGS.into(), "SELECT @@wsrep_on".into()]);
     let (results, failure) = connection.execute_some(&statements, until)?;
     if let Some(failure) = failure.filter(|failure| results.len() <= SETTINGS.len() || !failure.is_unknown_variable()) {
         return Err(failure);
     }
-    connection.took_writes = takes_writes(results.get(SETTINGS.len()).ok_or(RequestError::Protocol)?, 0);
+    let state = results.get(SETTINGS.len()).ok_or(RequestError::Protocol)?;
+    connection.took_writes = takes_writes(state, 0);
+    connection.is_semi_sync = !is_off(state.value(2));
     if results.get(statements.len() - 1).is_some_and(|galera| !is_off(galera.value(0))) {
         let results = connection.execute(&["SHOW STATUS LIKE 'wsrep_ready'".into(), GALERA_SETTINGS.into()], until)?;
         // A node that has lost the majority is not ready.

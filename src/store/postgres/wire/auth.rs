@@ -26,7 +26,7 @@ use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
-use crate::store::postgres::address::Address;
+use crate::store::postgres::address::{Address, Target};
 use crate::store::postgres::error::{RequestError, ServerError, SqlError, Stage};
 
 impl Connection {
@@ -59,10 +59,15 @@ impl Connection {
         until: BootInstant,
     ) -> Result<Self, RequestError> {
         let mut connection = connect(server, credentials, backlog, until)?;
-        if credentials.access.primary {
-            let standby = connection.execute(&[plain("SELECT pg_is_in_recovery()")], until)?;
-            if standby.first().and_then(|result| result.value(0)) == Some("t") {
+        let target = credentials.access.target;
+        if target != Target::Any {
+            let role = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
+            let role = connection.execute(&[plain(role)], until)?.pop().unwrap_or_default();
+            if role.is_true(0) {
                 return Err(RequestError::Server(ServerError::Standby));
+            }
+            if role.is_true(1) && target == Target::ReadWrite {
+                return Err(RequestError::Server(ServerError::ReadOnly));
             }
         }
         Ok(connection)

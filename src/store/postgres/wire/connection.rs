@@ -54,6 +54,8 @@ pub(in crate::store) struct Connection {
     is_direct: Option<bool>,
     /// When the login began, until a server has answered a statement. A pooler answers the login by itself.
     unused_since: Option<BootInstant>,
+    /// Whether the server has stopped to wait for its standbys during the present request.
+    is_unconfirmed: bool,
     /// The channels on which the session listens.
     pub(in crate::store) channels: BTreeSet<String>,
     notifications: VecDeque<Notification>,
@@ -85,6 +87,11 @@ impl QueryResult {
         self.rows.first()?.get(column)?.as_deref()
     }
 
+    /// Returns whether a value of the first row is true.
+    pub(in crate::store) fn is_true(&self, column: usize) -> bool {
+        self.value(column) == Some("t")
+    }
+
     /// Returns the number of rows that the statement changed.
     pub(in crate::store) fn changed(&self) -> u64 {
         self.tag.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0)
@@ -112,6 +119,7 @@ impl Connection {
             process: 0,
             is_direct: None,
             unused_since: Some(BootInstant::now()),
+            is_unconfirmed: false,
             channels: BTreeSet::new(),
             notifications: VecDeque::new(),
         }
@@ -170,6 +178,9 @@ impl Connection {
                     return Err(failure);
                 }
             }
+        }
+        if std::mem::take(&mut self.is_unconfirmed) {
+            return Err(RequestError::Server(ServerError::Unconfirmed));
         }
         match error {
             Some(error) if results.len() < statements.len() => Err(error.into()),
@@ -255,7 +266,14 @@ impl Connection {
                         .push_back(Notification { channel: channel.to_owned(), payload: payload.to_owned() });
                 }
             }
-            Message::ParameterStatus(_) | Message::NoticeResponse(_) => {}
+            // The commit succeeds with this warning. Its text depends on the language, so the function of the server tells it.
+            Message::NoticeResponse(body) => {
+                let mut fields = body.fields();
+                let is_of_standby =
+                    fields.any(|field| Ok(field.type_() == b'R' && field.value_bytes() == b"SyncRepWaitForLSN"));
+                self.is_unconfirmed |= is_of_standby.map_err(|_| RequestError::Protocol)?;
+            }
+            Message::ParameterStatus(_) => {}
             other => return Ok(Some(other)),
         }
         Ok(None)

@@ -22,7 +22,8 @@ const TWO_MASTERS: &str = "a master that is cut off from its replicas continues 
                            becomes the master grants the same locks";
 
 /// The settings to read.
-const SETTINGS: [&str; 4] = ["appendfsync", "save", "cluster-node-timeout", "cluster-require-full-coverage"];
+const SETTINGS: [&str; 5] =
+    ["appendfsync", "no-appendfsync-on-rewrite", "save", "cluster-node-timeout", "cluster-require-full-coverage"];
 
 /// What a server reports about itself.
 pub(super) struct ServerInfo {
@@ -361,6 +362,12 @@ fn syncs_late(info: &ServerInfo) -> Option<Finding> {
             "appendfsync is 'no': locks reach the disk after about half a minute",
             why,
             REMEDY,
+        )),
+        _ if info.setting("no-appendfsync-on-rewrite") == Some("yes") => Some(Finding::warning(
+            FindingId::NoSync,
+            "no-appendfsync-on-rewrite is 'yes': during a snapshot or a rewrite, locks reach the disk after about half a minute",
+            why,
+            "set 'no-appendfsync-on-rewrite no'",
         )),
         "everysec" => Some(Finding::note(
             FindingId::SyncEverySecond,

@@ -1,105 +1,14 @@
-//! `dlock history`: shows who held a key, for how long, and how each hold ended.
+//! Puts the events of a key together to its holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
-use super::view::json::{SCHEMA, add, event_json, refusal_json};
-use super::view::messages;
-use crate::cli;
-use crate::config::{self, Settings};
-use crate::exit::{ExitError, ExitStatus};
-use crate::model::{self, Event, EventKind, Fence, Holder, OwnerInfo, Record, RefusedRun, Timestamp};
-use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
-use crate::store::OpenMode;
-
-/// The columns of the table, which has a row for each hold.
-const COLUMNS: [Column; 9] = [
-    Column::fixed("SINCE"),
-    Column::fixed("HELD"),
-    Column::elastic("HOW"),
-    Column::elastic("WHO"),
-    Column::fixed("WAITED"),
-    Column::elastic("PROGRAM"),
-    Column::elastic("NOTE"),
-    Column::fixed("LEASE"),
-    Column::fixed("FENCE"),
-];
-
-/// The steps that fit the table to a narrow terminal. The start of a hold and the way it ended stay.
-const NARROWING: [Narrowing; 10] = [
-    Narrowing::Cut("NOTE", 30),
-    Narrowing::Drop("LEASE"),
-    Narrowing::Drop("FENCE"),
-    Narrowing::Drop("WAITED"),
-    Narrowing::Drop("PROGRAM"),
-    Narrowing::Cut("WHO", 12),
-    Narrowing::Cut("NOTE", 12),
-    Narrowing::Drop("NOTE"),
-    Narrowing::Drop("WHO"),
-    Narrowing::Drop("HELD"),
-];
-
-/// Prints the holds of a key that the store still remembers.
-pub(super) fn history(history: &cli::History, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let key = config::key(&history.key)?;
-    let store = super::open(settings, OpenMode::Look)?;
-    let record = super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key));
-    if history.json {
-        let events: Vec<Value> = record.known_events().into_iter().map(event_json).collect();
-        let (key, fence) = (record.key.as_str(), record.fence);
-        let mut report =
-            json!({ "schema": SCHEMA, "store": store.identity(), "key": key, "fence": fence, "events": events });
-        let refused: Vec<Value> = record.refused_runs().iter().map(refusal_json).collect();
-        if !refused.is_empty() {
-            add(&mut report, &json!({ "refused": refused, "refusals": record.refusals() }));
-        }
-        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
-        return Ok(ExitStatus::OK);
-    }
-    let holds = holds(&record);
-    if holds.is_empty() && record.refused_runs().is_empty() {
-        let is_pattern = record.key.as_str().contains('*');
-        let hint = if is_pattern { "; history takes no pattern, so name a key of 'dlock status --all'" } else { "" };
-        messages::report_nothing(&format!(
-            "'{}' was never held in {}, or so long ago that its history is gone{hint}",
-            record.key,
-            store.describe()
-        ));
-        return Ok(ExitStatus::OK);
-    }
-    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING);
-    let mut refused = record.refused_runs().iter().peekable();
-    for ((fence, lease), hold) in &holds {
-        let Some(info) = hold.info() else { continue };
-        while let Some(run) = refused.next_if(|run| hold.since().is_some_and(|since| since > run.at)) {
-            table.push(refusal_row(run));
-        }
-        let since = hold.since().map(messages::local_time);
-        let (waited, held) = (hold.waited().map(messages::span), hold.held(store.now()).map(messages::span));
-        let (program, note) = (info.program.clone(), messages::note(info));
-        let (lease, fence) = (Some(lease.clone()), Some(fence.to_string()));
-        let cells = [since, held, Some(hold.outcome()), Some(info.to_string()), waited, program, note, lease, fence];
-        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
-    }
-    refused.for_each(|run| table.push(refusal_row(run)));
-    super::print(&table.render(Terminal::of(Stream::Stdout)))?;
-    Ok(ExitStatus::OK)
-}
-
-/// Returns the row of a run that did not get the key.
-fn refusal_row(run: &RefusedRun) -> [String; 9] {
-    let (program, note) = (run.info.program.clone(), messages::note(&run.info));
-    let (at, who) = (Some(messages::local_time(run.at)), Some(run.info.to_string()));
-    let cells = [at, None, Some(messages::refusal(run)), who, None, program, note, None, None];
-    cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
-}
+use crate::model::{CommandExit, Event, EventKind, Fence, Holder, OwnerInfo, Record, Timestamp};
 
 /// Groups the events and the current holders of a record by hold, oldest first.
 ///
 /// The order follows from the fencing tokens, because each grant has a higher one.
-fn holds(record: &Record) -> BTreeMap<(Fence, String), HoldHistory<'_>> {
+pub(super) fn holds(record: &Record) -> BTreeMap<(Fence, String), HoldHistory<'_>> {
     let mut holds: BTreeMap<_, HoldHistory<'_>> = BTreeMap::new();
     for event in record.known_events() {
         holds.entry((event.fence, event.lease.clone())).or_default().events.push(event);
@@ -112,9 +21,9 @@ fn holds(record: &Record) -> BTreeMap<(Fence, String), HoldHistory<'_>> {
 
 /// The known events of one hold. The first ones may be forgotten, and the hold may not have ended yet.
 #[derive(Default)]
-struct HoldHistory<'a> {
-    events: Vec<&'a Event>,
-    hold: Option<&'a Holder>,
+pub(super) struct HoldHistory<'a> {
+    pub(super) events: Vec<&'a Event>,
+    pub(super) hold: Option<&'a Holder>,
 }
 
 impl<'a> HoldHistory<'a> {
@@ -122,18 +31,18 @@ impl<'a> HoldHistory<'a> {
         self.events.iter().copied().find(|event| event.kind == *kind)
     }
 
-    fn info(&self) -> Option<&'a OwnerInfo> {
+    pub(super) fn info(&self) -> Option<&'a OwnerInfo> {
         self.events.last().map(|event| &event.info).or(self.hold.map(|hold| &hold.info))
     }
 
     /// Returns the event that ended the hold for its holder. The key may stay taken for the rest of `--min-hold`.
-    fn end(&self) -> Option<&'a Event> {
+    pub(super) fn end(&self) -> Option<&'a Event> {
         let ends = [EventKind::Released, EventKind::Expired, EventKind::Evicted, EventKind::Cooled, EventKind::Resumed];
         self.events.iter().copied().find(|event| ends.contains(&event.kind))
     }
 
     /// Returns when the key was granted.
-    fn since(&self) -> Option<Timestamp> {
+    pub(super) fn since(&self) -> Option<Timestamp> {
         let granted = self.find(&EventKind::Granted).or(self.find(&EventKind::Paused)).map(|event| event.at);
         // The other events record how long the key had been held.
         let later = self.events.iter().find(|event| !matches!(event.kind, EventKind::Granted | EventKind::Other(_)));
@@ -141,14 +50,48 @@ impl<'a> HoldHistory<'a> {
         granted.or(self.hold.map(|hold| hold.granted_at)).or(computed)
     }
 
+    /// Returns when the hold ended for its holder, or `now` if it goes on.
+    pub(super) fn until(&self, now: Timestamp) -> Timestamp {
+        if let Some(end) = self.end() {
+            return end.at;
+        }
+        match (self.hold, self.events.last()) {
+            (Some(hold), _) if hold.pause.is_some() || !hold.is_cooling() => now,
+            (_, Some(pause)) if pause.kind == EventKind::Paused => {
+                now.min(pause.at.after(Duration::from_micros(pause.micros)))
+            }
+            (_, Some(last)) => last.at,
+            (hold, None) => hold.map_or(now, |hold| hold.granted_at),
+        }
+    }
+
+    /// Returns until when the key stayed taken after the release because of `--min-hold`, or `now` if it still is.
+    pub(super) fn cooled_at(&self, now: Timestamp) -> Option<Timestamp> {
+        if self.hold.is_some_and(Holder::is_cooling) {
+            return Some(now);
+        }
+        self.find(&EventKind::Cooled).or(self.find(&EventKind::Evicted)).map(|event| event.at)
+    }
+
+    /// Returns whether this is no lease but a pause.
+    pub(super) fn is_pause(&self) -> bool {
+        self.hold.is_some_and(|hold| hold.pause.is_some())
+            || self.find(&EventKind::Paused).or(self.find(&EventKind::Resumed)).is_some()
+    }
+
+    /// Returns whether a user or a newer run has told the holder to stop.
+    pub(super) fn was_revoked(&self) -> bool {
+        self.find(&EventKind::Revoked).is_some()
+    }
+
     /// Returns how long the holder waited for the key.
-    fn waited(&self) -> Option<Duration> {
+    pub(super) fn waited(&self) -> Option<Duration> {
         let granted = self.find(&EventKind::Granted).map(|event| Duration::from_micros(event.micros));
         granted.or(self.hold.filter(|hold| hold.pause.is_none()).map(|hold| hold.granted_at.since(hold.asked_at)))
     }
 
     /// Returns how long the holder held the key. `now` is the time of the store.
-    fn held(&self, now: Timestamp) -> Option<Duration> {
+    pub(super) fn held(&self, now: Timestamp) -> Option<Duration> {
         match (self.end(), self.hold) {
             // This duration includes the time after the holder released the key.
             (Some(Event { kind: EventKind::Cooled, .. }), _) => None,
@@ -162,9 +105,12 @@ impl<'a> HoldHistory<'a> {
     }
 
     /// Returns how the hold ended, or its current state.
-    fn outcome(&self) -> String {
+    pub(super) fn outcome(&self) -> String {
         let by = |event: &Event| event.by.as_ref().map_or_else(|| "an unknown user".into(), OwnerInfo::with_note);
-        let revoked_by = self.find(&EventKind::Revoked).map(by);
+        let is_replacement = |event: &Event| event.by.as_ref().is_some_and(OwnerInfo::replaces);
+        let stop =
+            |event: &Event| format!("{} by {}", if is_replacement(event) { "replaced" } else { "unlocked" }, by(event));
+        let revoked_by = self.find(&EventKind::Revoked).map(stop);
         if self.hold.is_some_and(|hold| hold.pause.is_some()) {
             return "paused".into();
         }
@@ -172,20 +118,21 @@ impl<'a> HoldHistory<'a> {
         let Some(end) = self.end() else {
             return match (self.hold, revoked_by) {
                 (Some(_), _) if cooling => "cooling".into(),
-                (Some(_), Some(by)) => format!("being unlocked by {by}"),
+                (Some(_), Some(stop)) => format!("being {stop}"),
                 (Some(_), None) => "held".into(),
-                (None, Some(by)) => format!("unlocked by {by}"),
+                (None, Some(stop)) => stop,
                 // A newer version of dlock wrote an event of an unknown kind.
                 (None, None) => self.events.last().map_or("ended", |event| event.kind.name()).into(),
             };
         };
         let outcome = match (&end.kind, &end.ending, revoked_by) {
+            (EventKind::Evicted, ..) if is_replacement(end) => stop(end),
             // The lease of a script is taken at once even without `--force`.
             (EventKind::Evicted, ..) => format!("unlocked at once by {}", by(end)),
             (EventKind::Resumed, ..) => format!("paused, resumed by {}", by(end)),
-            (_, _, Some(by)) => format!("unlocked by {by}"),
-            (EventKind::Released, Some(model::CommandExit { exit: Some(code), .. }), _) => format!("exit {code}"),
-            (EventKind::Released, Some(model::CommandExit { signal: Some(number), .. }), _) => {
+            (_, _, Some(stop)) => stop,
+            (EventKind::Released, Some(CommandExit { exit: Some(code), .. }), _) => format!("exit {code}"),
+            (EventKind::Released, Some(CommandExit { signal: Some(number), .. }), _) => {
                 format!("signal {number}")
             }
             (kind, ..) => kind.name().into(),

@@ -1,0 +1,220 @@
+//! Tries a lock on a key of `doctor`'s own. That finds each setting under which no run works, without a check for it.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::Duration;
+
+use crate::clock::BootInstant;
+use crate::command::lease::acquire;
+use crate::command::retry;
+use crate::config::Settings;
+use crate::holder::{self, REQUEST_TIMEOUT};
+use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
+use crate::store::{self, ErrorKind, Finding, FindingId, OpenMode, Store, StoreError, WaitFor};
+use crate::url_scheme::Scheme;
+
+/// How long the waiter has to begin its watch before the holder releases the key.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+/// How long the waiter watches. If it takes that long, the release has not woken it.
+const WATCH: Duration = Duration::from_secs(6);
+
+/// The time for each request to a single host of the URL, and to take back the requests of a failed trial.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of keys. Each trial that runs at the same time needs its own, on each node.
+const KEYS: usize = 1024;
+
+/// A trial that is under way.
+struct Trial<'a> {
+    settings: &'a Settings,
+    store: &'a dyn Store,
+    ttl: Duration,
+    key: Key,
+    holder: AcquireRequest,
+    waiter: AcquireRequest,
+    /// What dlock does now, for the message.
+    step: &'static str,
+}
+
+/// Tries a lock, and returns what that shows. A store that is not set up shows nothing.
+///
+/// Each node of a ring, a cluster or a quorum has its own settings and users, so each gets a trial, until one fails. A node
+/// that is silent according to the `known` findings gets none.
+pub(super) fn run(
+    settings: &Settings,
+    store: &dyn Store,
+    ttl: Duration,
+    known: &[Finding],
+) -> Result<Option<Finding>, StoreError> {
+    let is_silent = |node: &str| known.iter().any(|it| it.id == FindingId::SilentNode && it.what.contains(node));
+    let keys: Vec<Key> = (0..KEYS).map(Key::of_trial).collect();
+    let voters = settings.store.value.voters();
+    // A vote would bind the nodes to the list of this URL, which may not be the one in use yet.
+    for url in &voters {
+        let node = store::open(url, OpenMode::Look, settings.store_timeout.value.min(REQUEST_TIMEOUT))?;
+        if !is_silent(&node.describe())
+            && let Some(finding) = run_on(&keys, settings, &*node, ttl)?
+        {
+            return Ok(Some(Finding { why: format!("on this node of the quorum, {}", finding.why), ..finding }));
+        }
+    }
+    if !voters.is_empty() {
+        return Ok(None);
+    }
+    let mut shards: BTreeMap<Option<String>, Vec<Key>> = BTreeMap::new();
+    for key in keys {
+        shards.entry(store.shard_of(&key)).or_default().push(key);
+    }
+    shards.retain(|node, _| !node.as_deref().is_some_and(is_silent));
+    shards.values().find_map(|keys| run_on(keys, settings, store, ttl).transpose()).transpose()
+}
+
+/// Tries a lock on one of these keys.
+fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -> Result<Option<Finding>, StoreError> {
+    // The lease outlasts the requests to each host.
+    let hosts = u32::try_from(settings.store.value.each_host().len()).unwrap_or(u32::MAX);
+    let ttl = ttl.max(store.capabilities().least_ttl).saturating_add(SHORT_TIMEOUT.saturating_mul(hosts) * 3);
+    let (holder, waiter) = (request(ttl, WaitMode::None)?, request(ttl, WaitMode::SignOfLife(WAITER_TTL))?);
+    let mut trial = Trial { settings, store, ttl, key: Key::of_trial(0), holder, waiter, step: "acquire a key" };
+    let result = trial.run(keys);
+    if result.is_err() {
+        for level in [trial.waiter.level, trial.holder.level] {
+            // The first error is the finding. The store removes both levels by itself.
+            let _ = store.release(&trial.key, level, None, SHORT_TIMEOUT);
+        }
+    }
+    Ok(result.unwrap_or_else(|error| {
+        if error.kind() == ErrorKind::Crowded {
+            let (why, remedy) = ("runs wait for room, in no order", "raise the limits of the server, or use a pooler");
+            return Some(Finding::warning(FindingId::FewConnections, error.message(), why, remedy));
+        }
+        let Finding { id, remedy, .. } = Finding::from(&error);
+        let remedy = if error.is_temporary() {
+            "check that the server takes writes, and has the replicas that it needs".into()
+        } else {
+            remedy
+        };
+        let what = format!("dlock cannot {} as this user: {error}", trial.step);
+        Some(Finding::warning(id, what, "runs would fail in the same way", remedy))
+    }))
+}
+
+fn request(ttl: Duration, patience: WaitMode) -> Result<AcquireRequest, StoreError> {
+    let lease = holder::new_lease_id().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
+    let mut request = acquire::plain_request(lease, ttl, patience);
+    // An older version may have paused all keys.
+    request.info.change_terms(|terms| terms.ignore_pause = true);
+    Ok(request)
+}
+
+impl Trial<'_> {
+    fn run(&mut self, keys: &[Key]) -> Result<Option<Finding>, StoreError> {
+        let store = self.store;
+        self.take_free_key(keys)?;
+        if retry(self.settings, store, || store.inspect_head(&self.key))?.is_none() {
+            // This host has no tables or no bucket, and has granted the key only in this process.
+            return Ok(
+                self.split(&self.ask_each_host(|host, _| host.inspect_head(&self.key).is_ok_and(|it| it.is_some()))?)
+            );
+        }
+        self.step = "be refused a key that is held";
+        let refused = self.ask(&AcquireRequest { patience: WaitMode::None, ..self.waiter.clone() })?;
+        self.expect(matches!(refused, AcquireResult::Busy(..)), "it grants the key twice")?;
+        self.step = "wait for a key";
+        let queued = self.ask(&self.waiter)?;
+        self.expect(matches!(queued, AcquireResult::Queued(_)), "it does not queue the request")?;
+        let knows_holder = |result: &AcquireResult| matches!(result, AcquireResult::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease));
+        let separate = self.ask_each_host(|_, result| !knows_holder(result))?;
+        self.step = "renew a lease";
+        let renewed =
+            retry(self.settings, store, || store.renew(&self.key, self.holder.level, self.ttl, REQUEST_TIMEOUT))?;
+        self.expect(matches!(renewed, Renewed::Until(_)), "it has lost the lease")?;
+        self.step = "hand a key over";
+        // A repeated request is the sign of life of a waiter, which needs further rights.
+        self.ask(&self.waiter)?;
+        let was_woken = self.release_and_watch()?;
+        self.expect(was_woken, "a release does not wake the waiter")?;
+        self.ask(&self.waiter)?;
+        retry(self.settings, store, || store.release(&self.key, self.waiter.level, None, REQUEST_TIMEOUT))?;
+        Ok(self.split(&separate))
+    }
+
+    /// Releases the key while the waiter watches it. Returns whether the watch has ended before its time.
+    fn release_and_watch(&self) -> Result<bool, StoreError> {
+        let (settings, store, key) = (self.settings, self.store, &self.key);
+        let (turn, started) = (WaitFor::Turn(self.waiter.level), BootInstant::now());
+        thread::scope(|scope| {
+            let watch = thread::Builder::new().spawn_scoped(scope, || {
+                retry(settings, store, || store.await_change(key, &turn, Some(WATCH))).map(|()| BootInstant::now())
+            });
+            let watch = watch
+                .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
+            thread::sleep(HEAD_START);
+            retry(settings, store, || store.release(key, self.holder.level, None, REQUEST_TIMEOUT))?;
+            // A release that takes most of the time shows nothing.
+            let is_slow = BootInstant::now().since(started) > WATCH / 3;
+            let ended = watch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            Ok(is_slow || ended.since(started) < WATCH)
+        })
+    }
+
+    /// Acquires the first key that no other trial has.
+    fn take_free_key(&mut self, keys: &[Key]) -> Result<(), StoreError> {
+        for key in keys {
+            self.key = key.clone();
+            if let AcquireResult::Granted(_) = self.ask(&self.holder)? {
+                return Ok(());
+            }
+        }
+        self.expect(false, "it grants no key")
+    }
+
+    fn ask(&self, request: &AcquireRequest) -> Result<AcquireResult, StoreError> {
+        retry(self.settings, self.store, || self.store.acquire(&self.key, request, REQUEST_TIMEOUT))
+    }
+
+    fn expect(&self, is_right: bool, otherwise: &str) -> Result<(), StoreError> {
+        if is_right {
+            return Ok(());
+        }
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{}: {otherwise}", self.store.describe())))
+    }
+
+    /// Requests the key through each host of the URL. Returns those that answer, and that `is_separate` selects.
+    fn ask_each_host(
+        &self,
+        is_separate: impl Fn(&dyn Store, &AcquireResult) -> bool,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut separate = Vec::new();
+        for url in self.settings.store.value.each_host() {
+            let (host, request) =
+                (store::open(&url, OpenMode::Look, SHORT_TIMEOUT)?, request(self.ttl, WaitMode::None)?);
+            match host.acquire(&self.key, &request, SHORT_TIMEOUT) {
+                Ok(result) => {
+                    separate.extend(is_separate(&*host, &result).then(|| host.describe()));
+                    // The lease ends by itself, too.
+                    let _ = host.release(&self.key, request.level, None, SHORT_TIMEOUT);
+                }
+                // A host that grants nothing, like a standby, gives no second holder.
+                Err(error) => log::debug!("{error}"),
+            }
+            host.close();
+        }
+        Ok(separate)
+    }
+
+    fn split(&self, separate: &[String]) -> Option<Finding> {
+        if separate.is_empty() {
+            return None;
+        }
+        let (id, remedy) = if Scheme::is_of_database(self.store.identity()) {
+            (FindingId::SeveralPrimaries, "make all servers but one read-only, or remove them from the URL")
+        } else {
+            (FindingId::SeveralClusters, "name only the servers of one cluster in the URL")
+        };
+        let what =
+            format!("the hosts of the URL do not see each other's locks: {} has its own", separate.join(", and "));
+        Some(Finding::warning(id, what, "these are separate stores: two clients can hold the same key", remedy))
+    }
+}

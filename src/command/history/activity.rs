@@ -1,0 +1,134 @@
+//! Decides what each column in the timeline of a key shows.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::Past;
+use super::axis::Axis;
+use super::holds::HoldHistory;
+use super::missed::Missed;
+use crate::exit::Code;
+use crate::model::{CommandExit, EventKind, RefusedRun, Timestamp};
+
+/// The shortest wait that counts. Each request takes some time.
+const MIN_WAIT: Duration = Duration::from_secs(1);
+
+/// What a column shows. Of several things in one column, it shows the one that is last here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Activity {
+    /// The store has no events of this time.
+    Unknown,
+    Idle,
+    /// The rest of a `--min-hold`.
+    Cooling,
+    /// A wait or a refusal also covers the middle of a run that did not fail, because it could never be seen otherwise.
+    Waiting,
+    Paused,
+    Refused,
+    /// A hold without an exit code, such as that of a script.
+    Held,
+    Succeeded,
+    Running,
+    /// A scheduled time without a success.
+    Missed,
+    /// A run that lost its lease or was stopped.
+    Stopped,
+    Failed,
+}
+
+impl Activity {
+    /// Returns how a hold has ended, or that it goes on. An unused one is idle.
+    pub(super) fn of(hold: &HoldHistory) -> Self {
+        if hold.is_pause() {
+            return Self::Paused;
+        }
+        let Some(end) = hold.end() else {
+            return match hold.hold {
+                Some(holder) if !holder.is_cooling() => Self::Running,
+                _ if hold.was_revoked() => Self::Stopped,
+                _ => Self::Held,
+            };
+        };
+        let is_stop = |code: i32| [Code::Lost, Code::MaxRun].iter().any(|stop| code == i32::from(stop.number()));
+        match (&end.kind, &end.ending) {
+            (EventKind::Expired | EventKind::Evicted, _) | (_, Some(CommandExit { stopped: true, .. })) => {
+                Self::Stopped
+            }
+            _ if hold.was_revoked() => Self::Stopped,
+            (_, Some(CommandExit { exit: Some(0), .. })) => Self::Succeeded,
+            (_, Some(CommandExit { exit: Some(code), .. })) if is_stop(*code) => Self::Stopped,
+            // The run gave the key back without starting its command.
+            (EventKind::Released, None) => Self::Idle,
+            (_, None | Some(CommandExit { exit: None, signal: None, .. })) => Self::Held,
+            (_, Some(_)) => Self::Failed,
+        }
+    }
+}
+
+/// Returns whether a refusal kept a run from work that was due. The others are the routine of a schedule.
+pub(super) fn is_setback(run: &RefusedRun) -> bool {
+    !["done", "turn", "attempts", "late"].contains(&&*run.reason)
+}
+
+/// Returns the times in which runs have waited for the key and got it.
+pub(super) fn past_waits<'a>(past: &'a Past) -> impl Iterator<Item = RangeInclusive<Timestamp>> + 'a {
+    past.holds.values().filter_map(|hold| {
+        let granted = hold.since()?;
+        let waited = hold.waited().filter(|waited| *waited >= MIN_WAIT)?;
+        Some(granted.before(waited)..=granted)
+    })
+}
+
+/// Returns what each column shows.
+pub(super) fn columns(past: &Past, missed: Option<&Missed>, axis: &Axis, now: Timestamp) -> Vec<Activity> {
+    let record = past.record;
+    let mut columns = vec![Activity::Unknown; axis.columns];
+    // Unlocks and pauses stay longer than other events, so they say nothing about the time after them.
+    let oldest = record.events.iter().map(|event| event.at).min();
+    if let Some(oldest) = oldest {
+        paint(&mut columns[axis.touched(&(oldest..=now))], Activity::Idle);
+    }
+    for wait in past_waits(past).chain(record.queue.iter().map(|waiter| waiter.asked_at..=now)) {
+        paint(&mut columns[axis.touched(&wait)], Activity::Waiting);
+    }
+    for run in past.refused.iter().filter(|run| is_setback(run)) {
+        paint(&mut columns[axis.touched(&(run.at..=run.at))], Activity::Refused);
+    }
+    let below = columns.clone();
+    for hold in past.holds.values() {
+        let until = hold.until(now);
+        let touched = axis.touched(&(hold.since().unwrap_or(until)..=until));
+        let activity = Activity::of(hold);
+        let went_well = matches!(activity, Activity::Held | Activity::Succeeded | Activity::Running);
+        for column in touched.clone() {
+            let is_edge = column == touched.start || activity == Activity::Running && column + 1 == touched.end;
+            let is_covered = match below[column] {
+                // Another holder may have failed in that time.
+                Activity::Unknown => oldest.is_some(),
+                Activity::Waiting | Activity::Refused => !is_edge,
+                _ => false,
+            };
+            if !went_well || !is_covered {
+                paint(&mut columns[column..=column], activity);
+            }
+        }
+        if let Some(cooled) = hold.cooled_at(now).filter(|_| !hold.is_pause()) {
+            paint(&mut columns[axis.touched(&(until..=cooled))], Activity::Cooling);
+        }
+    }
+    let mut next = 0;
+    while let Some(time) =
+        missed.filter(|_| next < axis.columns).and_then(|missed| missed.first_from(axis.start_of(next)))
+    {
+        let column = axis.column(time);
+        paint(&mut columns[column..=column], Activity::Missed);
+        next = column + 1;
+    }
+    columns
+}
+
+fn paint(columns: &mut [Activity], activity: Activity) {
+    for column in columns {
+        *column = activity.max(*column);
+    }
+}

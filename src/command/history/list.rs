@@ -1,0 +1,134 @@
+//! Lists the past of keys, as a table or as JSON.
+
+use serde_json::{Value, json};
+
+use super::Past;
+use crate::command::view::json::{SCHEMA, add, event_json, refusal_json};
+use crate::command::view::messages;
+use crate::model::{Event, RefusedRun, Timestamp};
+use crate::output::{Column, Narrowing, Table};
+
+/// The columns of the table, which has a row for each hold. The table of a single key lacks the first one.
+static COLUMNS: [Column; 10] = [
+    Column::elastic("KEY"),
+    Column::fixed("SINCE"),
+    Column::fixed("HELD"),
+    Column::elastic("HOW"),
+    Column::elastic("WHO"),
+    Column::fixed("WAITED"),
+    Column::elastic("PROGRAM"),
+    Column::elastic("NOTE"),
+    Column::fixed("LEASE"),
+    Column::fixed("FENCE"),
+];
+
+/// The steps that fit the table to a narrow terminal. The start of a hold and the way it ended stay.
+const NARROWING: [Narrowing; 10] = [
+    Narrowing::Cut("NOTE", 30),
+    Narrowing::Drop("LEASE"),
+    Narrowing::Drop("FENCE"),
+    Narrowing::Drop("WAITED"),
+    Narrowing::Drop("PROGRAM"),
+    Narrowing::Cut("WHO", 12),
+    Narrowing::Cut("NOTE", 12),
+    Narrowing::Drop("NOTE"),
+    Narrowing::Drop("WHO"),
+    Narrowing::Drop("HELD"),
+];
+
+/// The same for several keys. The host stays longer.
+const NARROWING_OF_ALL: [Narrowing; 10] = [
+    Narrowing::Cut("NOTE", 30),
+    Narrowing::Drop("LEASE"),
+    Narrowing::Drop("FENCE"),
+    Narrowing::Drop("PROGRAM"),
+    Narrowing::Drop("NOTE"),
+    Narrowing::Cut("WHO", 12),
+    Narrowing::Cut("HOW", 16),
+    Narrowing::Drop("WAITED"),
+    Narrowing::Cut("KEY", 20),
+    Narrowing::Drop("HELD"),
+];
+
+/// The cells of a row without its key, and the time by which it is ordered.
+struct Row {
+    at: Timestamp,
+    cells: [Option<String>; 9],
+}
+
+impl Row {
+    fn into_cells(self) -> impl Iterator<Item = String> {
+        self.cells.into_iter().map(|cell| cell.unwrap_or_else(|| "-".into()))
+    }
+}
+
+/// Returns the table of a single key.
+pub(super) fn table_of_one(past: &Past, now: Timestamp) -> Table {
+    let mut table = Table::new(&COLUMNS[1..]).narrowed_by(&NARROWING);
+    for row in rows(past, now) {
+        table.push(row.into_cells());
+    }
+    table
+}
+
+/// Returns the table of several keys, in the order of time.
+pub(super) fn table_of_all(pasts: &[Past], now: Timestamp) -> Table {
+    let mut all = Vec::new();
+    for past in pasts {
+        all.extend(rows(past, now).into_iter().map(|row| (&past.record.key, row)));
+    }
+    all.sort_by_key(|(_, row)| row.at);
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING_OF_ALL);
+    for (key, row) in all {
+        table.push([key.to_string()].into_iter().chain(row.into_cells()));
+    }
+    table
+}
+
+/// Returns the holds of a key in the order of their grants, and its refused runs between them.
+fn rows(past: &Past, now: Timestamp) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut refused = past.refused.iter().copied().peekable();
+    for ((fence, lease), hold) in &past.holds {
+        let Some(info) = hold.info() else { continue };
+        while let Some(run) = refused.next_if(|run| hold.since().is_some_and(|since| since > run.at)) {
+            rows.push(refusal_row(run));
+        }
+        let cells = [
+            hold.since().map(messages::local_time),
+            hold.held(now).map(messages::span),
+            Some(hold.outcome()),
+            Some(info.to_string()),
+            hold.waited().map(messages::span),
+            info.program.clone(),
+            messages::note(info),
+            Some(lease.clone()),
+            Some(fence.to_string()),
+        ];
+        rows.push(Row { at: hold.since().unwrap_or_else(|| hold.until(now)), cells });
+    }
+    rows.extend(refused.map(refusal_row));
+    rows
+}
+
+/// Returns the row of a run that did not get the key.
+fn refusal_row(run: &RefusedRun) -> Row {
+    let since = Some(messages::local_time(run.at));
+    let who = Some(run.info.to_string());
+    let (program, note) = (run.info.program.clone(), messages::note(&run.info));
+    Row { at: run.at, cells: [since, None, Some(messages::refusal(run)), who, None, program, note, None, None] }
+}
+
+/// Returns the object of a key, with the events of its holds.
+pub(super) fn json(past: &Past, store: &str) -> Value {
+    let record = past.record;
+    let is_shown = |event: &&Event| past.holds.contains_key(&(event.fence, event.lease.clone()));
+    let events: Vec<Value> = record.known_events().into_iter().filter(is_shown).map(event_json).collect();
+    let key = record.key.as_str();
+    let mut object = json!({ "schema": SCHEMA, "store": store, "key": key, "fence": record.fence, "events": events });
+    if !past.refused.is_empty() {
+        let refused: Vec<Value> = past.refused.iter().copied().map(refusal_json).collect();
+        add(&mut object, &json!({ "refused": refused, "refusals": record.refusals() }));
+    }
+    object
+}

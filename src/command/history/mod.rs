@@ -1,0 +1,120 @@
+//! `dlock history`: shows who held keys, for how long, and how each hold ended.
+
+mod activity;
+mod axis;
+mod holds;
+mod list;
+mod missed;
+mod summary;
+mod timeline;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use self::holds::{HoldHistory, holds};
+use super::view::json::SCHEMA;
+use super::view::key_filter::KeyFilter;
+use super::view::messages;
+use crate::cli;
+use crate::config::{self, Settings};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::model::{Fence, Key, Record, RefusedRun, Timestamp};
+use crate::output::{self, Stream, Terminal};
+use crate::store::{OpenMode, Store};
+
+/// How far a timeline reaches back without `--since`.
+const TIMELINE_SPAN: Duration = Duration::from_secs(24 * 3600);
+
+/// What has happened to a key in the time that the user has asked for.
+struct Past<'a> {
+    record: &'a Record,
+    /// The holds that reach into that time, by their fences and leases.
+    holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
+    refused: Vec<&'a RefusedRun>,
+}
+
+impl<'a> Past<'a> {
+    fn of(record: &'a Record, start: Timestamp, now: Timestamp) -> Self {
+        let mut holds = holds(record);
+        holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
+        Self { record, holds, refused: record.refused_runs().iter().filter(|run| run.at >= start).collect() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.holds.is_empty() && self.refused.is_empty()
+    }
+}
+
+/// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
+pub(super) fn history(
+    history: &cli::History,
+    additions: &cli::Additions,
+    settings: &Settings,
+) -> Result<ExitStatus, ExitError> {
+    let names: Vec<Key> = additions.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
+    let span = match &additions.since {
+        Some(text) => Some(config::parse_duration("--since", text)?),
+        None => additions.timeline.then_some(TIMELINE_SPAN),
+    };
+    let store = super::open(settings, OpenMode::Look)?;
+    let mut found = super::retry(settings, &*store, || filter(&names).read(&*store))?;
+    found.records.retain(|record| is_key(record, &names));
+    let now = store.now();
+    let start = span.map_or(Timestamp::default(), |span| now.before(span));
+    let is_single = matches!((&names[..], &found.records[..]), ([name], [record]) if record.key == *name);
+    let mut pasts: Vec<Past> = found.records.iter().map(|record| Past::of(record, start, now)).collect();
+    // A job that did not run is what a timeline has to show.
+    let is_job = |past: &Past| additions.timeline && past.record.schedule.is_some();
+    pasts.retain(|past| !past.is_empty() || names.contains(&past.record.key) || is_job(past));
+    let terminal = Terminal::of(Stream::Stdout);
+    if history.json {
+        let mut keys: Vec<Value> = pasts.iter().map(|past| list::json(past, store.identity())).collect();
+        let single = if is_single { keys.pop() } else { None };
+        let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
+        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+    } else if additions.timeline && !pasts.is_empty() {
+        super::print(&timeline::draw(&pasts, start..now, terminal))?;
+    } else if pasts.iter().all(Past::is_empty) {
+        report_nothing(&names, is_single, span, &*store);
+    } else if is_single {
+        super::print(&list::table_of_one(&pasts[0], now).render(terminal))?;
+    } else {
+        super::print(&list::table_of_all(&pasts, now).render(terminal))?;
+    }
+    let unreadable = found.unreadable.values().next().copied();
+    found.missing().map_or(Ok(()), Err)?;
+    Ok(unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()))
+}
+
+fn filter(names: &[Key]) -> KeyFilter {
+    let mut unique = names.to_vec();
+    unique.sort_unstable();
+    unique.dedup();
+    match names {
+        [] => KeyFilter::Every { prefix: String::new(), free: true },
+        _ if names.iter().any(Key::is_pattern) => KeyFilter::NamedOrMatching { names: unique, free: true },
+        _ => KeyFilter::Named(unique),
+    }
+}
+
+/// Returns whether a record is that of a key. The filter also returns the list of pauses, and empty ones for patterns.
+fn is_key(record: &Record, names: &[Key]) -> bool {
+    if record.key.is_pattern() {
+        return record.fence != Fence::default();
+    }
+    record.key != Key::pauses() || names.contains(&record.key)
+}
+
+fn report_nothing(names: &[Key], is_single: bool, span: Option<Duration>, store: &dyn Store) {
+    let store = store.describe();
+    let keys = if names.is_empty() { String::new() } else { format!(" named {}", messages::any_of(names)) };
+    messages::report_nothing(&match span {
+        Some(span) => format!("no key{keys} was held in {store} in the last {}", messages::span(span)),
+        None if is_single => {
+            format!("'{}' was never held in {store}, or so long ago that its history is gone", names[0])
+        }
+        None => format!("no key{keys} was ever held in {store}, or so long ago that its history is gone"),
+    });
+}

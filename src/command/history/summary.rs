@@ -1,0 +1,86 @@
+//! Says in a few words how a key stands, for the end of its line in a timeline.
+
+use std::time::Duration;
+
+use super::Past;
+use super::activity::{Activity, is_setback, past_waits};
+use super::holds::HoldHistory;
+use crate::command::overdue::GRACE;
+use crate::command::view::messages;
+use crate::model::Timestamp;
+
+/// The distance up to which the time of day is enough.
+const NEAR: Duration = Duration::from_secs(24 * 3600);
+
+/// Returns the facts about a key, the most important one first. `missed` is the first scheduled time without a success.
+pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> Vec<String> {
+    let record = past.record;
+    let mut facts = Vec::new();
+    let is_overdue = record.is_overdue(now, GRACE);
+    if is_overdue {
+        facts.push(record.due(now).map_or_else(|| "overdue".into(), |due| format!("overdue since {}", time(due, now))));
+    }
+    if let Some(end) = record.pauses().filter_map(|pause| pause.hold_until).max() {
+        facts.push(format!("paused until {}", time(end, now)));
+    }
+    let mut runs: Vec<&HoldHistory> = past.holds.values().collect();
+    runs.retain(|run| !matches!(Activity::of(run), Activity::Paused | Activity::Idle));
+    // With several holders, one that has begun earlier may end later.
+    runs.sort_by_key(|run| (Activity::of(run) == Activity::Running, run.until(now)));
+    let last = runs.pop();
+    facts.extend(last.and_then(|run| last_run(run, is_overdue)));
+    if let Some(starts) = record.valid_starts(now).filter(|starts| starts.count > 1 && last.is_some()) {
+        facts.push(format!("attempt {}", starts.count));
+    }
+    if let Some(first) = missed.filter(|_| !is_overdue) {
+        facts.push(format!("first miss {}", time(first, now)));
+    }
+    if !record.queue.is_empty() {
+        facts.push(format!("{} waiting", record.queue.len()));
+    }
+    if let Some(run) = past.refused.iter().rfind(|run| is_setback(run)) {
+        facts.push(format!("refused on {}", run.info.host));
+    }
+    let waits: Vec<Duration> = past_waits(past).map(|wait| wait.end().since(*wait.start())).collect();
+    if let Some(longest) = waits.iter().max() {
+        let up_to = if waits.len() > 1 { "up to " } else { "" };
+        facts.push(format!("{} waited {up_to}{}", waits.len(), rounded(*longest)));
+    }
+    for (activity, word) in [(Activity::Failed, "failed"), (Activity::Stopped, "stopped")] {
+        let count = runs.iter().filter(|run| Activity::of(run) == activity).count();
+        if count > 0 {
+            facts.push(format!("{count} {word} before"));
+        }
+    }
+    if facts.is_empty() {
+        facts.push("no known run".into());
+    }
+    facts
+}
+
+/// Returns how and where the last run has ended, say `exit 3 on web2`.
+fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
+    let outcome = run.outcome();
+    // The table tells who has stopped a run.
+    let short = outcome.split(" by ").next()?.split(',').next()?.trim_end_matches(" at once");
+    let how = match Activity::of(run) {
+        Activity::Succeeded if is_overdue => "last ok",
+        Activity::Succeeded => "ok",
+        Activity::Running => "running",
+        Activity::Stopped if short == "exit 0" => "stopped",
+        _ => short,
+    };
+    Some(format!("{how} on {}", run.info()?.host))
+}
+
+/// Formats a time by the local clock: as `02:00` within a day of `now`, and else as `12-31`.
+fn time(time: Timestamp, now: Timestamp) -> String {
+    let is_near = time.since(now).max(now.since(time)) < NEAR;
+    messages::local_time(time).get(if is_near { 11..16 } else { 5..10 }).unwrap_or_default().to_owned()
+}
+
+/// Formats a duration, to the nearest minute if it is long.
+fn rounded(span: Duration) -> String {
+    let seconds = span.as_secs();
+    messages::span(Duration::from_secs(if seconds < 600 { seconds } else { (seconds + 30) / 60 * 60 }))
+}

@@ -1,0 +1,48 @@
+//! Reads from the store once, under the rules of a wait for a crowded store, an outage and a signal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Answer, Attempt, Goal, WaitLimit, wait};
+use crate::event_loop::EventLoop;
+use crate::holder::LeaseSet;
+use crate::model::{Key, LevelId};
+use crate::store::{Store, StoreError};
+
+/// Repeats `read` until the store answers it, as the first part of a wait with this `limit`.
+pub(crate) fn look<T: Send + 'static>(
+    store: &Arc<dyn Store>,
+    limit: &mut WaitLimit,
+    events: &mut EventLoop,
+    read: impl Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static,
+) -> Result<Answer<T>, StoreError> {
+    let goal = Look { store: Arc::clone(store), read };
+    wait(goal, *limit, &mut LeaseSet::new(Arc::clone(store)), events, &|_, _| None)?.conclude(limit)
+}
+
+struct Look<R> {
+    store: Arc<dyn Store>,
+    read: R,
+}
+
+impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal for Look<R> {
+    type Found = T;
+
+    const STARTS_QUICKLY: bool = false;
+
+    fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    fn level(&self) -> Option<(&Key, LevelId)> {
+        None
+    }
+
+    fn attempt(&mut self, _: Duration) -> Result<Attempt<T>, StoreError> {
+        Ok(Attempt::Done(Answer::Found((self.read)(&*self.store)?)))
+    }
+
+    fn watch(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! What the runs of a scheduled job tell each other: how often its command has started, and what has happened once.
+//!
+//! Both are kept apart from the [`Schedule`](super::Schedule), which any run replaces as a whole.
+
+use serde::{Deserialize, Serialize};
+
+use super::record::Record;
+use super::schedule::MAX_SHIFT;
+use super::unknown::Unknown;
+use super::{Clock, Fence, LevelId, LevelState, Timestamp};
+
+/// The maximum number of marks in a record. A job needs five, and one for each of its schedules and failed hosts.
+const MAX_MARKS: usize = 16;
+
+/// The starts of a job's command. Only the holder of the key changes them, before its command starts.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Starts {
+    /// The scheduled time of the last start.
+    pub(crate) time: Timestamp,
+    /// The number of starts for that time.
+    pub(crate) count: u32,
+    /// The fence of the last start.
+    pub(crate) fence: Fence,
+    /// The `--max-run` of the last start, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) max_run_ms: Option<u64>,
+    /// A checksum of the names of the programs in the last command, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) programs: Option<u16>,
+    /// The number of scheduled times between the last success and [`Self::time`].
+    pub(crate) passed_over: u64,
+    /// The number of all scheduled times that runs have passed over.
+    pub(crate) missed: u64,
+    /// Whether the job has been beyond its limits since its last success. A further start does not end that alarm.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_overdue: bool,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+/// A number that only rises, such as the last scheduled time for which a warning was printed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    pub(crate) name: String,
+    pub(crate) rank: u64,
+}
+
+/// A change of what a record knows about its job.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JobNote {
+    /// Replaces the starts, if this level holds the key and was not asked to release it.
+    Start { level: LevelId, starts: Starts },
+    /// Raises a mark of a key with a schedule or a success. Of several runs with the same mark, only one has an effect.
+    Mark(Mark),
+}
+
+impl Record {
+    /// Applies a note, and returns whether it had an effect.
+    #[doc(hidden)]
+    pub fn note_job(&mut self, clock: &dyn Clock, note: &JobNote) -> bool {
+        self.prune(clock, None);
+        let has_effect = match note {
+            JobNote::Start { level, starts } => {
+                let holds = self.standing(*level) == LevelState::Holding { revoked: false };
+                if holds {
+                    self.starts = Some(Box::new(starts.clone()));
+                }
+                holds
+            }
+            JobNote::Mark(mark) => (self.schedule.is_some() || self.last_success().is_some()) && self.raise(mark),
+        };
+        if has_effect {
+            // A repeated start is written again, too: it only counts after a write that the store has confirmed.
+            self.count_change();
+        }
+        self.offer(clock.now());
+        has_effect
+    }
+
+    /// Raises a mark, and returns whether it was lower.
+    pub(crate) fn raise(&mut self, mark: &Mark) -> bool {
+        if self.has_reached(mark) {
+            return false;
+        }
+        self.marks.retain(|other| other.name != mark.name);
+        self.marks.push(mark.clone());
+        self.marks.drain(..self.marks.len().saturating_sub(MAX_MARKS));
+        true
+    }
+
+    /// Returns whether the mark of this name has at least this rank.
+    pub(crate) fn has_reached(&self, mark: &Mark) -> bool {
+        self.marks.iter().any(|other| other.name == mark.name && other.rank >= mark.rank)
+    }
+
+    /// Returns the starts that count at the store's time `now`.
+    ///
+    /// Version 0.3.0 leaves them in the record when it forgets the key.
+    pub(crate) fn valid_starts(&self, now: Timestamp) -> Option<&Starts> {
+        let starts = self.starts.as_deref()?;
+        let is_forgotten = self.forgotten.is_some_and(|forgotten| starts.fence <= forgotten.fence);
+        (!is_forgotten && !starts.time.is_far_ahead_of(now)).then_some(starts)
+    }
+
+    /// Returns [`Self::valid_starts`] unless the last start has succeeded, or a later run.
+    pub(crate) fn open_starts(&self, now: Timestamp) -> Option<&Starts> {
+        let starts = self.valid_starts(now)?;
+        let Some((success, done)) = self.valid_success(now) else { return Some(starts) };
+        // A host with another schedule may have succeeded for an earlier time.
+        (starts.fence > success.fence || starts.time.since(done.time) > MAX_SHIFT).then_some(starts)
+    }
+}

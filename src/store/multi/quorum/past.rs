@@ -1,0 +1,130 @@
+//! Keeps the past of a key on all nodes: its successes, its schedule, its attempts and its build number.
+//!
+//! Like a pause, the past has no heartbeat that would bring it to a new node. So each client that reads a record completes
+//! the nodes that lack a part of it.
+
+use std::time::Duration;
+
+use super::node::{Round, timeout_errors};
+use super::{Quorum, Voter};
+use crate::clock::BootInstant;
+use crate::model::{CommandExit, Event, JobNote, Key, Record};
+use crate::os::time_limit;
+use crate::store::{Inspected, StoreError};
+
+/// How long a node may take to be read or completed, after the majority has answered.
+const SLOW_NODE: Duration = Duration::from_secs(2);
+
+/// How long a run waits for all nodes, to complete them. A node that is silent delays each such run by this time.
+pub(super) const ALL_NODES: Duration = Duration::from_millis(800);
+
+impl Quorum {
+    /// Completes all nodes, also those that are always too slow to be a part of a majority. Errors are ignored.
+    ///
+    /// A run calls this at its end, if it has added to the past of its key or was left out because of it.
+    pub(super) fn complete_all_nodes(&self, key: &Key) {
+        let (asked, until) = (key.clone(), BootInstant::now().after(time_limit::shorten(ALL_NODES)));
+        let mut round = self.ask_all(until, move |node, _| node.inspect(&asked));
+        let answers = std::iter::from_fn(|| round.next(until));
+        let records: Vec<_> = answers.filter_map(|(index, record)| Some((index, record.ok()?))).collect();
+        if records.len() >= self.majority() {
+            self.merge(key, &records);
+        }
+    }
+
+    /// Applies a note on all nodes, and returns whether it had an effect.
+    pub(super) fn note_job_on_all(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
+        let (key, sent) = (key.clone(), note.clone());
+        let ask = move |node: &dyn Voter, within| node.note_job(&key, &sent, within);
+        if let JobNote::Mark(_) = note {
+            // Racing clients may each be the first on another node. Then all of them act, rather than none.
+            return Ok(self.gather(within, ask)?.iter().any(|(_, has_effect)| *has_effect));
+        }
+        let until = BootInstant::now().after(within);
+        let mut round = self.ask_all(until, ask);
+        let (mut noted, mut lost, mut errors) = (0, 0, Vec::new());
+        while let Some((index, answer)) = round.next(until) {
+            match answer {
+                Ok(true) => noted += 1,
+                Ok(false) => lost += 1,
+                Err(error) => errors.push((index, error)),
+            }
+            if noted == self.majority() || lost > self.nodes.len() - self.majority() {
+                return Ok(noted == self.majority());
+            }
+        }
+        errors.extend(timeout_errors(&self.nodes, &round.silent));
+        Err(self.majority_error(errors))
+    }
+
+    /// Reads keys on the nodes that were too slow to be among those `seen`, if a key has a past that runs depend on.
+    ///
+    /// Users list the keys to complete a node that they have replaced, and that node may be far away.
+    pub(super) fn read_slow_nodes(
+        &self,
+        keys: &[Key],
+        seen: &[(usize, Vec<Inspected>)],
+    ) -> Vec<(usize, Vec<Inspected>)> {
+        let is_needed = |record: &Record| {
+            let ending = record.last_success().and_then(|success| success.ending.as_ref());
+            record.is_kept() || ending.is_some_and(CommandExit::must_be_recorded)
+        };
+        if !seen.iter().flat_map(|(_, records)| records).flatten().flatten().any(is_needed) {
+            return Vec::new();
+        }
+        let slow = (0..self.nodes.len()).filter(|index| seen.iter().all(|(other, _)| other != index));
+        let (keys, until) = (keys.to_vec(), BootInstant::now().after(time_limit::shorten(SLOW_NODE)));
+        let mut round = Round::begin(&self.nodes, slow, until, move |node, _| node.inspect_all(&keys));
+        // A node that is down cannot be completed now.
+        std::iter::from_fn(|| round.next(until)).filter_map(|(index, records)| Some((index, records.ok()?))).collect()
+    }
+
+    /// Gives the past in the `merged` record to the nodes that lack a part of it.
+    ///
+    /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
+    pub(super) fn restore_past(&self, merged: &Record, seen: &[(usize, Option<Record>)]) {
+        let mut past = merged.clone();
+        past.sequence = self.lasting_sequence(merged, seen);
+        let blank = Record::new(merged.key.clone());
+        let behind = seen.iter().filter(|(_, own)| lacks(own.as_ref().unwrap_or(&blank), &past));
+        let behind: Vec<usize> = behind.map(|(index, _)| *index).collect();
+        let until = BootInstant::now().after(time_limit::shorten(SLOW_NODE));
+        let mut round = Round::begin(&self.nodes, behind, until, move |node, within| node.restore_past(&past, within));
+        // The process may exit right after this.
+        while round.next(until).is_some() {}
+    }
+
+    /// Returns the highest build number that a majority has got, or may have lost with its data.
+    ///
+    /// The number of a request that a minority has agreed to must not spread.
+    fn lasting_sequence(&self, merged: &Record, seen: &[(usize, Option<Record>)]) -> Option<u64> {
+        let mut numbers: Vec<u64> = Vec::new();
+        for mut record in seen.iter().filter_map(|(_, record)| record.clone()) {
+            if let Some(forgotten) = merged.forgotten {
+                record.catch_up_with(forgotten);
+            }
+            numbers.extend(record.settled_sequence());
+        }
+        // A run without a number may have given a replaced node a new record.
+        let blank = seen.len() - numbers.len();
+        let has_reached = |number: u64| numbers.iter().filter(|other| **other >= number).count();
+        numbers.iter().copied().filter(|number| has_reached(*number) + blank >= self.majority()).max()
+    }
+}
+
+/// Returns whether the record of a node lacks a part of the `past`.
+fn lacks(own: &Record, past: &Record) -> bool {
+    // A node that still has the lease is about to hear of its end.
+    let is_held = |event: &Event| own.holders.iter().any(|holder| holder.fence == event.fence && !holder.is_cooling());
+    let is_older = |own: Option<&Event>, latest: Option<&Event>| {
+        latest.is_some_and(|latest| own.map(|own| own.fence) < Some(latest.fence) && !is_held(latest))
+    };
+    let start = |record: &Record| record.starts.as_ref().map(|starts| starts.fence);
+    let stored_at = |record: &Record| record.schedule.as_ref().map(|schedule| schedule.at);
+    is_older(own.last_success(), past.last_success())
+        || is_older(own.scheduled_success.as_deref(), past.scheduled_success.as_deref())
+        || is_older(own.attempt.as_deref(), past.attempt.as_deref())
+        || start(own) < start(past)
+        || stored_at(own) < stored_at(past)
+        || own.sequence < past.sequence
+}

@@ -1,0 +1,147 @@
+//! Finds and creates the tables of a store, and makes sure that they are the ones that all its clients use.
+//!
+//! A name without a schema depends on `search_path`, which differs between users and may change. A second table would be a
+//! second store.
+
+use super::PostgresBackend;
+use super::error::{RequestError, ServerError};
+use super::schema::{self, BEGIN, CREATION_LOCK};
+use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use crate::clock::BootInstant;
+use crate::message_code::log_warn;
+use crate::store::api::error::shown;
+use crate::store::engine::Server as _;
+
+/// Lists the publications that include each new table of the database, and of the schema `$1` or the default one.
+const PUBLICATIONS: &str = "SELECT pubname FROM pg_publication WHERE puballtables";
+const SCHEMA_PUBLICATIONS: &str = "SELECT pubname FROM pg_publication_namespace \
+     JOIN pg_publication AS publication ON publication.oid = pnpubid \
+     JOIN pg_namespace AS namespace ON namespace.oid = pnnspid \
+     WHERE nspname = coalesce(nullif($1, ''), current_schema())";
+
+/// Reads whether the policies of the table `$1` let this user see each row.
+const SEES_ALL_ROWS: &str = "SELECT bool_or(polpermissive AND is_open) AND bool_and(polpermissive OR is_open) FROM \
+     (SELECT polpermissive, pg_get_expr(polqual, polrelid) IS NOT DISTINCT FROM 'true' AS is_open FROM pg_policy \
+      WHERE polrelid = $1::regclass AND polcmd IN ('*', 'r') AND EXISTS \
+      (SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)) AS policies";
+
+/// What a session sees of the tables.
+pub(super) struct Tables {
+    is_standby: bool,
+    has_records: bool,
+    has_liveness: bool,
+    /// The other schemas with such a table of dlock. It is empty if the URL names the schema.
+    pub(super) elsewhere: Vec<String>,
+}
+
+impl PostgresBackend {
+    pub(super) fn find_tables(&self, connection: &mut Connection, until: BootInstant) -> Result<Tables, RequestError> {
+        let table = &self.address.table;
+        let found = "SELECT pg_is_in_recovery(), to_regclass($1) IS NOT NULL, to_regclass($2) IS NOT NULL";
+        let elsewhere = schema::other_schemas(table);
+        let statements = [with(found, [table.records(), table.liveness()]), plain(&elsewhere)];
+        let results = connection.execute(&statements, until)?;
+        let [found, elsewhere] = &results[..] else { return Err(RequestError::Protocol) };
+        Ok(Tables {
+            is_standby: found.is_true(0),
+            has_records: found.is_true(1),
+            has_liveness: found.is_true(2),
+            elsewhere: names(elsewhere),
+        })
+    }
+
+    /// Executes statements on the tables. If those are missing, the error says so only if the store is really empty.
+    pub(super) fn execute_on_tables(
+        &self,
+        connection: &mut Connection,
+        statements: &[Statement],
+        until: BootInstant,
+    ) -> Result<Vec<QueryResult>, RequestError> {
+        let results = connection.execute(statements, until);
+        if results.as_ref().is_err_and(RequestError::is_missing_store) {
+            if !connection.roll_back(until) {
+                return Err(RequestError::Timeout);
+            }
+            self.find_tables(connection, until)?.check()?;
+        }
+        results
+    }
+
+    /// Fails if row-level security, which applies to this user, may hide rows.
+    pub(super) fn check_policies(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        let results = connection.execute(&[with(SEES_ALL_ROWS, [self.address.table.records()])], until)?;
+        if results.first().is_some_and(|result| result.is_true(0)) {
+            return Ok(());
+        }
+        Err(RequestError::Server(ServerError::HiddenRows))
+    }
+
+    /// Returns a publication that would send new tables to its subscribers. They stop at a table that they do not have.
+    pub(super) fn publication(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<Option<String>, RequestError> {
+        let mut results = connection.execute(&[plain(PUBLICATIONS)], until)?;
+        // Servers before version 15 have no publications of schemas.
+        let of_schema = with(SCHEMA_PUBLICATIONS, [self.address.table.container().unwrap_or_default().into()]);
+        results.extend(RequestError::unless_missing(connection.execute(&[of_schema], until))?.into_iter().flatten());
+        Ok(results.iter().flat_map(names).next())
+    }
+
+    /// Creates the tables if they do not exist.
+    pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
+        match self.with_connection(until, |connection| self.create_on(connection, until)) {
+            // insufficient_privilege
+            Err(failure) if failure.code() == "42501" => {
+                let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
+                Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())
+            }
+            // invalid_schema_name
+            Err(failure) if failure.code() == "3F000" => Err(RequestError::Server(ServerError::NoSchema).unchanged()),
+            created => created.map_err(RequestError::unchanged),
+        }
+    }
+
+    fn create_on(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        let table = &self.address.table;
+        let found = self.find_tables(connection, until)?;
+        if found.has_records && found.has_liveness {
+            return Ok(());
+        }
+        let publication = self.publication(connection, until)?;
+        // The client that had the lock before may have used another schema.
+        connection.execute(&[plain(BEGIN), plain(CREATION_LOCK)], until)?;
+        let found = self.find_tables(connection, until)?;
+        found.check()?;
+        let mut creation = if found.has_records { Vec::new() } else { schema::create_records(table).into() };
+        creation.extend((!found.has_liveness).then(|| schema::create_liveness(table)));
+        let statements: Vec<_> = creation.iter().map(|text| plain(text)).chain([plain("COMMIT")]).collect();
+        connection.execute(&statements, until)?;
+        if let Some(publication) = publication {
+            let prefix = table.prefix();
+            log_warn!(
+                Config,
+                "publication '{publication}' includes the new tables '{prefix}' and '{prefix}_life'; create them on each \
+                 subscriber now, with 'dlock setup --print', or its replication stops"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Tables {
+    /// Fails if the table is missing here, but the store may have it.
+    fn check(&self) -> Result<(), RequestError> {
+        match self.elsewhere.first() {
+            _ if self.is_standby => Err(RequestError::Server(ServerError::Standby)),
+            Some(schema) if !self.has_records => Err(RequestError::Server(ServerError::InOtherSchema(schema.clone()))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the first column of a result, as it can stand in a message.
+fn names(result: &QueryResult) -> Vec<String> {
+    result.rows.iter().filter_map(|row| row.first()?.as_deref()).map(shown).collect()
+}

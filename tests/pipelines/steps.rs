@@ -1,0 +1,103 @@
+//! The runs inside the lease of an owner exclude each other as holders do.
+
+use super::start;
+use crate::support::journal::Journal;
+use crate::support::{DLOCK, Done, Running, Store, finish, on_all_stores, on_file_and_redis, on_stores_and_quorum};
+
+on_all_stores![the_fence_rises_with_each_run_of_an_owner];
+
+on_stores_and_quorum![
+    a_run_that_waits_to_enter_fails_if_the_lease_ends,
+    what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one,
+];
+
+on_file_and_redis![a_nested_run_without_its_variable_does_not_wait_for_itself];
+
+const STAY: &str = "echo ready; cat >/dev/null";
+
+fn acquire(store: &Store) {
+    let done = store.run(&["acquire", "k", "--owner", "pr", "--ttl", "1h"]);
+    assert!(done.status.success(), "{done:#?}");
+}
+
+fn step(store: &Store, rest: &[&str]) -> Done {
+    store.run(&[&["run", "k", "--owner", "pr"], rest].concat())
+}
+
+fn the_fence_rises_with_each_run_of_an_owner(store: &Store) {
+    let journal = Journal::new(store);
+    acquire(store);
+    let before = store.run(&["fence", "k"]).stdout;
+    for name in ["a", "b"] {
+        start(store, &journal, name, &["--owner", "pr"]).finish().is(0, "", "");
+    }
+    let fences = [vec![before.trim().parse().expect("a number")], journal.fences()].concat();
+    assert_rule!(fences.is_sorted_by(|one, next| one < next), "{fences:?}");
+    assert_eq!(step(store, &["--if-fence", before.trim(), "--", "true"]).status.code(), Some(75));
+    let nested = format!("echo $DLOCK_FENCE; '{DLOCK}' run k -- printenv DLOCK_FENCE");
+    let both = step(store, &["--if-fence", store.run(&["fence", "k"]).stdout.trim(), "-c", &nested]);
+    let [outer, inner] = both.stdout.lines().collect::<Vec<_>>()[..] else { panic!("{both:#?}") };
+    assert_eq!(outer, inner);
+    store.run(&["release", "k", "--owner", "pr"]).is(0, "", "");
+    let next = store.run(&["run", "k", "--", "printenv", "DLOCK_FENCE"]).stdout;
+    assert_rule!(next.trim().parse::<u64>().ok() > outer.parse().ok(), "{next} after {outer}");
+}
+
+fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
+    acquire(store);
+    let inside = store.holding("k", &["--owner", "pr"], STAY);
+    let mut waiter = Running::start(&mut store.dlock(&["run", "-v", "k", "--owner", "pr", "--", "echo", "never"]));
+    waiter.await_message("waiting for another run inside");
+    store.run(&["release", "k", "--owner", "pr"]).is(0, "", "");
+    inside.finish().is(0, "", "");
+    let done = waiter.finish();
+    assert_rule_eq!((done.status.code(), &*done.stdout), (Some(76), ""));
+    assert!(done.stderr.contains("the lease of the owner 'pr' on 'k' has ended"), "{done:#?}");
+}
+
+fn what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one(store: &Store) {
+    acquire(store);
+    let held = step(store, &["--", "printenv", "DLOCK_HELD"]).stdout;
+    let next = store.holding("k", &["--owner", "pr"], STAY);
+    // In a container, dlock cannot see that the process of the earlier run has ended.
+    let left_behind = finish(store.dlock(&["run", "-n", "k", "--", "echo", "beside"]).env("DLOCK_HELD", held.trim()));
+    assert_rule_eq!((left_behind.status.code(), &*left_behind.stdout), (Some(76), ""));
+    next.finish().is(0, "", "");
+}
+
+fn a_nested_run_without_its_variable_does_not_wait_for_itself(store: &Store) {
+    acquire(store);
+    for owner in ["DLOCK_OWNER=pr", "DLOCK_OWNER="] {
+        let done = step(store, &["--", "env", "-u", "DLOCK_HELD", owner, DLOCK, "run", "k", "--", "true"]);
+        done.says(75, &["DLOCK_HELD"]);
+    }
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn nodes_of_a_quorum_that_have_just_restarted_let_no_second_run_in() {
+    use crate::support::redis::{REDIS, ServerList};
+    use crate::support::{has, wait_for};
+
+    if !has(REDIS) {
+        return;
+    }
+    let mut nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    acquire(&store);
+    // These nodes come back with the lease, but without the run inside it.
+    for node in [0, 2] {
+        wait_for("the lease on the node", || {
+            store.run(&["renew", "k", "--owner", "pr"]).is(0, "", "");
+            nodes.0[node].record("k").keys().any(|field| field.starts_with("h:"))
+        });
+        nodes.0[node].ask(&["SAVE"]);
+    }
+    nodes.0[2].kill();
+    let _inside = store.holding("k", &["--owner", "pr", "--ttl", "5m"], STAY);
+    nodes.0[0].kill();
+    for node in [0, 2] {
+        nodes.0[node].start_again();
+    }
+    assert_rule_eq!(step(&store, &["-n", "--store-timeout", "2s", "--", "echo", "beside"]).stdout, "");
+}

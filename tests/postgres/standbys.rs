@@ -1,0 +1,73 @@
+//! Standbys and read-only servers: what they confirm, and what they may answer.
+
+use crate::support::postgres::{Server, has_postgres};
+use crate::support::{Running, Store, wait_for};
+
+const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// Lets commits wait for a standby with this name, or for none.
+fn demand_standby(store: &Store, name: &str) {
+    store.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{name}'"));
+    store.sql("SELECT pg_reload_conf()");
+    wait_for("the new setting", || store.sql("SHOW synchronous_standby_names") == name);
+    // Another process of the server makes the setting effective.
+    store.sql("CHECKPOINT");
+}
+
+/// Ends the wait of a commit with `function`, and waits until its client has sent another commit.
+fn interrupt_commit(store: &Store, function: &str) {
+    let commit = || store.sql(&format!("SELECT backend_xid {WAITING}"));
+    wait_for("a commit that waits", || !commit().is_empty());
+    let first = commit();
+    store.sql(&format!("SELECT {function}(pid) {WAITING}"));
+    wait_for("another commit", || !["", &first].contains(&&*commit()));
+}
+
+#[test]
+fn a_grant_and_a_success_count_only_after_a_confirmed_commit() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(Server::start(&["wal_level=replica", "client_min_messages=error"]));
+    store.run(&["setup"]).store_id();
+    for function in ["pg_cancel_backend", "pg_terminate_backend"] {
+        let args = ["run", "--store-timeout", "50", "--once-per", "1h", function, "--", "sh", "-c", "echo in; cat"];
+        // The short first attempt of a run would end by itself.
+        let holder = store.hold(function);
+        let mut run = Running::start(&mut store.dlock(&args));
+        store.await_waiting(function, 1);
+        holder.signal(nix::sys::signal::Signal::SIGSTOP);
+        demand_standby(&store, "missing");
+        let unlock = format!("{}?options=-c%20synchronous_commit%3Dlocal", store.url());
+        assert!(store.run(&["-S", &unlock, "unlock", function, "--yes", "--force"]).status.success());
+        interrupt_commit(&store, function);
+        assert!(!run.has_output_within(std::time::Duration::ZERO), "the command has started");
+        demand_standby(&store, "");
+        run.await_line("in");
+        demand_standby(&store, "missing");
+        run.close_stdin();
+        interrupt_commit(&store, function);
+        assert!(!run.has_ended());
+        demand_standby(&store, "");
+        run.finish().is(0, "", "");
+        store.run(&args).says(75, &["has succeeded"]);
+    }
+}
+
+#[test]
+fn read_write_passes_over_a_server_that_is_read_only_for_the_user() {
+    if !has_postgres() {
+        return;
+    }
+    let [live, copy] = [(); 2].map(|()| Store::on_own_postgres(Server::start(&[])));
+    let holder = live.hold("k");
+    let hosts = format!("{}:6390,{}", copy.postgres().host, live.postgres().host);
+    let url = live.url().replace(&live.postgres().host, &hosts);
+    copy.sql("ALTER ROLE postgres SET default_transaction_read_only = on");
+    for url in [format!("{url}?target_session_attrs=read-write"), format!("jdbc:{url}?targetServerType=primary")] {
+        live.run(&["-S", &url, "run", "-n", "k", "--", "true"]).says(75, &["is held by"]);
+    }
+    let alone = format!("{}?target_session_attrs=read-write", copy.url());
+    live.run(&["-S", &alone, "run", "--store-timeout", "2s", "k", "--", "true"]).says(69, &["it is read-only"]);
+    holder.finish().is(0, "", "");
+}

@@ -1,0 +1,132 @@
+//! After a failure, another host gets its turn.
+
+use std::process::Command;
+
+use super::{job, shift_to};
+use crate::support::wall_clock::WallClock;
+use crate::support::{Running, Store, finish, on_all_stores, on_file_and_redis};
+
+on_all_stores![another_host_gets_its_turn_after_a_failure];
+
+on_file_and_redis![
+    two_broken_hosts_make_way_for_a_third,
+    a_host_that_waits_has_asked,
+    a_run_that_allows_a_further_attempt_does_not_pass,
+    hosts_with_different_limits_take_turns,
+];
+
+const PASSES: &str = "'k' has failed on this host while another one asked for it";
+
+/// The hosts that try the job `k`.
+struct Hosts<'a> {
+    store: &'a Store,
+    clock: WallClock,
+}
+
+impl<'a> Hosts<'a> {
+    fn of(store: &'a Store) -> Self {
+        Self { store, clock: WallClock::new(store) }
+    }
+
+    fn run(&self, host: &str, options: &str, script: &str) -> Command {
+        let mut run = job(self.store, "k", options, script);
+        self.clock.shift(&mut run, 0).env(WallClock::HOST_NAME, host);
+        run
+    }
+
+    /// Starts an attempt that fails when it is finished.
+    fn failing(&self, host: &str) -> Running {
+        let mut broken = Running::start(&mut self.run(host, "-n", "echo ready; cat; exit 3"));
+        broken.await_line("ready");
+        broken
+    }
+
+    /// Lets an attempt of `host` fail while `other` asks for the key.
+    fn fail_beside(&self, host: &str, other: &str) {
+        let broken = self.failing(host);
+        finish(&mut self.run(other, "-n", "echo never")).says(75, &[&format!("is held by {host}")]);
+        broken.finish().is(3, "", "");
+    }
+
+    fn assert_passes(&self, host: &str) {
+        finish(&mut self.run(host, "-n", "echo never")).says(75, &[PASSES]);
+    }
+}
+
+fn another_host_gets_its_turn_after_a_failure(store: &Store) {
+    let hosts = Hosts::of(store);
+    // A single host loses no attempt, even if its own runs overlap.
+    hosts.fail_beside("web1", "web1");
+    hosts.fail_beside("web1", "web2");
+    hosts.assert_passes("web1");
+    // The other host may be gone.
+    hosts.fail_beside("web1", "web2");
+    finish(&mut hosts.run("web2", "-n", "echo $DLOCK_ATTEMPT")).is(0, "4\n", "");
+}
+
+fn two_broken_hosts_make_way_for_a_third(store: &Store) {
+    let hosts = Hosts::of(store);
+    hosts.fail_beside("web1", "web3");
+    hosts.assert_passes("web1");
+    hosts.fail_beside("web2", "web3");
+    hosts.assert_passes("web1");
+    hosts.assert_passes("web2");
+    finish(&mut hosts.run("web3", "-n", "echo $DLOCK_ATTEMPT")).is(0, "3\n", "");
+}
+
+fn a_host_that_waits_has_asked(store: &Store) {
+    let hosts = Hosts::of(store);
+    let broken = hosts.failing("web1");
+    let again = Running::start(&mut hosts.run("web1", "-q", "echo never"));
+    store.await_waiting("k", 1);
+    let other = Running::start(&mut hosts.run("web2", "-q", "echo $DLOCK_ATTEMPT"));
+    store.await_waiting("k", 2);
+    broken.finish().is(3, "", "");
+    again.finish().is(75, "", "");
+    other.finish().is(0, "2\n", "");
+}
+
+fn hosts_with_different_limits_take_turns(store: &Store) {
+    let hosts = Hosts::of(store);
+    let broken = hosts.failing("web1");
+    finish(&mut hosts.run("web2", "-nq --attempts 3", "echo never")).is(75, "", "");
+    broken.finish().is(3, "", "");
+    hosts.assert_passes("web1");
+}
+
+fn a_run_that_allows_a_further_attempt_does_not_pass(store: &Store) {
+    let hosts = Hosts::of(store);
+    finish(&mut hosts.run("web1", "-nq --attempts 1", "exit 3")).is(3, "", "");
+    finish(&mut hosts.run("web2", "-nq --attempts 1", "echo never")).is(75, "", "");
+    finish(&mut hosts.run("web1", "-n --attempts 9", "echo $DLOCK_ATTEMPT")).is(0, "2\n", "");
+}
+
+#[test]
+fn a_host_that_has_used_the_last_attempt_makes_way_the_next_time() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let on = |host: &str, day: u8| {
+        let mut run =
+            store.dlock(&["run", "-nq", "--once-per", "day", "--attempts", "1", "k", "-c", "echo ran; exit 3"]);
+        let time = format!("2025-03-0{day}T00:00Z").parse().expect("a time");
+        finish(clock.shift(&mut run, shift_to(time)).env(WallClock::HOST_NAME, host)).stdout == "ran\n"
+    };
+    assert_eq!([on("web1", 1), on("web2", 1)], [true, false]);
+    assert_eq!([on("web1", 2), on("web2", 2)], [false, true]);
+}
+
+#[test]
+fn without_a_limit_a_failure_costs_no_attempt_for_the_next_time() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let on = |host: &str, time: &str, script: &str| {
+        let mut run = store.dlock(&["run", "-nq", "--once-per", "day", "k", "-c", script]);
+        clock.shift(&mut run, shift_to(time.parse().expect("a time"))).env(WallClock::HOST_NAME, host);
+        run
+    };
+    let mut broken = Running::start(&mut on("web1", "2025-03-01T00:00Z", "echo ready; cat; exit 3"));
+    broken.await_line("ready");
+    finish(&mut on("web2", "2025-03-01T00:01Z", "echo never")).is(75, "", "");
+    broken.finish().is(3, "", "");
+    assert_eq!(finish(&mut on("web1", "2025-03-02T00:00Z", "echo ran")).stdout, "ran\n");
+}
