@@ -272,7 +272,8 @@ fn a_second_node_list_gets_no_keys_while_leases_of_the_first_may_last() {
         let holder = first.holding("k", &SHORT, "echo ready; cat >/dev/null");
         let refused = |store: &Store| {
             for key in ["k", "other"] {
-                let done = store.run(&["run", key, "-n", "--", "echo", "in"]);
+                // The nodes outside of the first list agree, and keep to this list for the ttl.
+                let done = store.run(&["run", key, "-n", "--ttl", "1s", "--", "echo", "in"]);
                 done.says(78, &["it votes for another list of nodes"]);
             }
         };
@@ -287,7 +288,9 @@ fn a_second_node_list_gets_no_keys_while_leases_of_the_first_may_last() {
             all.run(&["run", "k", "--ttl", "1s", "--", "true"]).status.success()
         });
         assert_within!(begun, Duration::from_secs(10));
+        let holder = all.holding("k", &SHORT, "echo ready; cat >/dev/null");
         refused(&first);
+        holder.finish().is(0, "", "");
     });
 }
 
