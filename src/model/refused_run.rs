@@ -42,4 +42,9 @@ impl RefusedRun {
             unknown: Unknown::new(),
         }
     }
+
+    /// Returns whether the refusal kept the run from work that was due. The others are the routine of a schedule.
+    pub(crate) fn is_setback(&self) -> bool {
+        !["done", "turn", "attempts", "late"].contains(&&*self.reason)
+    }
 }

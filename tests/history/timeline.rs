@@ -220,6 +220,15 @@ fn the_summary_names_the_last_command_that_has_ended() {
 }
 
 #[test]
+fn the_summary_does_not_take_another_run_for_the_success_of_an_overdue_job() {
+    let night = Night::new();
+    night.at("03-01 03:00").run("web1", "run k --schedule 0_3_*_*_* -c true").is(0, "", "");
+    night.at("03-02 05:00").run("web2", "run k -c true").is(0, "", "");
+    let (_, summary) = night.line(" --since 8h k");
+    assert_eq!(summary, "overdue since 03:00");
+}
+
+#[test]
 fn a_long_success_covers_no_refusal_and_no_forgotten_time() {
     let night = Night::new();
     let long = night.at("03-02 01:00").start("web1", "k -s");

@@ -96,6 +96,30 @@ fn a_window_counts_from_the_time_at_which_the_store_knew_the_job() {
 }
 
 #[test]
+fn runs_after_the_window_do_not_hide_what_has_kept_the_job_out() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
+    let nightly = "run -nq k --schedule 0_3_*_*_* --start-within 3h -- echo ran";
+    for (day, obstacle, end, reason) in
+        [("01", "pause k --for 9h", "resume k", "paused by"), ("02", "acquire k --ttl 9h", "unlock k --yes", "held by")]
+    {
+        assert!(at(&format!("{day}T02:00"), obstacle).status.success());
+        for time in ["03:00", "06:10", "08:00"] {
+            at(&format!("{day}T{time}"), nightly).is(75, "", "");
+        }
+        assert!(at(&format!("{day}T08:01"), end).status.success());
+        for question in ["overdue k", "history k"] {
+            let answer = at(&format!("{day}T08:05"), question);
+            assert!(answer.stdout.contains(&format!("refused: {reason}")), "{answer:#?}");
+        }
+    }
+    // The reason of one night does not explain the next one.
+    at("03T08:00", nightly).is(75, "", "");
+    assert!(at("03T08:05", "overdue k").stdout.contains("refused: too late to start"));
+}
+
+#[test]
 fn a_changed_time_repeats_neither_the_job_nor_its_attempts() {
     let store = Store::new();
     let clock = WallClock::new(&store);

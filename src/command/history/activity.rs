@@ -8,7 +8,7 @@ use super::axis::Axis;
 use super::holds::HoldHistory;
 use super::missed::Missed;
 use crate::exit::Code;
-use crate::model::{CommandExit, EventKind, RefusedRun, Timestamp};
+use crate::model::{CommandExit, EventKind, Timestamp};
 
 /// The shortest wait that counts. Each request takes some time.
 const MIN_WAIT: Duration = Duration::from_secs(1);
@@ -65,11 +65,6 @@ impl Activity {
     }
 }
 
-/// Returns whether a refusal kept a run from work that was due. The others are the routine of a schedule.
-pub(super) fn is_setback(run: &RefusedRun) -> bool {
-    !["done", "turn", "attempts", "late"].contains(&&*run.reason)
-}
-
 /// Returns the times in which runs have waited for the key and got it.
 pub(super) fn past_waits<'a>(past: &'a Past) -> impl Iterator<Item = RangeInclusive<Timestamp>> + 'a {
     past.holds.values().filter_map(|hold| {
@@ -91,7 +86,7 @@ pub(super) fn columns(past: &Past, missed: Option<&Missed>, axis: &Axis, now: Ti
     for wait in past_waits(past).chain(record.queue.iter().map(|waiter| waiter.asked_at..=now)) {
         paint(&mut columns[axis.touched(&wait)], Activity::Waiting);
     }
-    for run in past.refused.iter().filter(|run| is_setback(run)) {
+    for run in past.refused.iter().filter(|run| run.is_setback()) {
         paint(&mut columns[axis.touched(&(run.at..=run.at))], Activity::Refused);
     }
     let below = columns.clone();

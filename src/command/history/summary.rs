@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Past;
-use super::activity::{Activity, is_setback, past_waits};
+use super::activity::{Activity, past_waits};
 use super::holds::HoldHistory;
 use crate::command::overdue::GRACE;
 use crate::command::view::messages;
@@ -38,7 +38,7 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> V
     if !record.queue.is_empty() {
         facts.push(format!("{} waiting", record.queue.len()));
     }
-    if let Some(run) = past.refused.iter().rfind(|run| is_setback(run)) {
+    if let Some(run) = past.refused.iter().rfind(|run| run.is_setback()) {
         facts.push(format!("refused on {}", run.info.host));
     }
     let waits: Vec<Duration> = past_waits(past).map(|wait| wait.end().since(*wait.start())).collect();
@@ -64,6 +64,8 @@ fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
     // The table tells who has stopped a run.
     let short = outcome.split(" by ").next()?.split(',').next()?.trim_end_matches(" at once");
     let how = match Activity::of(run) {
+        // This was no success of the job, and may be what has kept it out.
+        Activity::Succeeded if is_overdue && !run.info()?.is_scheduled() => return None,
         Activity::Succeeded if is_overdue => "last ok",
         Activity::Succeeded => "ok",
         Activity::Running => "running",

@@ -198,7 +198,9 @@ impl Job {
             }
             Verdict::LeftOut { reason, message } => {
                 reason.log(MessageCode::Busy, &message);
-                acquire::note_refusal(options, store, reason.name(), None);
+                if !matches!(&self.rule, Rule::Scheduled(job) if job.would_hide_cause(reason)) {
+                    acquire::note_refusal(options, store, reason.name(), None);
+                }
                 report.set_left_out(reason, message);
                 Ok(Some(ExitStatus::Code(options.conflict)))
             }

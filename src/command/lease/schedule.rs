@@ -40,6 +40,8 @@ pub(super) struct ScheduledJob {
     lost_time: Option<Timestamp>,
     /// The limits that this run has found in the store. They differ from its own if a user allows more by hand.
     earlier_limits: Option<Limits>,
+    /// Whether the record tells why a run for the scheduled time did not get the key.
+    has_setback: bool,
 }
 
 /// A start of the command.
@@ -83,6 +85,7 @@ impl ScheduledJob {
             has_warned: false,
             lost_time: None,
             earlier_limits: None,
+            has_setback: false,
         }
     }
 
@@ -94,6 +97,11 @@ impl ScheduledJob {
     /// Returns the number of the attempt that the holder is about to start, from 1.
     pub(super) fn attempt(&self) -> Option<u32> {
         self.start.as_ref().map(|start| start.starts.count)
+    }
+
+    /// Returns whether a note of this refusal would replace the reason why the job has missed its window.
+    pub(super) fn would_hide_cause(&self, reason: Reason) -> bool {
+        matches!(reason, Reason::Late) && self.has_setback
     }
 
     /// Stores the schedule, and decides whether the command is to start for the latest scheduled time.
@@ -172,6 +180,8 @@ impl ScheduledJob {
         stage: Stage,
     ) -> Verdict {
         let record = marks.record;
+        let mut setbacks = record.refused_runs().iter().filter(|run| run.info.is_scheduled() && run.is_setback());
+        self.has_setback = setbacks.any(|run| run.at >= occurrence.time);
         let carries_over = self.limits.attempts.is_some();
         let turn = Turn { marks, host: &options.info.host, since: occurrence.time, carries_over };
         // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
