@@ -62,8 +62,10 @@ fn each_verb_refuses_a_store_without_the_id_and_creates_nothing(store: &Store) {
 
 fn each_verb_refuses_another_id(store: &Store) {
     with_id(store, "prod", &["setup"]).is(0, "prod\n", "");
+    let status: serde_json::Value = serde_json::from_str(&store.run(&["status", "--json"]).stdout).expect("JSON");
+    let identity = status["store"].as_str().expect("status names the store");
     for args in VERBS.into_iter().chain([&["setup"][..]]) {
-        with_id(store, "test", args).says(78, &["has the id 'prod', not 'test'"]);
+        with_id(store, "test", args).says(78, &[identity, "has the id 'prod', not 'test'"]);
     }
     store.run(&["setup"]).is(0, "prod\n", "");
 }

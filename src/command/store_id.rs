@@ -71,7 +71,9 @@ impl Found {
     /// Fails if the store has another id than `wanted`.
     pub(super) fn check_no_other(&self, store: &dyn Store, wanted: &Setting<String>) -> Result<(), StoreError> {
         let Some(other) = self.ids().find(|id| *id != wanted.value) else { return Ok(()) };
-        let (store, Setting { value, from }) = (store.describe(), wanted);
+        // Only the identity tells two stores on one server apart.
+        let store = store.identity();
+        let Setting { value, from } = wanted;
         let message = format!(
             "{store} has the id '{other}', not '{value}' ({from}), so it is another store; correct the store or the id"
         );
@@ -84,11 +86,12 @@ impl Found {
         if self.0.iter().all(Option::is_some) {
             return Ok(());
         }
-        let (store, Setting { value, from }) = (store.describe(), wanted);
+        let store = store.identity();
+        let Setting { value, from } = wanted;
         let lacks = if self.id().is_some() { "has a node that lacks" } else { "lacks" };
         let message = format!(
             "{store} {lacks} the id '{value}' ({from}), so it is another store, or has lost its data; correct the store. \
-             'dlock setup' gives it this id, but then finished jobs run again"
+             Only after a loss, run 'dlock setup' to give it this id; finished jobs then run again"
         );
         Err(StoreError::new(ErrorKind::Unfit, message))
     }
