@@ -78,7 +78,12 @@ impl Work {
 
     /// Returns the processes to stop if the lease is lost. A process that goes on after its release is left alone with all its work.
     pub(crate) fn to_stop(&self) -> Vec<WatchedProcess> {
-        if matches!(self.phase, Phase::Released(_)) { Vec::new() } else { self.processes() }
+        if self.is_in_doubt() { Vec::new() } else { self.processes() }
+    }
+
+    /// Returns whether the process has released the key, and only its end will show whether its commands still need it.
+    pub(crate) const fn is_in_doubt(&self) -> bool {
+        matches!(self.phase, Phase::Released(_))
     }
 
     /// Returns whether no process needs the key any more.

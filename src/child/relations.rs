@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use nix::sys::signal::Signal::{SIGINT, SIGQUIT};
+use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGQUIT};
 
 use super::WatchedProcess;
 use crate::process::{SignalMask, Stat, read_proc};
@@ -36,6 +36,10 @@ pub(super) fn awaited_children(parent: WatchedProcess) -> Option<Awaited> {
     if !was_asleep || !is_asleep(parent) || !parent.children().eq(children.iter().copied()) {
         return None;
     }
+    // `wait` does not show which job it means. This one is meant to outlive the script.
+    if children.len() > 1 && is_nohup_job(youngest, parent) {
+        return Some(Awaited::default());
+    }
     let sleeps_in = |names: &[&str]| names.iter().any(|name| place.contains(name));
     let is_foreground = if sleeps_in(&["do_wait", "wait4"]) {
         is_shell(parent)
@@ -54,7 +58,7 @@ pub(super) fn last_pipeline(siblings: &[WatchedProcess]) -> Vec<WatchedProcess> 
     let mut older = siblings.to_vec();
     let mut pipeline = Vec::from_iter(older.pop());
     while let Some(input) = pipeline.last().and_then(|reader| pipe(*reader, 0))
-        && let Some(writer) = older.pop_if(|writer| pipe(*writer, 1).as_ref() == Some(&input))
+        && let Some(writer) = older.pop_if(|writer| outputs(*writer).any(|output| output == input))
     {
         pipeline.push(writer);
     }
@@ -75,17 +79,17 @@ pub(super) fn feeds(child: WatchedProcess, shell: WatchedProcess) -> bool {
 }
 
 fn is_substitution(child: WatchedProcess, shell: WatchedProcess) -> bool {
-    let outputs = [1, 2].map(|descriptor| pipe(child, descriptor));
-    let mut inputs = SUBSTITUTION_DESCRIPTORS.map(|descriptor| pipe(shell, descriptor));
-    inputs.any(|input| input.is_some() && outputs.contains(&input))
+    let outputs: Vec<_> = outputs(child).collect();
+    SUBSTITUTION_DESCRIPTORS.filter_map(|descriptor| pipe(shell, descriptor)).any(|input| outputs.contains(&input))
 }
 
 /// Returns whether a process has the marks that a shell gives a job for `&`. It may have inherited them.
 pub(super) fn has_marks_of_job(process: WatchedProcess) -> bool {
+    // Only the first command of a pipeline gets /dev/null.
+    let has_input_of_job =
+        link(process, "fd/0").as_deref() == Some(Path::new("/dev/null")) || pipe(process, 0).is_some();
     // time(1) and system(3) ignore the same signals while they wait, but their children do not.
-    link(process, "fd/0").as_deref() == Some(Path::new("/dev/null"))
-        && ignores_terminal(process)
-        && process.children().all(ignores_terminal)
+    has_input_of_job && ignores_terminal(process) && process.children().all(ignores_terminal)
 }
 
 /// Returns whether a child of a shell is a program of its own, and no subshell or other end of a redirection.
@@ -105,8 +109,18 @@ pub(super) fn is_asleep(process: WatchedProcess) -> bool {
 }
 
 pub(super) fn ignores_terminal(process: WatchedProcess) -> bool {
-    let ignored = SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), "SigIgn");
+    let ignored = ignored_signals(process);
     ignored.contains(SIGINT) && ignored.contains(SIGQUIT)
+}
+
+/// Returns whether a parent has started its child with `nohup … &`.
+fn is_nohup_job(child: WatchedProcess, parent: WatchedProcess) -> bool {
+    let ignores_hangup = |process| ignored_signals(process).contains(SIGHUP);
+    ignores_hangup(child) && has_marks_of_job(child) && !ignores_hangup(parent) && !ignores_terminal(parent)
+}
+
+fn ignored_signals(process: WatchedProcess) -> SignalMask {
+    SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), "SigIgn")
 }
 
 pub(super) fn is_shell(process: WatchedProcess) -> bool {
@@ -116,6 +130,11 @@ pub(super) fn is_shell(process: WatchedProcess) -> bool {
 /// Returns the name of the file that a process runs, also if an upgrade has replaced it.
 pub(super) fn program_file(process: WatchedProcess) -> Option<String> {
     Some(link(process, "exe")?.file_name()?.to_string_lossy().trim_end_matches(" (deleted)").to_owned())
+}
+
+/// Returns the pipes among the stdout and the stderr of a process.
+fn outputs(process: WatchedProcess) -> impl Iterator<Item = PathBuf> {
+    [1, 2].into_iter().filter_map(move |descriptor| pipe(process, descriptor))
 }
 
 /// Returns the name of the pipe that a process has as this descriptor, if it is one.

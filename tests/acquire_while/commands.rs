@@ -44,6 +44,7 @@ fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &St
         ("sh work", Signal::SIGTERM),
         ("sh work", Signal::SIGKILL),
         ("sleep 0.3; sh work | cat", Signal::SIGTERM),
+        ("sh work 2>&1 >/dev/null | (while kill -0 $$ 2>/dev/null; do sleep 0.05; done)", Signal::SIGTERM),
         ("output=$(sh work)", Signal::SIGHUP),
         ("errors=$(sh work 2>&1 >/dev/null)", Signal::SIGTERM),
         ("while read -r _; do :; done < <(sh work)", Signal::SIGTERM),
@@ -209,6 +210,37 @@ fn unlock_stops_the_command_of_a_killed_script(store: &Store) {
     kill_script(&mut script, Signal::SIGKILL);
     store.run(&["unlock", "k", "--yes", "-w", "50s"]).is(0, "", "");
     assert!(!is_alive(work));
+}
+
+#[test]
+fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_release() {
+    let store = Store::new();
+    install_work(&store);
+    let line = format!("trap '{RELEASE}; echo released; read -r' EXIT; echo ready; sh work; :");
+    let mut script = script(&store, &format!("{ACQUIRE}; {line}"));
+    let work = await_number(&store.path("pid"));
+    store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    script.signal(Signal::SIGTERM);
+    script.await_line("released");
+    assert_rule_eq!(store.run(&["run", "--replace", "-w", "1", "k", "--", "true"]).status.code(), Some(75));
+    script.close_stdin();
+    await_zombie(&script);
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    assert_rule!(!is_alive(work));
+}
+
+#[test]
+fn background_work_of_a_killed_script_holds_no_key() {
+    let store = Store::new();
+    for line in ["sh work | cat & while :; do :; done", "sleep 100 & first=$!; nohup sh work & wait $first"] {
+        install_work(&store);
+        let script = script(&store, &format!("{ACQUIRE}; echo ready; {line}"));
+        await_number(&store.path("pid"));
+        store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+        script.signal(Signal::SIGTERM);
+        assert_free_beside_the_work(&store, line);
+        killpg(script.pid(), Signal::SIGKILL).expect("the script is a zombie");
+    }
 }
 
 #[test]

@@ -158,6 +158,7 @@ impl Keeper {
     ///
     /// Signals are none: a service manager sends them to all processes, and the script needs the key while it cleans up.
     fn await_end(&self, work: &mut Work, held: &mut LeaseSet, events: &mut EventLoop) -> End {
+        let mut loss = None;
         loop {
             let stop_at = deadline(held).map(|deadline| WatchedProcess::stop_time(self.policy, deadline));
             let descriptors = self.notices.iter().map(Listener::as_fd).chain(work.ends());
@@ -173,12 +174,16 @@ impl Keeper {
             }
             match woken {
                 _ if work.has_ended() => return End::ProcessEnded,
-                Woken::Event(Event::Lost(_, why)) => return End::Lost(why),
-                Woken::Event(Event::Revoked(_, by)) => return End::Revoked(by),
+                Woken::Event(Event::Lost(_, why)) => loss = Some(End::Lost(why)),
+                Woken::Event(Event::Revoked(_, by)) => loss = Some(End::Revoked(by)),
                 Woken::Event(event) => held.apply(&event),
                 Woken::Due if stop_at.is_some_and(|at| at.left().is_zero()) => return End::Lost(NOT_IN_TIME.into()),
                 Woken::Due => work.look(),
                 Woken::Ready(_) => work.note_end(),
+            }
+            // A revoked key stays taken until the keeper knows what to stop.
+            if let Some(end) = loss.take_if(|_| !work.is_in_doubt()) {
+                return end;
             }
         }
     }
