@@ -127,7 +127,7 @@ fn job(line: &str) -> &str {
 #[test]
 fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     let blocks = blocks("crontab");
-    assert_eq!(blocks.len(), 8);
+    assert_eq!(blocks.len(), 7);
     // Lines that set variables are skipped, because they name a store that does not exist here.
     let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with(['0', '*']));
     for job in lines.map(job).filter(|job| job.contains("dlock run")) {

@@ -69,7 +69,7 @@ impl Record {
     }
 
     /// Returns whether one waiter may take the place of another. One that a pause keeps out does not hinder one that passes it.
-    pub(super) fn may_supersede(&self, one: &Terms, other: &Terms) -> bool {
+    pub(crate) fn may_supersede(&self, one: &Terms, other: &Terms) -> bool {
         !(self.is_kept_out(one) && other.ignore_pause)
     }
 
@@ -138,8 +138,8 @@ impl Record {
 
     /// Notes that a request with these terms has got the key, and sends away the waiters to which that is an obstacle.
     pub(super) fn apply_terms(&mut self, terms: &Terms) {
-        self.sequence = self.sequence.max(terms.sequence);
-        if terms.sequence.is_some() {
+        if terms.counted_sequence().is_some() {
+            self.sequence = self.sequence.max(terms.sequence);
             // The number has to stay, even if an earlier grant to the same build is taken back.
             let has_number = |holder: &Holder| {
                 holder.terms().sequence == terms.sequence || holder.steps().any(|step| step.sequence == terms.sequence)
@@ -147,9 +147,9 @@ impl Record {
             for holder in self.holders.iter_mut().filter(|holder| has_number(holder)) {
                 holder.sequence_before = terms.sequence;
             }
+            // No pause keeps this request out, whatever its terms: a run may enter a lease during one.
+            self.dismiss_superseded(&Terms { ignore_pause: true, ..terms.clone() });
         }
-        // No pause keeps this request out, whatever its terms: a run may enter a lease during one.
-        self.dismiss_superseded(&Terms { ignore_pause: true, ..terms.clone() });
         if terms.owner.is_some() && terms.ttl_ms.is_some() {
             self.queue.retain(|waiter| waiter.terms().owner != terms.owner);
         }

@@ -28,7 +28,7 @@ impl Record {
         let is_older = |holder: &&Holder| {
             asked_at.is_none_or(|own| holder.asked_at <= own)
                 && request.terms.spares_since.is_none_or(|since| holder.asked_at < since)
-                && request.info.may_stop(&holder.info)
+                && request.info.may_stop(holder)
         };
         let older = self.holders.iter().filter(|holder| holder.pause.is_none() && !holder.revoked).filter(is_older);
         for lease in older.map(|holder| holder.lease).collect::<Vec<_>>() {
@@ -51,7 +51,7 @@ impl Record {
 
 impl OwnerInfo {
     /// Returns whether this request may stop a holder. A build stops only older builds of its own main key.
-    fn may_stop(&self, holder: &Self) -> bool {
+    fn may_stop(&self, holder: &Holder) -> bool {
         let Some(own) = self.build() else { return true };
         holder.build().is_some_and(|other| other.main == own.main && other.number < own.number)
     }

@@ -47,6 +47,7 @@ pub(crate) struct Build<'a> {
 /// What a request demands besides its mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a stored field")]
 pub(crate) struct Terms {
     /// The number of the build. A request is refused if a higher one waits for the key, or has got it.
     #[serde(
@@ -55,6 +56,9 @@ pub(crate) struct Terms {
         deserialize_with = "read_digits"
     )]
     pub(crate) sequence: Option<u64>,
+    /// Whether the build still needs another key. Its number then counts only from a re-entry without this term.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) tentative: bool,
     /// The name of the owner. No two holders of a key have the same one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) owner: Option<String>,
@@ -81,6 +85,7 @@ pub(crate) struct Terms {
 /// The terms of a request without any.
 static NO_TERMS: Terms = Terms {
     sequence: None,
+    tentative: false,
     owner: None,
     ttl_ms: None,
     first: false,
@@ -141,6 +146,11 @@ impl Terms {
     /// Returns the ttl of a lease that belongs to its owner.
     pub(crate) fn ttl(&self) -> Option<Duration> {
         self.ttl_ms.map(Duration::from_millis)
+    }
+
+    /// Returns the build number that counts for the key once the request is granted.
+    pub(crate) fn counted_sequence(&self) -> Option<u64> {
+        self.sequence.filter(|_| !self.tentative)
     }
 
     /// Returns whether a re-entry with these terms is that of a run into the lease of its owner.
@@ -232,6 +242,14 @@ impl Holder {
     pub(crate) fn terms(&self) -> &Terms {
         let parse = || self.info.has_terms().then(|| self.info.parse_terms().into());
         self.terms.0.get_or_init(parse).as_deref().unwrap_or(&NO_TERMS)
+    }
+
+    /// Returns the build that uses the lease: that of the step inside, or else the one that has acquired it.
+    pub(super) fn build(&self) -> Option<Build<'_>> {
+        match self.steps().find_map(|step| step.sequence) {
+            Some(number) => Some(Build { main: None, number }),
+            None => self.info.build(),
+        }
     }
 
     /// Returns whether a keeper holds this lease for a script.

@@ -27,6 +27,8 @@ const OWNERS: [&str; 2] = ["pr-1", "\"terms\":{é/"];
 #[expect(clippy::struct_excessive_bools, reason = "each is an option")]
 pub(crate) struct Terms {
     pub(crate) sequence: Option<u64>,
+    /// Whether the build still needs a further key of `--also`.
+    pub(crate) tentative: bool,
     pub(crate) owner: Option<String>,
     /// Whether the lease belongs to its owner, as after `dlock acquire --owner`.
     pub(crate) is_for_owner: bool,
@@ -42,6 +44,7 @@ impl Terms {
         let terms = info.unknown.get("terms").unwrap_or(&Value::Null);
         Self {
             sequence: terms["sequence"].as_str().map(|digits| digits.parse().expect("a number")),
+            tentative: terms["tentative"] == true,
             owner: terms["owner"].as_str().map(String::from),
             is_for_owner: terms["ttl_ms"].is_u64(),
             first: terms["first"] == true,
@@ -55,6 +58,7 @@ impl Terms {
     pub(crate) fn add_to(&self, mut info: OwnerInfo) -> OwnerInfo {
         let fields = [
             ("sequence", self.sequence.map(|number| json!(number.to_string()))),
+            ("tentative", self.tentative.then_some(json!(true))),
             ("owner", self.owner.as_ref().map(|owner| json!(owner))),
             ("ttl_ms", self.is_for_owner.then(|| json!(2_000))),
             ("first", self.first.then_some(json!(true))),
@@ -73,12 +77,21 @@ impl Terms {
 pub(crate) fn terms() -> impl Strategy<Value = Terms> {
     use proptest::{bool::weighted as chance, option::weighted as maybe};
     let owner = maybe(0.4, select(&OWNERS[..]).prop_map(String::from));
-    (maybe(0.3, select(&NUMBERS[..])), owner, any::<bool>(), chance(0.3), chance(0.3), chance(0.15)).prop_map(
-        |(sequence, owner, acquires, first, ignore_pause, replace)| {
+    (maybe(0.3, select(&NUMBERS[..])), chance(0.15), owner, any::<bool>(), chance(0.3), chance(0.3), chance(0.15))
+        .prop_map(|(sequence, needs_more, owner, acquires, first, ignore_pause, replace)| {
             let is_for_owner = acquires && owner.is_some();
-            Terms { sequence, owner, is_for_owner, first: first || replace, ignore_pause, replace, keeper: false }
-        },
-    )
+            let tentative = needs_more && sequence.is_some();
+            Terms {
+                sequence,
+                tentative,
+                owner,
+                is_for_owner,
+                first: first || replace,
+                ignore_pause,
+                replace,
+                keeper: false,
+            }
+        })
 }
 
 /// Generates the steps of [`super::step`] with terms, and the steps that only matter with terms.
@@ -243,7 +256,7 @@ fn only_a_grant_raises_the_build_number(t: &Transition) -> bool {
     match t.operation {
         Operation::Forget(_, true) => is.is_none(),
         Operation::Withdraw(..) | Operation::Pause(_, Some(_)) => is <= was,
-        _ => is == was.max(grant(t).and_then(|(_, terms)| terms.sequence)),
+        _ => is == was.max(grant(t).and_then(|(_, terms)| terms.sequence.filter(|_| !terms.tentative))),
     }
 }
 
@@ -349,7 +362,8 @@ fn a_new_request_stops_exactly_the_holders_that_it_replaces(t: &Transition) -> b
     let replaces = terms.replace && request.level == request.lease && is_admitted && is_passing && may_wait;
     let is_new = t.current.standing(request.lease) == LevelState::Gone;
     leases(&t.current).filter(|was| !was.revoked).all(|was| {
-        let number = Terms::of(&was.info).sequence;
+        let of_step = was.levels.iter().find_map(|level| json!(level)["step"]["build_number"].as_u64());
+        let number = of_step.or(Terms::of(&was.info).sequence);
         let is_due = replaces && (terms.sequence.is_none() || number.is_some() && number < terms.sequence);
         let is_stopped = t.after.hold(was.lease).is_none_or(|is| is.revoked);
         // A waiter spares the holders that came after it.
@@ -376,7 +390,9 @@ impl Granted {
         }
         let highest = self.0.iter().map(|(_, number)| *number).max();
         let new = grant(t).and_then(|(request, terms)| Some((request.level, terms.sequence?)));
-        self.0.extend(new);
+        if grant(t).is_some_and(|(_, terms)| !terms.tentative) {
+            self.0.extend(new);
+        }
         sequence(&t.after) >= highest && new.is_none_or(|(_, number)| Some(number) >= highest)
     }
 }

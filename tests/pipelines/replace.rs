@@ -17,11 +17,18 @@ on_all_ordered_stores![
     of_several_waiters_only_the_last_one_runs,
 ];
 
-on_stores![a_paused_run_stops_the_holder_only_after_the_pause, all_holders_of_slots_are_replaced];
+on_stores![
+    a_paused_run_stops_the_holder_only_after_the_pause,
+    all_holders_of_slots_are_replaced,
+    a_replaced_waiter_for_a_further_key_does_not_come_back,
+    the_number_of_a_step_counts_for_its_lease
+];
 
 on_file_and_redis![
     a_run_whose_job_is_done_stops_no_holder,
     a_nested_run_stops_no_holder,
+    a_nested_run_supersedes_no_waiter,
+    a_run_says_that_it_does_not_replace_its_own_owner,
     a_run_that_a_further_key_keeps_out_stops_no_holder,
     acquire_replaces_the_process_of_a_keeper,
 ];
@@ -99,15 +106,49 @@ fn of_several_waiters_only_the_last_one_runs(store: &Store) {
     journal.assert_order(&["3"]);
 }
 
-fn a_paused_run_stops_the_holder_only_after_the_pause(store: &Store) {
-    let (journal, mut holder) = (Journal::new(store), slow_holder(store, &[]));
-    assert!(store.run(&["pause", "*", "--for", "1h"]).status.success());
-    let newer = join(store, &journal, "newer", &["--replace"]);
-    assert_not_stopped(store);
-    store.run(&["resume", "*"]).is(0, "", "");
-    holder.await_line("stopping");
+fn a_replaced_waiter_for_a_further_key_does_not_come_back(store: &Store) {
+    let (journal, holder) = (Journal::new(store), slow_holder(store, &[]));
+    let [first, last] = ["1", "2"].map(|name| join(store, &journal, name, &["--replace", "--also", "a"]));
+    first.finish().says(75, &["superseded by a later run with '--replace'", &format!("pid {}", last.pid())]);
     holder.finish().says(76, &["replaced"]);
-    all_succeed([newer]);
+    all_succeed([last]);
+    journal.assert_order(&["2"]);
+}
+
+fn the_number_of_a_step_counts_for_its_lease(store: &Store) {
+    for (lease, own, higher) in [(&["--sequence", "1"][..], "5", "6"), (&[], "7", "8")] {
+        assert!(store.run(&[&["acquire", "k", "--owner", "pr"], lease].concat()).status.success());
+        let mut step = slow_holder(store, &["--owner", "pr", "--sequence", own]);
+        let same = store.waiting("k", &["--replace", "--sequence", own], "true");
+        assert_rule!(!store.run(&["history", "k"]).stdout.contains("being replaced"));
+        let newer = store.waiting("k", &["--replace", "--sequence", higher], "true");
+        step.await_line("stopping");
+        same.finish().says(75, &["superseded"]);
+        step.finish().says(76, &["replaced"]);
+        all_succeed([newer]);
+    }
+}
+
+fn a_run_says_that_it_does_not_replace_its_own_owner(store: &Store) {
+    assert!(store.run(&["acquire", "k", "--owner", "pr"]).status.success());
+    let step = store.holding("k", &["--owner", "pr"], STAY);
+    let mut next = Running::start(&mut store.dlock(&["run", "k", "--owner", "pr", "--replace", "--", "true"]));
+    next.await_message("'--replace' stops nothing in the lease of its own owner 'pr'");
+    all_succeed([step]);
+    assert!(next.finish().status.success());
+}
+
+fn a_paused_run_stops_the_holder_only_after_the_pause(store: &Store) {
+    for (paused, also) in [("*", &[][..]), ("*", &["--also", "z"]), ("k", &["--also", "a"])] {
+        let mut holder = slow_holder(store, &[]);
+        assert!(store.run(&["pause", paused, "--for", "1h"]).status.success());
+        let newer = store.waiting("k", &[&["--replace"], also].concat(), "true");
+        assert_rule!(!store.run(&["history", "k"]).stdout.contains("being replaced"));
+        store.run(&["resume", paused]).is(0, "", "");
+        holder.await_line("stopping");
+        holder.finish().says(76, &["replaced"]);
+        all_succeed([newer]);
+    }
 }
 
 fn all_holders_of_slots_are_replaced(store: &Store) {
@@ -141,6 +182,14 @@ fn a_nested_run_stops_no_holder(store: &Store) {
     let unaware = store.run(&[&["run", "k", "--", "env", "-u", "DLOCK_HELD"], &inner[..]].concat());
     assert_eq!((unaware.status.code(), &*unaware.stdout), (Some(75), ""), "{unaware:#?}");
     assert_not_stopped(store);
+}
+
+fn a_nested_run_supersedes_no_waiter(store: &Store) {
+    let script = format!("trap '' TERM; {STAY}; env -u DLOCK_HELD '{DLOCK}' run -q k --replace -- true");
+    let holder = store.holding("k", &["--ttl", "2m", "-k", "1m"], &script);
+    let newer = store.waiting("k", &["--replace"], "echo newer");
+    holder.finish();
+    newer.finish().is(0, "newer\n", "");
 }
 
 fn a_run_that_a_further_key_keeps_out_stops_no_holder(store: &Store) {

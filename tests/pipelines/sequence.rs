@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{Done, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, wait_for};
 
 on_all_stores![of_the_builds_that_wait_only_the_newest_runs, a_number_counts_until_the_key_is_forgotten];
 
@@ -16,7 +16,9 @@ on_stores_and_quorum![
     a_build_that_a_pause_keeps_from_a_new_key_does_not_count,
     a_build_inside_its_lease_finishes_although_a_newer_one_waits,
     a_paused_build_does_not_supersede_one_that_passes_the_pause,
+    a_paused_build_does_not_supersede_a_hotfix_at_a_further_key,
     a_build_that_gives_up_on_a_further_key_does_not_count,
+    a_build_counts_only_once_it_has_all_its_keys,
 ];
 
 on_file_and_redis![
@@ -118,6 +120,36 @@ fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
     holder.finish().is(0, "", "");
     build(store, "3").says(75, &["superseded by build 4"]);
     build(store, "5").is(0, "", "");
+}
+
+fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
+    let holder = store.hold("z");
+    let newest = |script| ["run", "-q", "k", "--also", "z", "--ttl", "4s", "--sequence", "9", "-c", script];
+    store.run(&[&["run", "k", "--", DLOCK], &newest("true")[..], &["-n"]].concat()).is(75, "", "");
+    build(store, "5").is(0, "", "");
+    let killed = Running::start(&mut store.dlock(&newest("true")));
+    store.await_waiting("z", 1);
+    killed.signal(Signal::SIGKILL);
+    store.run(&["run", "k", "--sequence", "6", "--", "true"]).is(0, "", "");
+    let mut running = Running::start(&mut store.dlock(&newest("echo ready; cat")));
+    wait_for("the build in the queue", || store.queue("z").contains(&running.pid().as_raw()));
+    let older = store.waiting("k", &["--sequence", "7"], "echo older");
+    all_succeed([holder]);
+    running.await_line("ready");
+    older.finish().says(75, &["superseded by build 9"]);
+    all_succeed([running]);
+    build(store, "8").says(75, &["superseded by build 9"]);
+}
+
+fn a_paused_build_does_not_supersede_a_hotfix_at_a_further_key(store: &Store) {
+    let journal = Journal::new(store);
+    store.run(&["pause", "a", "k", "--for", "1h"]).is(0, "", "");
+    let paused = start(store, &journal, "11", &["--also", "a", "--sequence", "11"]);
+    store.await_waiting("a", 1);
+    start(store, &journal, "10", &["--also", "a", "--ignore-pause", "--sequence", "10"]).finish().is(0, "", "");
+    store.run(&["resume", "a", "k"]).is(0, "", "");
+    all_succeed([paused]);
+    journal.assert_order(&["10", "11"]);
 }
 
 fn a_superseded_build_is_in_the_report_and_the_history(store: &Store) {

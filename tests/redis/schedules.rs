@@ -121,6 +121,25 @@ fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     assert!(alarm.lines().count() == 2 && alarm.contains("exit 1  1 of 1"), "{alarm}");
 }
 
+#[test]
+fn a_quorum_keeps_the_number_of_a_step_during_which_its_nodes_are_replaced() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 3, &[]);
+    let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+    assert!(store.run(&["acquire", "k", "--ttl", "6s", "--owner", "pr", "--sequence", "5"]).status.success());
+    let step = store.holding("k", &["--ttl", "6s", "--owner", "pr", "--sequence", "9"], "echo ready; cat");
+    for node in &nodes.0 {
+        node.ask(&["DEL", "dlock:{k}:record"]);
+        let alone = Store::new().at_url(&node.url());
+        wait_for("the lease and the step on the node", || alone.status("k")["holders"][0]["depth"] == 2);
+    }
+    step.finish().is(0, "", "");
+    store.run(&["release", "k", "--owner", "pr"]).is(0, "", "");
+    store.run(&["run", "k", "--sequence", "6", "--", "true"]).says(75, &["superseded by build 9"]);
+}
+
 fn has_field(node: &Server, key: &str, field: &str) -> bool {
     node.try_ask(&["HEXISTS", &format!("dlock:{{{key}}}:record"), field]).ok() == Some(1)
 }

@@ -21,6 +21,8 @@ struct Lease {
     min_hold: bool,
     owner: Option<Name>,
     sequence: Option<u64>,
+    /// The build number of each run that has entered the lease for its owner.
+    steps: BTreeMap<Client, u64>,
     /// Whether `dlock acquire` has begun the lease.
     is_of_script: bool,
     has_keeper: bool,
@@ -316,8 +318,10 @@ impl Reference {
             return self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
         }
         if terms.ignore_pause || self.pauses_of(key).is_empty() {
-            let is_older =
-                |lease: &Lease| terms.sequence.is_none() || lease.sequence.is_some() && lease.sequence < terms.sequence;
+            let is_older = |lease: &Lease| {
+                let number = lease.levels.iter().find_map(|level| lease.steps.get(level).copied()).or(lease.sequence);
+                terms.sequence.is_none() || number.is_some() && number < terms.sequence
+            };
             self.stop(|lease| lease.key == key && is_older(lease));
         }
         let run =
@@ -449,6 +453,9 @@ impl Reference {
         let Request { key, mode, min_hold, terms, .. } = request;
         self.sequences.extend(terms.sequence.map(|number| (key, number)));
         if let Some(index) = self.enclosing(key, ancestors).or_else(|| self.owned(request)) {
+            if self.enclosing(key, ancestors).is_none() {
+                self.leases[index].steps.extend(terms.sequence.map(|number| (client, number)));
+            }
             self.leases[index].levels.push(client);
             self.leases[index].min_hold |= min_hold;
         } else {
@@ -461,6 +468,7 @@ impl Reference {
                 min_hold,
                 owner,
                 sequence: terms.sequence,
+                steps: BTreeMap::new(),
                 is_of_script,
                 has_keeper: self.processes.contains(&client),
             });

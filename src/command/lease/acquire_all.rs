@@ -21,8 +21,8 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{AcquireRequest, AcquireResult, BuildState, Key, Obstacle, Refusal, Terms};
-use crate::store::Store;
+use crate::model::{AcquireRequest, AcquireResult, BuildState, Key, Obstacle, Record, Refusal, Terms, Waiter};
+use crate::store::{Store, StoreError};
 
 /// The keys to acquire, from where, and how long to wait.
 pub(super) struct Acquisition<'a> {
@@ -86,7 +86,7 @@ impl Acquisition<'_> {
     pub(super) fn acquire_all(&mut self, job: Option<&mut Job>) -> Result<Admission, ExitError> {
         let mut leases = LeaseSet::new(Arc::clone(self.store));
         let status = loop {
-            match self.acquire_each(&mut leases) {
+            match self.acquire_each(&mut leases).and_then(|round| self.check_replacement(round, &leases)) {
                 Ok(Round::Granted) => {
                     self.report.set_leases(&self.plan.terms.key, &leases);
                     return Ok(Admission::Leases(leases));
@@ -158,21 +158,26 @@ impl Acquisition<'_> {
         if heeds_pauses && leases.is_paused() {
             return Ok(Round::Paused);
         }
-        if plan.also.is_empty() || plan.terms.min_hold.is_zero() {
+        let is_tentative = self.options_for(&plan.terms.key).info.parse_terms().tentative;
+        if !is_tentative && (plan.also.is_empty() || plan.terms.min_hold.is_zero()) {
             return Ok(Round::Granted);
         }
         keep(leases, self.events)?;
-        self.set_min_hold(leases)
+        self.confirm(leases)
     }
 
-    /// Sets the minimum hold time of the keys for which no request has set it: all but the last one.
+    /// Sets the minimum hold time and the build number of the keys for which no request has done that: all but the last one.
     ///
-    /// Until now no command was about to run. If dlock had been killed meanwhile, the keys would have become free.
-    fn set_min_hold(&self, leases: &LeaseSet) -> Result<Round, ExitError> {
+    /// Until now no command was about to run. If dlock had given up or been killed meanwhile, neither would have counted.
+    fn confirm(&self, leases: &LeaseSet) -> Result<Round, ExitError> {
         let terms = &self.plan.terms;
         let last = self.plan.keys().pop();
         for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
-            // A re-entry extends the time that the key stays taken.
+            let sequence = terms.info.parse_terms().sequence.filter(|_| *lease.key() == terms.key);
+            if sequence.is_none() && terms.min_hold.is_zero() {
+                continue;
+            }
+            // A re-entry sets both, and its release takes neither back.
             let mut entry = AcquireRequest {
                 lease: lease.id(),
                 max_reentry: u32::MAX,
@@ -180,7 +185,7 @@ impl Acquisition<'_> {
                 attended: true,
                 ..acquire::new_request(terms, &**self.store)?
             };
-            entry.info.change_terms(|terms| *terms = Terms::default());
+            entry.info.change_terms(|terms| *terms = Terms { sequence, ..Terms::default() });
             let entered =
                 retry(self.settings, &**self.store, || self.store.acquire(lease.key(), &entry, REQUEST_TIMEOUT))?;
             if !matches!(entered, AcquireResult::Granted(_)) {
@@ -198,13 +203,33 @@ impl Acquisition<'_> {
         let Some(own) = options.info.build().filter(|_| options.key < self.plan.terms.key) else {
             return Ok(Round::Granted);
         };
-        let queue =
-            retry(self.settings, &**self.store, || self.store.inspect(&options.key))?.map(|record| record.queue);
-        let builds = queue.iter().flatten().filter_map(|waiter| waiter.info.build());
+        let Some(record) = self.read(&options.key)? else { return Ok(Round::Granted) };
+        let terms = options.info.parse_terms();
+        // A pause of either key keeps a waiter out.
+        let main = if terms.ignore_pause { self.read(&self.plan.terms.key)? } else { None };
+        let is_rival =
+            |waiter: &&Waiter| main.iter().chain([&record]).all(|record| record.may_supersede(waiter.terms(), &terms));
+        let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.build());
         let newest =
             builds.filter(|other| other.main == own.main && other.number > own.number).map(|other| other.number).max();
         let Some(number) = newest else { return Ok(Round::Granted) };
         self.leave_out(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms).map(Round::GaveUp)
+    }
+
+    /// Gives up if this run has `--replace`, and has lost a key to a later one. A new request would replace that one in turn.
+    fn check_replacement(&mut self, round: Round, leases: &LeaseSet) -> Result<Round, ExitError> {
+        if let Round::Lost(key) = &round
+            && self.plan.terms.info.replaces()
+            && let Some(record) = self.read(key)?
+            && let Some(by) = record.unlocked_by(leases[key].id()).filter(|by| by.replaces())
+        {
+            return self.leave_out(&Obstacle::Removed(Box::new(by.clone())), &self.plan.terms).map(Round::GaveUp);
+        }
+        Ok(round)
+    }
+
+    fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+        retry(self.settings, &**self.store, || self.store.inspect(key))
     }
 
     fn leave_out(&mut self, obstacle: &Obstacle, options: &AcquireOptions) -> Result<ExitStatus, ExitError> {
@@ -260,6 +285,9 @@ impl Acquisition<'_> {
         if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
             // The enclosing run has entered for the owner.
             options.info.change_terms(|terms| (terms.owner, terms.inside) = (None, self.enclosing.levels(lease)));
+        }
+        if *key == self.plan.terms.key && self.plan.also.iter().any(|further| further > key) {
+            options.info.change_terms(|terms| terms.tentative = terms.sequence.is_some());
         }
         options
     }

@@ -12,8 +12,16 @@ use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::holder::wait::{self, Answer, WaitLimit};
-use crate::model::{Key, Obstacle, Request, Timestamp};
+use crate::model::{Key, Obstacle, Record, Request, Timestamp};
 use crate::store::Store;
+
+/// What a request may replace.
+enum Reach {
+    Nothing,
+    /// Only the earlier waiters with `--replace`.
+    Waiters,
+    All,
+}
 
 /// Adds `--replace` to the options of a request.
 pub(in crate::command) fn demand(options: &mut AcquireOptions) -> Result<(), ExitError> {
@@ -26,8 +34,8 @@ pub(in crate::command) fn demand(options: &mut AcquireOptions) -> Result<(), Exi
 
 /// Lets a request with `--replace` spare the holders that it must not stop, unless a signal arrives first.
 ///
-/// It spares all if one of its `keys` is held around this process, or if it could not get all keys anyway. With a schedule, it
-/// spares a run for its own scheduled `time`.
+/// It spares all if one of its `keys` is held around this process, or if it could not get all keys anyway. With a
+/// schedule, it spares a run for its own scheduled `time`.
 pub(in crate::command) fn restrict(
     options: &mut AcquireOptions,
     keys: Vec<Key>,
@@ -37,25 +45,41 @@ pub(in crate::command) fn restrict(
     events: &mut EventLoop,
 ) -> Result<ControlFlow<Signal>, ExitError> {
     let (main, request) = (options.key.clone(), acquire::new_request(options, &**store)?);
-    let may_stop = move |store: &dyn Store| {
-        let request = Request::of(&request);
+    let reach = move |store: &dyn Store| {
+        let mut records = Vec::new();
         for key in &keys {
             // The key may have had only holders that ignore pauses.
             pauses::apply(store, key, None)?;
-            let Some(record) = store.inspect_head(key)? else { continue };
-            let is_superseded = *key == main && matches!(record.obstacle(&request), Some(Obstacle::Superseded(..)));
-            let is_hopeless = keys.len() > 1 && (is_superseded || record.is_kept_out(&request.info.parse_terms()));
-            if is_hopeless || record.holders.iter().any(enclosing_run::surrounds_this_process) {
-                return Ok(false);
-            }
+            records.extend(store.inspect_head(key)?);
         }
-        Ok(true)
+        let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing_run::surrounds_this_process);
+        let obstacle =
+            records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&Request::of(&request)));
+        let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded(..)));
+        if is_nested || is_superseded {
+            return Ok(Reach::Nothing);
+        }
+        let is_paused = !request.info.parse_terms().ignore_pause && has_pause_behind_holder(&records);
+        Ok(if is_paused { Reach::Waiters } else { Reach::All })
     };
-    let since = match wait::look(store, limit, events, may_stop)? {
-        Answer::Found(true) => time,
+    match wait::look(store, limit, events, reach)? {
+        Answer::Found(Reach::All) => options.info.change_terms(|terms| terms.spares_since = time),
+        Answer::Found(Reach::Nothing) => withdraw(options),
         Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-        _ => Some(Timestamp::default()),
-    };
-    options.info.change_terms(|terms| terms.spares_since = since);
+        _ => options.info.change_terms(|terms| terms.spares_since = Some(Timestamp::default())),
+    }
     Ok(ControlFlow::Continue(()))
+}
+
+/// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.
+pub(super) fn withdraw(options: &mut AcquireOptions) {
+    options.info.change_terms(|terms| terms.replace = false);
+}
+
+/// Returns whether a run that takes these keys in their order would meet a pause only after it has stopped a holder.
+fn has_pause_behind_holder(records: &[Record]) -> bool {
+    let is_held = |record: &Record| record.holders.iter().any(|holder| holder.pause.is_none());
+    let Some(held) = records.iter().position(is_held) else { return false };
+    let (ahead, behind) = records.split_at(held + 1);
+    behind.iter().flat_map(Record::pauses).any(|pause| ahead.iter().all(|record| record.hold(pause.lease).is_none()))
 }

@@ -107,8 +107,9 @@ impl PreparedRun {
             let (mut terms, keys) = (plan.terms.clone(), plan.keys().into_iter().cloned().collect::<Vec<_>>());
             let is_nested = keys.iter().any(|key| enclosing.lease(store.identity(), key).is_some());
             let time = job.as_ref().and_then(|job| job.occurrence()).map(|(occurrence, _)| occurrence.time);
-            let time = if is_nested { Some(model::Timestamp::default()) } else { time };
-            if let ControlFlow::Break(signal) =
+            if is_nested {
+                replace::withdraw(&mut terms);
+            } else if let ControlFlow::Break(signal) =
                 replace::restrict(&mut terms, keys, time, store, acquisition.limit, acquisition.events)?
             {
                 return Ok(Admission::GaveUp(acquisition.end_by(signal)));

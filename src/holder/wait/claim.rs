@@ -9,7 +9,7 @@ use super::requester::Requester;
 use super::{Answer, Attempt, Goal, TakenKey};
 use crate::clock::{self, BootInstant};
 use crate::holder::{Lease, kept, new_lease_id};
-use crate::message_code::log_info;
+use crate::message_code::{log_info, log_warn};
 use crate::model::{
     AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
 };
@@ -244,9 +244,17 @@ impl Goal for Claim {
             let timeout = (self.terms.ignore_pause || self.terms.replace).then_some(PAUSE_POLL);
             return store.await_change(key, &WaitFor::Turn(request.level), timeout);
         }
-        if self.joining == Joining::Enter && !mem::replace(&mut self.has_logged, true) {
+        if !mem::replace(&mut self.has_logged, true) {
             let owner = self.terms.owner.as_deref().unwrap_or_default();
-            log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{key}'");
+            if self.terms.replace {
+                log_warn!(
+                    Waiting,
+                    "'--replace' stops nothing in the lease of its own owner '{owner}', and waits for '{key}'; give each \
+                     run another owner"
+                );
+            } else if self.joining == Joining::Enter {
+                log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{key}'");
+            }
         }
         clock::sleep(OWNER_POLL);
         Ok(())

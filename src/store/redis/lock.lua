@@ -441,19 +441,20 @@ local function dismiss_all(terms, owner)
 end
 
 local function apply_terms(terms)
-  if not fields.sequence or is_lower(fields.sequence, terms.sequence) then set_field('sequence', terms.sequence) end
+  local number = not terms.tentative and terms.sequence or nil
+  if not fields.sequence or is_lower(fields.sequence, number) then set_field('sequence', number) end
   -- The number has to stay, even if an earlier grant to the same build is taken back.
-  for _, hold in ipairs(terms.sequence and holds or {}) do
-    local has_number = terms_of(hold.info).sequence == terms.sequence
+  for _, hold in ipairs(number and holds or {}) do
+    local has_number = terms_of(hold.info).sequence == number
     for _, level in ipairs(hold.levels) do
-      has_number = has_number or level.step ~= nil and level.step.build_number == terms.sequence
+      has_number = has_number or level.step ~= nil and level.step.build_number == number
     end
     if has_number then
-      hold.sequence_before, changed['h:' .. hold.lease] = terms.sequence, hold
+      hold.sequence_before, changed['h:' .. hold.lease] = number, hold
     end
   end
   -- No pause keeps this request out, whatever its terms.
-  dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
+  dismiss_all({sequence = number, ignore_pause = true}, terms.ttl_ms and terms.owner)
 end
 
 local function take_back_sequence(id)
@@ -718,6 +719,14 @@ local function build_of(info)
   return number or terms_of(info).sequence, main
 end
 
+-- Returns the same for the step inside a hold, or else for the hold.
+local function build_in(hold)
+  for _, level in ipairs(hold.levels) do
+    if level.step and level.step.build_number then return level.step.build_number end
+  end
+  return build_of(hold.info)
+end
+
 -- Makes room for a request with --replace, as in src/model/replace.rs.
 local function replace(ask)
   local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
@@ -733,7 +742,7 @@ local function replace(ask)
   local asked_at = queued and tonumber(cjson.decode(queued).asked_at) or math.huge
   local spares_since = math.min(ask.terms.spares_since or math.huge, asked_at + 1)
   for _, hold in ipairs({unpack(holds)}) do
-    local other, others_main = build_of(hold.info)
+    local other, others_main = build_in(hold)
     local is_older = tonumber(hold.asked_at) < spares_since
       and (not number or others_main == main and is_lower(other, number))
     if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end

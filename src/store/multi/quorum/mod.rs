@@ -31,7 +31,7 @@ use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    Refusal, RefusedRun, Released, Renewed, Schedule, Terms, Timestamp, Unlocked,
 };
 use crate::os::time_limit;
 use crate::store::{
@@ -62,8 +62,8 @@ pub struct Quorum {
 struct State {
     /// Levels that were released. A late request must not acquire them again.
     ended: HashSet<LevelId>,
-    /// Levels that were requested with a build number.
-    builds: HashSet<LevelId>,
+    /// Levels that were requested with a build number, and their terms.
+    builds: HashMap<LevelId, Terms>,
     waiting: HashMap<LevelId, wait::QueueWait>,
     /// The waits for other changes than an offer, kept between two calls of [`Store::await_change`].
     idle_waits: Vec<wait::QueueWait>,
@@ -218,9 +218,12 @@ impl Store for Quorum {
     }
 
     fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        self.state().builds.extend(ask.info.parse_terms().sequence.map(|_| ask.level));
+        let terms = ask.info.parse_terms();
+        if terms.sequence.is_some() {
+            self.state().builds.insert(ask.level, terms.clone());
+        }
         // A run that enters the lease of its owner excludes others, and gets a fencing token, like the holder of a lease.
-        let is_exclusive = ask.level == ask.lease || ask.info.parse_terms().is_step();
+        let is_exclusive = ask.level == ask.lease || terms.is_step();
         if is_exclusive { self.propose(key, ask, within) } else { self.reenter(key, ask, within) }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::node::{Round, timeout_errors};
 use super::{Quorum, Voter};
 use crate::clock::BootInstant;
-use crate::model::{CommandExit, Event, JobNote, Key, Record};
+use crate::model::{CommandExit, Event, JobNote, Key, LevelId, Record, Terms};
 use crate::os::time_limit;
 use crate::store::{Inspected, StoreError};
 
@@ -92,6 +92,18 @@ impl Quorum {
         let mut round = Round::begin(&self.nodes, behind, until, move |node, within| node.restore_past(&past, within));
         // The process may exit right after this.
         while round.next(until).is_some() {}
+    }
+
+    /// Gives the build number of a level to the `nodes` that have lost that level. Errors are ignored.
+    ///
+    /// A restored lease brings only the number with which it was acquired, and readers do not spread that of a running step.
+    pub(super) fn restore_build_number(&self, merged: &Record, level: LevelId, nodes: &[usize], within: Duration) {
+        let Some(number) = self.state().builds.get(&level).and_then(Terms::counted_sequence) else { return };
+        let mut past = merged.clone();
+        past.sequence = Some(number);
+        let until = BootInstant::now().after(within);
+        // Each node handles its requests in order, so the caller need not wait.
+        Round::begin(&self.nodes, nodes.iter().copied(), until, move |node, within| node.restore_past(&past, within));
     }
 
     /// Returns the highest build number that a majority has got, or may have lost with its data.

@@ -226,6 +226,9 @@ impl Quorum {
         let Ok(Some(record)) = self.inspect_within(key, within) else { return };
         let has_it = |hold: &&Holder| hold.levels.iter().any(|other| other.id == level);
         let Some(hold) = record.holders.iter().find(has_it) else { return };
+        if level != hold.lease {
+            self.restore_build_number(&record, level, nodes, within);
+        }
         let ask = AcquireRequest {
             lease: hold.lease,
             level,

@@ -26,7 +26,7 @@ impl Quorum {
         // Each majority must know a success that later runs depend on.
         let must_be_recorded = ending.as_ref().is_some_and(CommandExit::must_be_recorded);
         let counts = |answer: &Released| !must_be_recorded || *answer != Released::NotYours;
-        let adds_to_past = must_be_recorded || self.state().builds.contains(&level) && ending.is_some();
+        let adds_to_past = must_be_recorded || self.state().builds.contains_key(&level) && ending.is_some();
         let mut round = {
             let mut state = self.state();
             state.ended.insert(level);
