@@ -203,7 +203,9 @@ impl<B: RecordBackend> Comparison<'_, B> {
     }
 
     fn release_holder(&mut self) -> TestCaseResult {
-        self.release(self.model.holders[0].lease)
+        // After a pause, the first waiter may have been superseded, or a later one may have replaced the holder.
+        let Some(holder) = self.model.holders.first() else { return Ok(()) };
+        self.release(holder.lease)
     }
 
     /// Hands the key over to a waiter that sleeps. On etcd it then takes the key with the record in its offer.
@@ -216,7 +218,13 @@ impl<B: RecordBackend> Comparison<'_, B> {
             self.release_holder()
         })?;
         self.acquire(waiter)?;
-        prop_assert_eq!(self.model.standing(waiter), LevelState::Holding { revoked: false });
+        // A build that has passed a pause may be superseded now.
+        let is_build = Terms::of(&self.present[&waiter].0.info).sequence.is_some();
+        let state = self.model.standing(waiter);
+        prop_assert!(
+            state == LevelState::Holding { revoked: false } || is_build && state == LevelState::Gone,
+            "{state:?}"
+        );
         Ok(())
     }
 
