@@ -76,11 +76,6 @@ impl Work {
         processes
     }
 
-    /// Returns the processes to stop if the lease is lost. A process that goes on after its release is left alone with all its work.
-    pub(crate) fn to_stop(&self) -> Vec<WatchedProcess> {
-        if self.is_in_doubt() { Vec::new() } else { self.processes() }
-    }
-
     /// Returns whether the process has released the key, and only its end will show whether its commands still need it.
     pub(crate) const fn is_in_doubt(&self) -> bool {
         matches!(self.phase, Phase::Released(_))
@@ -198,12 +193,14 @@ impl Work {
     /// Adds the descendants for which `parent` waits to `found`. Returns `false` if `/proc` does not tell of all of them.
     fn find_awaited(&mut self, parent: WatchedProcess, found: &mut Vec<WatchedProcess>) -> bool {
         let Some(awaited) = awaited_children(parent) else { return false };
+        let is_foreground =
+            awaited.is_foreground && parent == self.process && !self.orphans.is_background_pipeline(&awaited.children);
         let mut is_complete = true;
         for child in awaited.children {
             if found.contains(&child) {
                 continue;
             }
-            if awaited.is_foreground && parent == self.process && !self.foreground.contains(&child) {
+            if is_foreground && !self.foreground.contains(&child) {
                 self.foreground.push(child);
             }
             found.push(child);

@@ -117,7 +117,18 @@ impl Orphans {
         });
         let mut orphans: Vec<_> = look.children.iter().copied().chain(unseen).collect();
         orphans.retain(|orphan| orphan.is_younger_than(self.since) && !self.is_daemon(*orphan));
-        if look.is_shell { last_pipeline(&orphans) } else { orphans }
+        if !look.is_shell {
+            return orphans;
+        }
+        let pipeline = last_pipeline(&orphans);
+        if self.is_background_pipeline(&pipeline) { Vec::new() } else { pipeline }
+    }
+
+    /// Returns whether several commands are a pipeline that was started with `&`. bash leaves it the stdin of the script.
+    pub(super) fn is_background_pipeline(&self, pipeline: &[WatchedProcess]) -> bool {
+        let shows_jobs = self.last_look.as_ref().is_some_and(|look| !look.ignores_terminal);
+        let mut processes = pipeline.iter().flat_map(|command| command.children().chain([*command]));
+        shows_jobs && pipeline.len() > 1 && processes.all(|process| ignores_terminal(process) || process.has_ended())
     }
 
     /// Returns whether a descendant has left the session of the process.

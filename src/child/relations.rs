@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGQUIT};
+use nix::sys::signal::Signal::{SIGINT, SIGQUIT};
 
 use super::WatchedProcess;
 use crate::process::{SignalMask, Stat, read_proc};
@@ -35,10 +35,6 @@ pub(super) fn awaited_children(parent: WatchedProcess) -> Option<Awaited> {
     let place = read_proc(&format!("{}/wchan", parent.pid())).unwrap_or_else(|| "0".into());
     if !was_asleep || !is_asleep(parent) || !parent.children().eq(children.iter().copied()) {
         return None;
-    }
-    // `wait` does not show which job it means. This one is meant to outlive the script.
-    if children.len() > 1 && is_nohup_job(youngest, parent) {
-        return Some(Awaited::default());
     }
     let sleeps_in = |names: &[&str]| names.iter().any(|name| place.contains(name));
     let is_foreground = if sleeps_in(&["do_wait", "wait4"]) {
@@ -85,11 +81,10 @@ fn is_substitution(child: WatchedProcess, shell: WatchedProcess) -> bool {
 
 /// Returns whether a process has the marks that a shell gives a job for `&`. It may have inherited them.
 pub(super) fn has_marks_of_job(process: WatchedProcess) -> bool {
-    // Only the first command of a pipeline gets /dev/null.
-    let has_input_of_job =
-        link(process, "fd/0").as_deref() == Some(Path::new("/dev/null")) || pipe(process, 0).is_some();
     // time(1) and system(3) ignore the same signals while they wait, but their children do not.
-    has_input_of_job && ignores_terminal(process) && process.children().all(ignores_terminal)
+    link(process, "fd/0").as_deref() == Some(Path::new("/dev/null"))
+        && ignores_terminal(process)
+        && process.children().all(ignores_terminal)
 }
 
 /// Returns whether a child of a shell is a program of its own, and no subshell or other end of a redirection.
@@ -109,18 +104,8 @@ pub(super) fn is_asleep(process: WatchedProcess) -> bool {
 }
 
 pub(super) fn ignores_terminal(process: WatchedProcess) -> bool {
-    let ignored = ignored_signals(process);
+    let ignored = SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), "SigIgn");
     ignored.contains(SIGINT) && ignored.contains(SIGQUIT)
-}
-
-/// Returns whether a parent has started its child with `nohup … &`.
-fn is_nohup_job(child: WatchedProcess, parent: WatchedProcess) -> bool {
-    let ignores_hangup = |process| ignored_signals(process).contains(SIGHUP);
-    ignores_hangup(child) && has_marks_of_job(child) && !ignores_hangup(parent) && !ignores_terminal(parent)
-}
-
-fn ignored_signals(process: WatchedProcess) -> SignalMask {
-    SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), "SigIgn")
 }
 
 pub(super) fn is_shell(process: WatchedProcess) -> bool {

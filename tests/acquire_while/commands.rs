@@ -53,6 +53,8 @@ fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &St
             Signal::SIGTERM,
         ),
         ("sh work & wait $!", Signal::SIGTERM),
+        ("exec > >(cat); nohup sh work & wait $!", Signal::SIGTERM),
+        (&format!("trap '{RELEASE}' EXIT; echo | (trap '' INT QUIT; sh work)"), Signal::SIGTERM),
         ("exec </dev/null; (trap '' INT QUIT; exec sh work)", Signal::SIGTERM),
         (
             &format!("exec </dev/null; trap '{RELEASE}' EXIT; python3 -c 'import os; os.system(\"sh work\")'"),
@@ -229,18 +231,33 @@ fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_rel
     assert_rule!(!is_alive(work));
 }
 
+mod the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease {
+    crate::support::on_this_store![redis: the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease];
+}
+
+#[cfg(feature = "redis")]
+fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease(store: &Store) {
+    install_work(store);
+    let line = format!("trap '{RELEASE}; echo released; read -r' EXIT; echo ready; sh work; :");
+    let mut script = script(store, &format!("{ACQUIRE}; {line}"));
+    let work = await_number(&store.path("pid"));
+    store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    script.signal(Signal::SIGTERM);
+    script.await_line("released");
+    store.run(&["run", "--replace", "k", "--", "true"]).is(0, "", "");
+    assert_rule!(!is_alive(work));
+}
+
 #[test]
 fn background_work_of_a_killed_script_holds_no_key() {
     let store = Store::new();
-    for line in ["sh work | cat & while :; do :; done", "sleep 100 & first=$!; nohup sh work & wait $first"] {
-        install_work(&store);
-        let script = script(&store, &format!("{ACQUIRE}; echo ready; {line}"));
-        await_number(&store.path("pid"));
-        store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
-        script.signal(Signal::SIGTERM);
-        assert_free_beside_the_work(&store, line);
-        killpg(script.pid(), Signal::SIGKILL).expect("the script is a zombie");
-    }
+    let line = "sh work | cat & while :; do :; done";
+    install_work(&store);
+    let script = script(&store, &format!("{ACQUIRE}; echo ready; {line}"));
+    await_number(&store.path("pid"));
+    store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    script.signal(Signal::SIGTERM);
+    assert_free_beside_the_work(&store, line);
 }
 
 #[test]

@@ -123,7 +123,7 @@ impl Keeper {
         // A release that comes now need not wait for an answer.
         self.notices = None;
         let stop = |held: &LeaseSet, code: MessageCode, why: String| {
-            let (pid, processes) = (self.process.pid(), work.to_stop());
+            let (pid, processes) = (self.process.pid(), work.processes());
             if processes.is_empty() {
                 return None;
             }
@@ -177,11 +177,13 @@ impl Keeper {
                 Woken::Event(Event::Lost(_, why)) => loss = Some(End::Lost(why)),
                 Woken::Event(Event::Revoked(_, by)) => loss = Some(End::Revoked(by)),
                 Woken::Event(event) => held.apply(&event),
-                Woken::Due if stop_at.is_some_and(|at| at.left().is_zero()) => return End::Lost(NOT_IN_TIME.into()),
+                Woken::Due if stop_at.is_some_and(|at| at.left().is_zero()) => {
+                    return loss.unwrap_or_else(|| End::Lost(NOT_IN_TIME.into()));
+                }
                 Woken::Due => work.look(),
                 Woken::Ready(_) => work.note_end(),
             }
-            // A revoked key stays taken until the keeper knows what to stop.
+            // A revoked key stays taken until the keeper knows what to stop, or until the lease leaves no more time.
             if let Some(end) = loss.take_if(|_| !work.is_in_doubt()) {
                 return end;
             }
