@@ -6,7 +6,7 @@ use super::lease::job::Job;
 use super::lease::pool::KeyPool;
 use super::lease::report::{self, RunReport};
 use super::lease::run_command::{Admission, PreparedRun};
-use super::lease::{acquire, replace};
+use super::lease::{acquire, confirm, replace};
 use crate::child::Environment;
 use crate::cli;
 use crate::config::{self, EnclosingLeases, RunPlan, Settings};
@@ -60,10 +60,14 @@ fn run_with_key(
         Admission::Leases(leases) => leases,
         Admission::GaveUp(status) => return Ok(status),
     };
-    // Another run may have succeeded while this one waited, and a later scheduled time may have come.
-    let done = prepared.check_store(&settings, &leases).and_then(|()| match &mut job {
-        Some(job) => job.check(&plan.terms, &*store, report),
-        None => Ok(None),
+    let done = prepared.check_store(&settings, &leases).and_then(|()| {
+        // Another run may have succeeded while this one waited, and a later scheduled time may have come.
+        if let Some(job) = &mut job
+            && let Some(status) = job.check(&plan.terms, &*store, report)?
+        {
+            return Ok(Some(status));
+        }
+        confirm::build_number(&plan, &settings, &leases, report)
     });
     if !matches!(done, Ok(None)) {
         acquire::release_all(leases, &|_| None, done.is_err());

@@ -59,7 +59,14 @@ impl Record {
             return Some(Obstacle::Owned(Box::new(holder.clone())));
         }
         let own = terms.sequence?;
-        let rivals = self.queue.iter().map(Waiter::terms).filter(|other| self.may_supersede(other, terms));
+        // A holder that waits for a further key counts like a waiter: only as long as it is there.
+        let holders = self.holders.iter().filter(|holder| holder.terms().tentative && holder.has_first_level());
+        let rivals = self
+            .queue
+            .iter()
+            .map(Waiter::terms)
+            .chain(holders.map(Holder::terms))
+            .filter(|other| self.may_supersede(other, terms));
         self.superseding(own, rivals.filter_map(|other| other.sequence).max().max(self.sequence)?)
     }
 
@@ -147,9 +154,9 @@ impl Record {
             for holder in self.holders.iter_mut().filter(|holder| has_number(holder)) {
                 holder.sequence_before = terms.sequence;
             }
-            // No pause keeps this request out, whatever its terms: a run may enter a lease during one.
-            self.dismiss_superseded(&Terms { ignore_pause: true, ..terms.clone() });
         }
+        // No pause keeps this request out, whatever its terms: a run may enter a lease during one.
+        self.dismiss_superseded(&Terms { ignore_pause: true, ..terms.clone() });
         if terms.owner.is_some() && terms.ttl_ms.is_some() {
             self.queue.retain(|waiter| waiter.terms().owner != terms.owner);
         }

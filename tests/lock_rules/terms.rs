@@ -266,7 +266,10 @@ fn a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned(t: &Transit
         return true;
     }
     let waiting = t.current.queue.iter().map(|waiter| Terms::of(&waiter.info));
-    let rivals = waiting.filter(|other| other.ignore_pause || !terms.ignore_pause || !is_paused(&t.current));
+    let holding = leases(&t.current).filter(|holder| holder.levels.iter().any(|level| level.id == holder.lease));
+    let tentative = holding.map(|holder| Terms::of(&holder.info)).filter(|other| other.tentative);
+    let rivals =
+        waiting.chain(tentative).filter(|other| other.ignore_pause || !terms.ignore_pause || !is_paused(&t.current));
     let highest = rivals.filter_map(|other| other.sequence).max();
     let is_superseded = terms.sequence.is_some() && terms.sequence < highest.max(sequence(&t.before));
     let removed = stored(&t.before, "removed");

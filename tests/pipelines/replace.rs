@@ -30,6 +30,7 @@ on_file_and_redis![
     a_nested_run_supersedes_no_waiter,
     a_run_says_that_it_does_not_replace_its_own_owner,
     a_run_that_a_further_key_keeps_out_stops_no_holder,
+    a_build_spares_an_owner_that_would_keep_a_further_key,
     acquire_replaces_the_process_of_a_keeper,
 ];
 
@@ -201,6 +202,16 @@ fn a_run_that_a_further_key_keeps_out_stops_no_holder(store: &Store) {
     store.run(&["pause", "z", "--for", "1h"]).is(0, "", "");
     assert_eq!(store.run(&["run", "k", "--also", "z", "--replace", "-w", "1", "--", "true"]).status.code(), Some(75));
     holder.finish().is(0, "", "");
+}
+
+fn a_build_spares_an_owner_that_would_keep_a_further_key(store: &Store) {
+    for key in ["k", "z"] {
+        assert!(store.run(&["acquire", key, "--owner", "pr"]).status.success());
+    }
+    let step = store.holding("k", &["--also", "z", "--owner", "pr", "--sequence", "1"], STAY);
+    let _newer = store.waiting("k", &["--also", "z", "--replace", "--sequence", "2"], "true");
+    assert_not_stopped(store);
+    all_succeed([step]);
 }
 
 fn acquire_replaces_the_process_of_a_keeper(store: &Store) {

@@ -24,6 +24,8 @@ on_stores_and_quorum![
 on_file_and_redis![
     a_superseded_build_is_in_the_report_and_the_history,
     a_build_number_concerns_the_first_key,
+    a_build_with_a_further_key_does_not_count_if_its_job_is_done,
+    a_build_with_a_slot_does_not_start_after_a_newer_one,
     only_the_newest_build_runs_that_waits_for_a_further_key
 ];
 
@@ -129,15 +131,16 @@ fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
     build(store, "5").is(0, "", "");
     let killed = Running::start(&mut store.dlock(&newest("true")));
     store.await_waiting("z", 1);
+    build(store, "6").says(75, &["superseded by build 9, which holds it"]);
     killed.signal(Signal::SIGKILL);
-    store.run(&["run", "k", "--sequence", "6", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    build(store, "6").is(0, "", "");
     let mut running = Running::start(&mut store.dlock(&newest("echo ready; cat")));
     wait_for("the build in the queue", || store.queue("z").contains(&running.pid().as_raw()));
-    let older = store.waiting("k", &["--sequence", "7"], "echo older");
     all_succeed([holder]);
     running.await_line("ready");
-    older.finish().says(75, &["superseded by build 9"]);
-    all_succeed([running]);
+    running.signal(Signal::SIGKILL);
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
     build(store, "8").says(75, &["superseded by build 9"]);
 }
 
@@ -165,6 +168,22 @@ fn a_superseded_build_is_in_the_report_and_the_history(store: &Store) {
         (&history["events"][0]["sequence"], &history["refused"][0]["reason"]),
         (&2.into(), &"superseded".into())
     );
+}
+
+fn a_build_with_a_further_key_does_not_count_if_its_job_is_done(store: &Store) {
+    let holder = store.hold("k");
+    let done = store.waiting("k", &["--also", "z", "--once-per", "1h", "--sequence", "9"], "echo again");
+    all_succeed([holder]);
+    done.finish().says(75, &["has succeeded"]);
+    build(store, "6").is(0, "", "");
+}
+
+fn a_build_with_a_slot_does_not_start_after_a_newer_one(store: &Store) {
+    let (journal, holder) = (Journal::new(store), store.hold("z"));
+    let older = start(store, &journal, "8", &["--also", "z", "--slots", "2", "--sequence", "8"]);
+    store.await_waiting("z", 1);
+    all_succeed([start(store, &journal, "9", &["--slots", "2", "--sequence", "9"]), holder]);
+    older.finish().says(75, &["superseded by build 9"]);
 }
 
 fn a_build_number_concerns_the_first_key(store: &Store) {

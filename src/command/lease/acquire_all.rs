@@ -12,16 +12,16 @@ use super::job::Job;
 use super::obstacle;
 use super::report::{self, Reason, RunReport};
 use super::schedule::Stage;
-use super::{acquire, enclosing_run};
+use super::{acquire, confirm, enclosing_run};
 use crate::command::retry;
 use crate::command::view::waiting_holders;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
-use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
+use crate::holder::{Lease, LeaseSet};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{AcquireRequest, AcquireResult, BuildState, Key, Obstacle, Record, Refusal, Terms, Waiter};
+use crate::model::{AcquireRequest, BuildState, Key, Obstacle, Record, Refusal, Waiter};
 use crate::store::{Store, StoreError};
 
 /// The keys to acquire, from where, and how long to wait.
@@ -158,44 +158,11 @@ impl Acquisition<'_> {
         if heeds_pauses && leases.is_paused() {
             return Ok(Round::Paused);
         }
-        let is_tentative = self.options_for(&plan.terms.key).info.parse_terms().tentative;
-        if !is_tentative && (plan.also.is_empty() || plan.terms.min_hold.is_zero()) {
+        if plan.also.is_empty() || plan.terms.min_hold.is_zero() {
             return Ok(Round::Granted);
         }
         keep(leases, self.events)?;
-        self.confirm(leases)
-    }
-
-    /// Sets the minimum hold time and the build number of the keys for which no request has done that: all but the last one.
-    ///
-    /// Until now no command was about to run. If dlock had given up or been killed meanwhile, neither would have counted.
-    fn confirm(&self, leases: &LeaseSet) -> Result<Round, ExitError> {
-        let terms = &self.plan.terms;
-        let last = self.plan.keys().pop();
-        for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
-            let sequence = terms.info.parse_terms().sequence.filter(|_| *lease.key() == terms.key);
-            if sequence.is_none() && terms.min_hold.is_zero() {
-                continue;
-            }
-            // A re-entry sets both, and its release takes neither back.
-            let mut entry = AcquireRequest {
-                lease: lease.id(),
-                max_reentry: u32::MAX,
-                if_fence: None,
-                attended: true,
-                ..acquire::new_request(terms, &**self.store)?
-            };
-            entry.info.change_terms(|terms| *terms = Terms { sequence, ..Terms::default() });
-            let entered =
-                retry(self.settings, &**self.store, || self.store.acquire(lease.key(), &entry, REQUEST_TIMEOUT))?;
-            if !matches!(entered, AcquireResult::Granted(_)) {
-                return Ok(Round::Lost(lease.key().clone()));
-            }
-            retry(self.settings, &**self.store, || {
-                self.store.release(lease.key(), entry.level, None, REQUEST_TIMEOUT)
-            })?;
-        }
-        Ok(Round::Granted)
+        Ok(confirm::min_hold(plan, self.settings, leases)?.map_or(Round::Granted, Round::Lost))
     }
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
@@ -286,8 +253,8 @@ impl Acquisition<'_> {
             // The enclosing run has entered for the owner.
             options.info.change_terms(|terms| (terms.owner, terms.inside) = (None, self.enclosing.levels(lease)));
         }
-        if *key == self.plan.terms.key && self.plan.also.iter().any(|further| further > key) {
-            options.info.change_terms(|terms| terms.tentative = terms.sequence.is_some());
+        if *key == self.plan.terms.key && confirm::tentative_number(self.plan).is_some() {
+            options.info.change_terms(|terms| terms.tentative = true);
         }
         options
     }

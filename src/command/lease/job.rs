@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use super::acquire;
 use super::job_marks::Marks;
 use super::job_warnings::Warnings;
-use super::report::{Outcome, Reason, RunReport};
+use super::report::{Reason, RunReport};
 use super::schedule::{ScheduledJob, Stage};
 use super::verdict::Verdict;
+use super::{acquire, confirm};
 use crate::cli;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Once, RunPlan, Settings};
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease};
-use crate::message_code::{MessageCode, log_error, log_info};
+use crate::message_code::{MessageCode, log_info};
 use crate::model::{CommandExit, Occurrence, Record};
 use crate::store::{Inspected, Store, StoreError};
 
@@ -81,10 +81,7 @@ impl Job {
     ) -> Result<Option<ExitStatus>, ExitError> {
         let Rule::Scheduled(job) = &mut self.rule else { return Ok(None) };
         if !job.record_start(plan, store, lease)? {
-            let message = format!("'{}' was lost or unlocked before the command started", lease.key());
-            log_error!(Lost, "{message}");
-            report.set_outcome(Outcome::Lost, message);
-            return Ok(Some(Code::Lost.into()));
+            return Ok(Some(confirm::report_loss(lease.key(), report)));
         }
         if let Some(status) = objection(report) {
             job.take_back_start(store, lease);

@@ -3,6 +3,7 @@
 pub(super) mod acquire;
 mod acquire_all;
 pub(super) mod background_process;
+pub(super) mod confirm;
 pub(super) mod enclosing_run;
 pub(super) mod job;
 mod job_marks;

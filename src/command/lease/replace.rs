@@ -59,8 +59,10 @@ pub(in crate::command) fn restrict(
         if is_nested || is_superseded {
             return Ok(Reach::Nothing);
         }
-        let is_paused = !request.info.parse_terms().ignore_pause && has_pause_behind_holder(&records);
-        Ok(if is_paused { Reach::Waiters } else { Reach::All })
+        let terms = request.info.parse_terms();
+        let is_paused = !terms.ignore_pause && has_pause_behind_holder(&records);
+        let is_reserved = terms.sequence.is_some() && has_owner_of_further_key(&records, &main);
+        Ok(if is_paused || is_reserved { Reach::Waiters } else { Reach::All })
     };
     match wait::look(store, limit, events, reach)? {
         Answer::Found(Reach::All) => options.info.change_terms(|terms| terms.spares_since = time),
@@ -82,4 +84,11 @@ fn has_pause_behind_holder(records: &[Record]) -> bool {
     let Some(held) = records.iter().position(is_held) else { return false };
     let (ahead, behind) = records.split_at(held + 1);
     behind.iter().flat_map(Record::pauses).any(|pause| ahead.iter().all(|record| record.hold(pause.lease).is_none()))
+}
+
+/// Returns whether the owner of the `main` key has acquired a further key, too. No build number counts for that lease.
+fn has_owner_of_further_key(records: &[Record], main: &Key) -> bool {
+    let (main, further): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.key == *main);
+    let mut owners = main.iter().flat_map(|record| &record.holders).filter_map(|holder| holder.terms().owner.as_ref());
+    owners.any(|owner| further.iter().flat_map(|record| &record.holders).any(|holder| holder.belongs_to(owner)))
 }

@@ -421,7 +421,13 @@ local function obstacle(ask)
   for _, hold in ipairs(terms.owner and holds or {}) do
     if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
   end
-  for _, other in pairs(terms.sequence and waiting_terms() or {}) do
+  if not terms.sequence then return end
+  local rivals = waiting_terms()
+  for _, hold in ipairs(holds) do
+    local other = terms_of(hold.info)
+    if other.tentative and find_level(hold.lease) then rivals[hold.lease] = other end
+  end
+  for _, other in pairs(rivals) do
     if (not newest or is_lower(newest, other.sequence)) and may_supersede(other, terms) then newest = other.sequence end
   end
   return superseded(terms.sequence, newest)
@@ -454,7 +460,7 @@ local function apply_terms(terms)
     end
   end
   -- No pause keeps this request out, whatever its terms.
-  dismiss_all({sequence = number, ignore_pause = true}, terms.ttl_ms and terms.owner)
+  dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
 end
 
 local function take_back_sequence(id)

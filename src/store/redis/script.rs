@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "828be9f7edd84b13993ad1c9e5f61037b5ff0775";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "46d1d93a809b56612e247310e063aac9aee6c107";
 
 #[cfg(test)]
 mod tests {

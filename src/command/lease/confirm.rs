@@ -1,0 +1,90 @@
+//! Sets what counts for a key only once a run has all its keys: the minimum hold time and the build number.
+//!
+//! Neither may count if dlock gives up or is killed while it waits for a further key. A re-entry sets them, and its release
+//! takes neither back.
+
+use std::time::Duration;
+
+use super::report::{Outcome, RunReport};
+use super::{acquire, obstacle};
+use crate::command::retry;
+use crate::config::{RunPlan, Settings};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
+use crate::message_code::log_error;
+use crate::model::{AcquireRequest, AcquireResult, Key, Request, Terms};
+use crate::store::{Store, StoreError};
+
+/// Returns the build number of a run that takes a further key after its main key.
+pub(super) fn tentative_number(plan: &RunPlan) -> Option<u64> {
+    if plan.also.iter().all(|further| *further <= plan.terms.key) {
+        return None;
+    }
+    plan.terms.info.parse_terms().sequence
+}
+
+/// Sets the minimum hold time of all keys but the last one, whose request has set it. Returns a key that is lost.
+pub(super) fn min_hold(plan: &RunPlan, settings: &Settings, leases: &LeaseSet) -> Result<Option<Key>, ExitError> {
+    let store = &**leases.store();
+    let last = plan.keys().pop();
+    for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
+        if !enter_and_leave(settings, store, lease.key(), &entry(plan, store, lease)?)? {
+            return Ok(Some(lease.key().clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Lets a tentative build number count. Returns the exit status if the command must not start.
+pub(in crate::command) fn build_number(
+    plan: &RunPlan,
+    settings: &Settings,
+    leases: &LeaseSet,
+    report: &mut RunReport,
+) -> Result<Option<ExitStatus>, ExitError> {
+    let Some(number) = tentative_number(plan) else { return Ok(None) };
+    let store = &**leases.store();
+    let key = &plan.terms.key;
+    let mut entry = AcquireRequest { min_hold: Duration::ZERO, ..entry(plan, store, &leases[key])? };
+    entry.info.change_terms(|terms| terms.sequence = Some(number));
+    if enter_and_leave(settings, store, key, &entry)? {
+        return Ok(None);
+    }
+    // With `--slots`, a newer build may have started beside this one.
+    let record = retry(settings, store, || store.inspect_head(key))?;
+    if let Some(newer) = record.and_then(|record| record.obstacle(&Request::of(&entry))) {
+        let (status, reason, message) = obstacle::report(&newer, &plan.terms, "--sequence", store)?;
+        report.set_left_out(reason, message);
+        return Ok(Some(status));
+    }
+    Ok(Some(report_loss(key, report)))
+}
+
+/// Reports that the store has refused the last write before the start, and returns the exit status.
+pub(super) fn report_loss(key: &Key, report: &mut RunReport) -> ExitStatus {
+    let message = format!("'{key}' was lost or unlocked before the command started");
+    log_error!(Lost, "{message}");
+    report.set_outcome(Outcome::Lost, message);
+    Code::Lost.into()
+}
+
+/// Returns the request for a re-entry without terms.
+fn entry(plan: &RunPlan, store: &dyn Store, lease: &Lease) -> Result<AcquireRequest, ExitError> {
+    let mut request = acquire::new_request(&plan.terms, store)?;
+    request.info.change_terms(|terms| *terms = Terms::default());
+    Ok(AcquireRequest { lease: lease.id(), max_reentry: u32::MAX, if_fence: None, attended: true, ..request })
+}
+
+/// Returns `false` if the store refuses the re-entry.
+fn enter_and_leave(
+    settings: &Settings,
+    store: &dyn Store,
+    key: &Key,
+    entry: &AcquireRequest,
+) -> Result<bool, StoreError> {
+    let AcquireResult::Granted(_) = retry(settings, store, || store.acquire(key, entry, REQUEST_TIMEOUT))? else {
+        return Ok(false);
+    };
+    retry(settings, store, || store.release(key, entry.level, None, REQUEST_TIMEOUT))?;
+    Ok(true)
+}
