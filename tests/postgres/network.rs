@@ -21,7 +21,7 @@ fn behind() -> (Store, Proxy, Store) {
 }
 
 /// Runs a command through a proxy with a fault in one commit: the acquire (0), a renewal (1) or the release (2).
-fn check_with_fault(which: usize, fault: Fault) {
+fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
     let (near, proxy, far) = behind();
     let case = format!("commit {which}, {fault:?}");
     near.run(&["setup"]).store_id();
@@ -30,10 +30,10 @@ fn check_with_fault(which: usize, fault: Fault) {
         proxy.inject(which, fault);
     }
     // The command must start. A client must not be locked out by its own earlier attempt.
-    let mut run = far.holding("k", &["-n", "--ttl", "4"], script);
+    let mut run = far.holding("k", &["-n", "--ttl", ttl], script);
     let fence: u64 = run.read_line().and_then(|line| line.parse().ok()).expect("the fence");
     let commits = proxy.commits();
-    wait_for("renewals", || proxy.commits() >= commits + 3);
+    wait_for("renewals", || proxy.commits() >= commits + 3 || run.has_ended());
     if which == 2 {
         proxy.inject(0, fault);
     }
@@ -47,13 +47,22 @@ fn check_with_fault(which: usize, fault: Fault) {
 
 #[test]
 fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
+    check_each_fault("15");
+}
+
+/// After a timeout, about a fifth of the ttl is left to connect again and renew.
+fn a_short_lease_survives_a_lost_or_unanswered_commit() {
+    check_each_fault("4");
+}
+
+fn check_each_fault(ttl: &str) {
     if !has_postgres() {
         return;
     }
     thread::scope(|scope| {
         for which in 0..3 {
             for fault in [Fault::Unanswered, Fault::Cut, Fault::HeldUp, Fault::Disowned] {
-                scope.spawn(move || check_with_fault(which, fault));
+                scope.spawn(move || check_with_fault(which, fault, ttl));
             }
         }
     });
@@ -75,7 +84,10 @@ fn a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second() {
     late.finish().is(0, "", "");
 }
 
-crate::support::on_a_calm_machine![a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second];
+crate::support::on_a_calm_machine![
+    a_short_lease_survives_a_lost_or_unanswered_commit,
+    a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second
+];
 
 #[test]
 fn a_grant_to_a_client_that_gave_up_is_taken_back() {
