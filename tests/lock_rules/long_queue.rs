@@ -217,14 +217,13 @@ impl<B: RecordBackend> Comparison<'_, B> {
             thread::sleep(Duration::from_millis(50));
             self.release_holder()
         })?;
+        // A build that has passed a pause is superseded by a newer one that the pause has kept out.
+        let own = Terms::of(&self.present[&waiter].0.info).sequence;
+        let newest = self.model.queue.iter().filter_map(|other| Terms::of(&other.info).sequence).max();
+        let is_superseded = own.is_some() && own < newest;
         self.acquire(waiter)?;
-        // A build that has passed a pause may be superseded now.
-        let is_build = Terms::of(&self.present[&waiter].0.info).sequence.is_some();
-        let state = self.model.standing(waiter);
-        prop_assert!(
-            state == LevelState::Holding { revoked: false } || is_build && state == LevelState::Gone,
-            "{state:?}"
-        );
+        let expected = if is_superseded { LevelState::Gone } else { LevelState::Holding { revoked: false } };
+        prop_assert_eq!(self.model.standing(waiter), expected);
         Ok(())
     }
 

@@ -116,7 +116,6 @@ fn kill_first_waiter(store: &Store) -> Duration {
     parse_time(&done.stdout).duration_since(parse_time(&offered)).expect("the offer came first")
 }
 
-#[test]
 fn a_waiter_that_is_killed_after_an_offer_is_skipped_within_a_second() {
     on_both(|store| {
         // Try again if the machine was too busy.
@@ -326,6 +325,7 @@ fn a_command_that_may_outlive_its_lease_continues_while_its_dlock_is_frozen() {
 }
 
 crate::support::on_a_calm_machine![
+    a_waiter_that_is_killed_after_an_offer_is_skipped_within_a_second,
     the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_redis,
     the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_valkey,
 ];
