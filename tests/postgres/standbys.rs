@@ -71,3 +71,44 @@ fn read_write_passes_over_a_server_that_is_read_only_for_the_user() {
     live.run(&["-S", &alone, "run", "--store-timeout", "2s", "k", "--", "true"]).says(69, &["it is read-only"]);
     holder.finish().is(0, "", "");
 }
+
+#[test]
+fn read_write_leaves_a_server_that_becomes_read_only_under_a_holder_and_a_waiter() {
+    if !has_postgres() {
+        return;
+    }
+    let [old, new] = [(); 2].map(|()| Store::on_own_postgres(Server::start(&[])));
+    let hosts = format!("{}:6390,{}", old.postgres().host, new.postgres().host);
+    let url = old.url().replace(&old.postgres().host, &hosts);
+    let both = Store::new().at_url(&format!("{url}?target_session_attrs=read-write"));
+    let mut holder = both.holding("k", &["--ttl", "6"], "echo ready; cat");
+    let mut waiter = both.waiting("k", &[], "echo ready; cat");
+    old.sql("ALTER SYSTEM SET default_transaction_read_only = on");
+    old.sql("SELECT pg_reload_conf()");
+    wait_for("the end of the holder", || holder.has_ended());
+    holder.finish().says(76, &["lost 'k'"]);
+    waiter.await_line("ready");
+    assert_eq!(new.status("k")["holders"][0]["pid"], waiter.pid().as_raw());
+    waiter.finish().is(0, "", "");
+}
+
+#[test]
+fn doctor_writes_nothing_to_a_subscriber_and_a_read_only_one_answers_no_verb() {
+    if !has_postgres() {
+        return;
+    }
+    let [publisher, copy] = [(); 2].map(|()| Store::on_own_postgres(Server::start(&["wal_level=logical"])));
+    for store in [&publisher, &copy] {
+        store.postgres().ask(&store.run(&["setup", "--print"]).stdout);
+    }
+    publisher.postgres().ask("CREATE PUBLICATION everything FOR ALL TABLES");
+    copy.postgres().ask(&format!("CREATE SUBSCRIPTION copy CONNECTION '{}' PUBLICATION everything", publisher.url()));
+    assert!(copy.run(&["doctor"]).stdout.contains("a subscription copies table 'dlock'"));
+    assert_eq!(copy.sql("SELECT count(*) FROM dlock"), "0");
+    // This server may have replaced its publisher.
+    copy.run(&["run", "other", "--", "true"]).is(0, "", "");
+    copy.sql("ALTER ROLE postgres SET default_transaction_read_only = on");
+    for args in [&["run", "k", "--", "true"][..], &["wait", "k"], &["status"]] {
+        copy.run(&[&args[..1], &["--store-timeout", "2s"], &args[1..]].concat()).says(69, &["read-only subscriber"]);
+    }
+}

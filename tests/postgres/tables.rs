@@ -2,7 +2,7 @@
 
 use crate::doctor::read;
 use crate::support::postgres::{Pooler, Server, has_pooler, has_postgres};
-use crate::support::{Running, Store};
+use crate::support::{Running, Store, wait_for};
 
 const RUN: [&str; 6] = ["run", "-n", "k", "--", "echo", "in"];
 
@@ -70,6 +70,21 @@ fn first_runs_of_users_with_a_schema_each_create_one_table() {
     let runs = users.each_ref().map(|store| Running::start(&mut store.dlock(&RUN))).map(Running::finish);
     assert_eq!(runs.iter().filter(|run| run.status.success()).count(), 1, "{runs:#?}");
     assert_eq!(schemas(&admin).len(), 1);
+}
+
+#[test]
+fn two_scripts_at_once_create_one_table_whatever_the_default_isolation() {
+    let Some(store) = own_store() else { return };
+    let server = store.postgres();
+    server.ask("CREATE SCHEMA other; ALTER ROLE postgres SET default_transaction_isolation = 'repeatable read'");
+    let [mut first, mut second] = [(); 2].map(|()| server.session());
+    first.write_line(&script(&store).replace("COMMIT;", "SELECT 'created';"));
+    first.await_line("created");
+    second.write_line(&format!("SET search_path = other; {}", script(&store)));
+    wait_for("the second script", || server.ask("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1");
+    first.write_line("COMMIT;");
+    assert!(second.finish().stderr.contains("is in schema 'public'"));
+    assert_eq!(schemas(&store), "public");
 }
 
 #[test]
@@ -181,6 +196,11 @@ fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
     }
     let visible = user.run(&["acquire", "other"]).stdout;
     user.run(&["release", "other", visible.trim()]).is(0, "", "");
+    admin.postgres().ask("CREATE POLICY reading ON dlock FOR SELECT USING (true)");
+    assert!(user.run(&["status"]).status.success());
+    for args in [&["unlock", "k", "--yes"], &["release", "k", lease.trim()]] {
+        user.run(args).says(77, &["row-level security"]);
+    }
     admin.postgres().ask("CREATE POLICY dlock ON dlock USING (true)");
     assert!(user.run(&["check", "k", lease.trim()]).status.success());
     assert!(!user.run(&["doctor"]).stdout.contains("row-level security"));

@@ -42,6 +42,7 @@ const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
 struct Facts {
     settings: HashMap<String, String>,
     is_standby: bool,
+    is_subscribed: bool,
     standbys: u64,
     clients: u64,
     /// Whether notifications do not arrive.
@@ -65,10 +66,11 @@ struct Facts {
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 13] = [
+const CHECKS: [Check; 14] = [
     is_old,
     is_new,
     is_a_standby,
+    is_a_subscriber,
     loses_commits,
     trusts_its_disk,
     fails_over_without_locks,
@@ -110,6 +112,7 @@ impl PostgresBackend {
         Ok(Facts {
             settings: settings.rows.iter().filter_map(pair).collect(),
             is_standby,
+            is_subscribed: self.is_subscribed(connection, self.until())?,
             standbys: number(1),
             clients: number(2),
             must_poll: self.must_poll(),
@@ -170,6 +173,17 @@ fn is_a_standby(facts: &Facts) -> Option<Finding> {
             "the server is a standby",
             "a standby grants no locks, and may not know all locks that its primary has granted",
             "name the primary in the URL, or all servers with 'target_session_attrs=read-write'",
+        )
+    })
+}
+
+fn is_a_subscriber(facts: &Facts) -> Option<Finding> {
+    facts.is_subscribed.then(|| {
+        Finding::warning(
+            FindingId::Replica,
+            format!("a subscription copies table '{}' from another server", facts.prefix),
+            "clients of that server do not see the locks that are taken here, and such a lock can stop the replication",
+            "name the publisher in the URL, or drop the subscription if this server has replaced it",
         )
     })
 }

@@ -21,6 +21,8 @@ pub(in crate::store) enum ServerError {
     Standby,
     /// The server is read-only for this user, and the URL asks for one that is not.
     ReadOnly,
+    /// The server is read-only for this user, and gets the table by logical replication.
+    Subscriber,
     /// The server has committed, but has stopped to wait for its synchronous standby.
     Unconfirmed,
     /// The table is not in the `search_path`, but in this schema.
@@ -108,11 +110,13 @@ impl RequestError {
         ["40001", "40P01", "25P03"].contains(&self.code())
     }
 
-    /// Returns whether the server is a standby.
+    /// Returns whether the server is a standby, or another kind of read-only copy.
     pub(super) fn is_from_standby(&self) -> bool {
         match self.cause() {
             Self::Server(ServerError::Refused(error)) => error.is_from_standby(),
-            failure => matches!(failure, Self::Server(ServerError::Standby)),
+            failure => {
+                matches!(failure, Self::Server(ServerError::Standby | ServerError::ReadOnly | ServerError::Subscriber))
+            }
         }
     }
 
@@ -202,6 +206,9 @@ impl ClassifyError for ServerError {
             Self::Standby => (ErrorKind::Unreachable, STANDBY.into()),
             Self::ReadOnly => {
                 (ErrorKind::Unreachable, "it is read-only, and 'target_session_attrs' asks for one that is not".into())
+            }
+            Self::Subscriber => {
+                (ErrorKind::Unreachable, "it is a read-only subscriber; name its publisher in the URL".into())
             }
             Self::Unconfirmed => {
                 (ErrorKind::Unreachable, "its synchronous standby has not confirmed the change".into())

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde_json::json;
 
 use super::error::{RequestError, ServerError};
+use super::tables::READ_POLICIES;
 use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
@@ -38,10 +39,13 @@ impl PostgresBackend {
         if results[0].is_true(1) {
             return Err(RequestError::Server(ServerError::Standby));
         }
+        if results[0].is_true(3) {
+            self.check_read_only(connection, until)?;
+        }
         // A run finds out that the row of its own key is hidden when it cannot insert one.
         let must_know = |key: &Key| !self.client.creates_store || key.is_hidden() || *key == Key::pauses();
         if results[0].is_true(2) && keys.is_none_or(|keys| rows.len() < keys.len() && keys.iter().any(must_know)) {
-            self.check_policies(connection, until)?;
+            self.check_policies(connection, READ_POLICIES, until)?;
         }
         Ok(rows)
     }

@@ -31,6 +31,9 @@ pub(super) const CREATION_LOCK: &str = "SELECT pg_advisory_xact_lock(43135037937
 /// Reads the server's clock in microseconds since the Unix epoch. `now()` would return the start of the transaction.
 pub(super) const CLOCK: &str = "SELECT (floor(extract(epoch FROM clock_timestamp()) * 1000000))::bigint";
 
+/// Whether transactions are read-only unless they ask for more, as [`BEGIN`] does. A reload can change that in any session.
+const IS_READ_ONLY: &str = "current_setting('default_transaction_read_only')::bool";
+
 /// Sends notifications. The parameter is a JSON object with a message for each channel.
 pub(super) const NOTIFY: &str =
     "SELECT count(pg_notify(channel, payload)) FROM json_each_text($1::json) AS messages (channel, payload)";
@@ -41,11 +44,12 @@ pub(super) const MAX_ENTRY: usize = 2000;
 /// The statements on the tables.
 #[derive(Debug)]
 pub(super) struct Statements {
-    /// Reads the clock, whether the server is a standby, and whether row-level security applies.
+    /// Reads the clock, whether the server is a standby, whether row-level security applies, and [`IS_READ_ONLY`].
     pub(super) session: String,
     /// Locks the row of a key until the end of the transaction, and reads its record.
     pub(super) lock: String,
-    /// Reads the clock, the liveness of a key's waiters, the ID of the server process, and whether row-level security applies.
+    /// Reads the clock, the liveness of a key's waiters, the ID of the server process, whether row-level security applies, and
+    /// [`IS_READ_ONLY`].
     ///
     /// It must follow the lock: a statement sees the data from when it began, and other clients may change the row
     /// before it is locked. It also sets how long the rest of the transaction waits for a lock.
@@ -67,7 +71,7 @@ pub(super) struct Statements {
     pub(super) grant: String,
     /// Inserts the row of a key, if it has none. It needs the primary key, too.
     pub(super) insert: String,
-    /// Replaces the record of a key, if it has not changed since.
+    /// Replaces the record of a key, if it has not changed since. A read-only session has to lock the row instead.
     pub(super) replace: String,
     /// Stores until when a waiter counts as alive.
     pub(super) renew_liveness: String,
@@ -102,10 +106,10 @@ impl Statements {
         );
         let has_policies = format!("row_security_active('{records}'::regclass)");
         Self {
-            session: format!("SELECT {clock}, pg_is_in_recovery(), {has_policies}"),
+            session: format!("SELECT {clock}, pg_is_in_recovery(), {has_policies}, {IS_READ_ONLY}"),
             lock: format!("SELECT record FROM {records} WHERE key = $1 FOR UPDATE"),
             clock_and_liveness: format!(
-                "SELECT {clock}, {}, pg_backend_pid(), {has_policies}, set_config('lock_timeout', $2, true)",
+                "SELECT {clock}, {}, pg_backend_pid(), {has_policies}, {IS_READ_ONLY}, set_config('lock_timeout', $2, true)",
                 expiries("$1")
             ),
             version: format!("SELECT xmin FROM {records} WHERE key = $1"),
@@ -127,7 +131,9 @@ impl Statements {
             grant: format!(
                 "INSERT INTO {records} (key, record) VALUES ($1, $2::json) ON CONFLICT (key) DO UPDATE SET record = excluded.record"
             ),
-            replace: format!("UPDATE {records} SET record = $3::json WHERE key = $1 AND record::text = $2"),
+            replace: format!(
+                "UPDATE {records} SET record = $3::json WHERE key = $1 AND record::text = $2 AND NOT {IS_READ_ONLY}"
+            ),
             renew_liveness: format!(
                 "INSERT INTO {liveness} (key, lease, until) VALUES ($1, $2, $3::bigint) \
                  ON CONFLICT (key, lease) DO UPDATE SET until = excluded.until"
@@ -212,6 +218,7 @@ pub(super) fn script(table: &Table, user: &str) -> String {
     let ([create, alter], create_liveness) = (create_records(table), create_liveness(table));
     format!(
         "BEGIN;
+SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
 DO $$
 DECLARE other name;
 BEGIN

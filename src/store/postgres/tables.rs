@@ -4,6 +4,7 @@
 //! second store.
 
 use super::PostgresBackend;
+use super::address::Target;
 use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, CREATION_LOCK};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
@@ -19,11 +20,18 @@ const SCHEMA_PUBLICATIONS: &str = "SELECT pubname FROM pg_publication_namespace 
      JOIN pg_namespace AS namespace ON namespace.oid = pnnspid \
      WHERE nspname = coalesce(nullif($1, ''), current_schema())";
 
-/// Reads whether the policies of the table `$1` let this user see each row.
+/// Reads whether the policies of the table `$1` for the command `$2` let this user see each row.
 const SEES_ALL_ROWS: &str = "SELECT bool_or(polpermissive AND is_open) AND bool_and(polpermissive OR is_open) FROM \
      (SELECT polpermissive, pg_get_expr(polqual, polrelid) IS NOT DISTINCT FROM 'true' AS is_open FROM pg_policy \
-      WHERE polrelid = $1::regclass AND polcmd IN ('*', 'r') AND EXISTS \
+      WHERE polrelid = $1::regclass AND polcmd::text IN ('*', $2) AND EXISTS \
       (SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)) AS policies";
+
+/// The commands whose policies apply to a read, and to the lock of a row. The letters are those of `pg_policy.polcmd`.
+pub(super) const READ_POLICIES: &[&str] = &["r"];
+pub(super) const LOCK_POLICIES: &[&str] = &["r", "w"];
+
+/// Reads whether logical replication fills the table `$1` from another server.
+const IS_SUBSCRIBED: &str = "SELECT EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass($1))";
 
 /// What a session sees of the tables.
 pub(super) struct Tables {
@@ -67,13 +75,37 @@ impl PostgresBackend {
         results
     }
 
-    /// Fails if row-level security, which applies to this user, may hide rows.
-    pub(super) fn check_policies(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        let results = connection.execute(&[with(SEES_ALL_ROWS, [self.address.table.records()])], until)?;
-        if results.first().is_some_and(|result| result.is_true(0)) {
+    /// Fails if row-level security, which applies to this user, may hide rows from one of these `commands`.
+    pub(super) fn check_policies(
+        &self,
+        connection: &mut Connection,
+        commands: &[&str],
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        let query = |command: &&str| with(SEES_ALL_ROWS, [self.address.table.records(), (*command).into()]);
+        let queries: Vec<_> = commands.iter().map(query).collect();
+        if connection.execute(&queries, until)?.iter().all(|result| result.is_true(0)) {
             return Ok(());
         }
         Err(RequestError::Server(ServerError::HiddenRows))
+    }
+
+    /// Fails if a session that is read-only by default shows that the locks are on another server.
+    ///
+    /// That default alone shows nothing: administrators also set it to guard a primary against mistakes.
+    pub(super) fn check_read_only(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        if self.address.target == Target::ReadWrite {
+            return Err(RequestError::Server(ServerError::ReadOnly));
+        }
+        if self.is_subscribed(connection, until)? {
+            return Err(RequestError::Server(ServerError::Subscriber));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_subscribed(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+        let results = connection.execute(&[with(IS_SUBSCRIBED, [self.address.table.records()])], until)?;
+        Ok(results.first().is_some_and(|result| result.is_true(0)))
     }
 
     /// Returns a publication that would send new tables to its subscribers. They stop at a table that they do not have.

@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::{RequestError, ServerError};
 use super::schema::{BEGIN, LIMITS};
+use super::tables::LOCK_POLICIES;
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::{PostgresBackend, Version, encoding};
 use crate::clock::BootInstant;
@@ -155,9 +156,12 @@ impl PostgresBackend {
                 return Err(RequestError::Server(ServerError::Published(publication)));
             }
             let [_, _, .., row, clock] = &results?[..] else { return Err(RequestError::Protocol) };
+            if clock.is_true(4) {
+                self.check_read_only(connection, call.until)?;
+            }
             // A run finds out about a hidden row when it cannot insert its own.
             if clock.is_true(3) && row.rows.is_empty() && (call.lost_races > 0 || !self.client.creates_store) {
-                self.check_policies(connection, call.until)?;
+                self.check_policies(connection, LOCK_POLICIES, call.until)?;
             }
             connection.set_backend_process(clock.value(2));
             let cells = [row.value(0), clock.value(0), clock.value(1)].map(|cell| cell.map(str::to_owned));
