@@ -49,3 +49,32 @@ fn it_does_not_wait_for_the_run_that_waits_for_it() {
     let run = ["run", "k", "--wait-for-background", "--", DLOCK, "wait", "k"];
     store.run(&run).says(75, &["held by the enclosing dlock run"]);
 }
+
+/// Checks that more waiters than the database has connections leave room for a run.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+fn leaves_connections(store: &Store) {
+    let holder = store.hold("k");
+    let waiters: Vec<_> = (0..20).map(|_| waiting(store)).collect();
+    store.run(&["run", "-w", "30", "other", "--", "true"]).is(0, "", "");
+    for run in [holder].into_iter().chain(waiters) {
+        assert_eq!(run.finish().status.code(), Some(0));
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn it_leaves_the_connections_of_postgres_to_others() {
+    use crate::support::postgres::{Server, has_postgres};
+    if has_postgres() {
+        leaves_connections(&Store::on_own_postgres(Server::start(&["max_connections=20"])));
+    }
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn it_leaves_the_connections_of_mysql_to_others() {
+    use crate::support::mysql::{Server, has_mysql};
+    if has_mysql() {
+        leaves_connections(&Store::on_own_mysql(Server::start(&["max-connections=20"])));
+    }
+}

@@ -16,10 +16,14 @@ use crate::clock::BootInstant;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Attempt, Goal, TakenKey, WaitLimit};
-use crate::holder::{LeaseSet, Timeouts};
+use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::message_code::{MessageCode, log_error};
 use crate::model::{Key, LevelId, Record, Timestamp};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
+use crate::url_scheme::Scheme;
+
+/// The longest time between two reads of a SQL database that answers quickly.
+const DATABASE_POLL: Duration = Duration::from_millis(500);
 
 /// Waits until a key has no holder, no pause and no waiter. Returns code 75 if the time is over before that.
 pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -39,6 +43,7 @@ pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, 
         updates: None,
         announced: None,
         is_polling: false,
+        took: Duration::ZERO,
     };
     let start_wait = |taken: &[TakenKey], _| {
         let taken = TakenKey::find(taken, &key);
@@ -82,6 +87,8 @@ struct FreeKey {
     /// The records and the time of the last update, which take the place of the next read.
     announced: Option<(Vec<Record>, Timestamp)>,
     is_polling: bool,
+    /// How long the last read took.
+    took: Duration,
 }
 
 impl Goal for FreeKey {
@@ -98,10 +105,12 @@ impl Goal for FreeKey {
     }
 
     fn attempt(&mut self, _: Duration) -> Result<Attempt<()>, StoreError> {
+        let started = BootInstant::now();
         let (records, now) = match self.announced.take() {
             Some(announced) => announced,
             None => (self.filter.read(&*self.store)?.complete()?, self.store.now()),
         };
+        self.took = BootInstant::now().since(started);
         let Some(record) = records.iter().find(|record| !record.is_free()) else {
             return Ok(Attempt::Done(Answer::Found(())));
         };
@@ -111,6 +120,12 @@ impl Goal for FreeKey {
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {
+        // A database has few connections, and can only turn away the waiters that join a queue.
+        if Scheme::is_of_database(self.store.identity()) {
+            self.store.close();
+            backoff(DATABASE_POLL.max(wait::relief(self.took)));
+            return Ok(());
+        }
         let updates = if let Some(updates) = self.updates.take() {
             updates
         } else {

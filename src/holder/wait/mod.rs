@@ -23,7 +23,7 @@ use self::limit::LEAVE_TIME;
 pub(crate) use self::limit::WaitLimit;
 pub(crate) use self::look::look;
 pub(crate) use self::pool_claim::PoolClaim;
-pub(crate) use self::pool_watch::Reopen;
+pub(crate) use self::pool_watch::{Reopen, relief};
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
 use super::release::{ReleaseTimeouts, release_within};

@@ -29,6 +29,11 @@ const RELIEF_FACTOR: u32 = 8;
 /// The longest pause for the relief of a store.
 const MAX_RELIEF: Duration = Duration::from_secs(8);
 
+/// Returns how long to leave a store alone after a read that `took` this long.
+pub(crate) fn relief(took: Duration) -> Duration {
+    (took * RELIEF_FACTOR).min(MAX_RELIEF)
+}
+
 /// Opens a database again.
 pub(crate) type Reopen = Box<dyn Fn() -> Result<Arc<dyn Store>, StoreError> + Send>;
 
@@ -109,7 +114,7 @@ impl PoolWatch {
 
     /// Waits until it is time for the next read.
     pub(super) fn wait(&mut self) {
-        let relief = (self.took * RELIEF_FACTOR).min(MAX_RELIEF);
+        let relief = relief(self.took);
         if self.reopen.is_some() {
             return backoff(self.next_pause().max(relief));
         }
