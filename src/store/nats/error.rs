@@ -210,7 +210,9 @@ fn api_error(error: &ApiError) -> (ErrorKind, String) {
         // There are not enough resources or storage. Other clients may free some.
         10002 | 10023 | 10047 => (
             ErrorKind::Unreachable,
-            format!("it says '{text}': its JetStream is full; raise its 'max_file_store', or delete streams"),
+            format!(
+                "it says '{text}': its JetStream is full; raise its 'max_file_store' or the 'max_file' of the account, or delete streams"
+            ),
         ),
         // There are too few servers for the replicas, or there is no cluster.
         10005 | 10074 => {
