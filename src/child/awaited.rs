@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 
 use super::WatchedProcess;
 use super::orphans::{Ending, Orphans};
-use super::relations::{awaited_children, feeds, is_asleep, last_pipeline};
+use super::relations::{awaited_children, feeds, has_traps, is_asleep, last_pipeline};
 use crate::clock::BootInstant;
 use crate::process;
 
@@ -33,6 +33,8 @@ pub(crate) struct Work {
     ///
     /// After a fatal signal, bash runs its `EXIT` trap and no longer waits for them.
     foreground: Vec<WatchedProcess>,
+    /// Whether the shell has had a trap. Without one, it starts no command beside a foreground command.
+    has_had_traps: bool,
     orphans: Orphans,
     /// Orphans that may be jobs of `&` which have not got their marks yet.
     unsettled: Vec<WatchedProcess>,
@@ -57,6 +59,7 @@ impl Work {
             phase: Phase::Running,
             commands: Vec::new(),
             foreground: Vec::new(),
+            has_had_traps: false,
             orphans: Orphans::of(process),
             unsettled: Vec::new(),
             ends: Vec::new(),
@@ -122,7 +125,7 @@ impl Work {
             None => return Vec::new(),
         };
         let is_command = |child: &WatchedProcess| {
-            self.foreground.contains(child) && !self.orphans.is_background_job(*child)
+            self.has_had_traps && self.foreground.contains(child) && !self.orphans.is_background_job(*child)
                 || self.orphans.is_new_command(*child)
                 || feeds(*child, self.process)
         };
@@ -195,6 +198,13 @@ impl Work {
         let Some(awaited) = awaited_children(parent) else { return false };
         let is_foreground =
             awaited.is_foreground && parent == self.process && !self.orphans.is_background_pipeline(&awaited.children);
+        if is_foreground {
+            self.has_had_traps = self.has_had_traps || has_traps(parent);
+            let has_gone_on = awaited.children.iter().all(|child| !self.foreground.contains(child));
+            if has_gone_on && !self.has_had_traps {
+                self.foreground.clear();
+            }
+        }
         let mut is_complete = true;
         for child in awaited.children {
             if found.contains(&child) {

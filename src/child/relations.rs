@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use nix::sys::signal::Signal::{SIGINT, SIGQUIT};
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGINT, SIGQUIT};
 
 use super::WatchedProcess;
 use crate::process::{SignalMask, Stat, read_proc};
@@ -104,8 +104,18 @@ pub(super) fn is_asleep(process: WatchedProcess) -> bool {
 }
 
 pub(super) fn ignores_terminal(process: WatchedProcess) -> bool {
-    let ignored = SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), "SigIgn");
+    let ignored = signals(process, "SigIgn");
     ignored.contains(SIGINT) && ignored.contains(SIGQUIT)
+}
+
+/// Returns whether a shell catches more signals than each shell does. bash does so for an `EXIT` trap, too.
+pub(super) fn has_traps(shell: WatchedProcess) -> bool {
+    let caught = signals(shell, "SigCgt");
+    Signal::iterator().any(|signal| caught.contains(signal) && ![SIGINT, SIGCHLD].contains(&signal))
+}
+
+fn signals(process: WatchedProcess, field: &str) -> SignalMask {
+    SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), field)
 }
 
 pub(super) fn is_shell(process: WatchedProcess) -> bool {

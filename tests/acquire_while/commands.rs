@@ -136,8 +136,9 @@ fn a_trap_does_not_release_the_key_beside_a_command_that_has_only_just_begun() {
 #[test]
 fn a_job_that_looks_like_a_command_only_delays_a_release_and_is_not_stopped() {
     let store = Store::new();
-    let line =
-        format!("trap '' INT QUIT; sleep 0.5 & first=$!; sh work & wait $first; {RELEASE}; echo released; read -r");
+    let line = format!(
+        "trap : EXIT; trap '' INT QUIT; sleep 0.5 & first=$!; sh work & wait $first; {RELEASE}; echo released; read -r"
+    );
     for unlocks in [false, true] {
         install_work(&store);
         let mut script = script(&store, &format!("{ACQUIRE}; echo ready; {line}"));
@@ -196,6 +197,7 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
         format!("(sleep 0.3; {RELEASE}) & sh work"),
         format!("sh work | (sleep 0.3; {RELEASE})"),
         format!("read -r -t 0.3 < <(sh work); {RELEASE}"),
+        format!("sleep 0.5 & first=$!; echo | sh work & wait $first; {RELEASE}"),
     ] {
         install_work(&store);
         let _script = script(&store, &format!("{ACQUIRE}; exec 2>messages; echo ready; {line}; read -r"));
@@ -258,6 +260,20 @@ fn background_work_of_a_killed_script_holds_no_key() {
     store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
     script.signal(Signal::SIGTERM);
     assert_free_beside_the_work(&store, line);
+}
+
+#[test]
+fn a_job_holds_no_key_once_its_script_has_gone_on_after_a_wait() {
+    let store = Store::new();
+    for job in ["echo | sh work", "timeout 100 sh work", "sh work <work"] {
+        install_work(&store);
+        let line = format!("sleep 0.5 & first=$!; {job} & wait $first; sh -c 'echo ready; cat'; :");
+        let mut script = script(&store, &format!("{ACQUIRE}; {line}"));
+        store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+        kill_script(&mut script, Signal::SIGTERM);
+        script.close_stdin();
+        assert_free_beside_the_work(&store, job);
+    }
 }
 
 #[test]

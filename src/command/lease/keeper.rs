@@ -123,11 +123,9 @@ impl Keeper {
         // A release that comes now need not wait for an answer.
         self.notices = None;
         let stop = |held: &LeaseSet, code: MessageCode, why: String| {
-            let (pid, processes) = (self.process.pid(), work.processes());
-            if processes.is_empty() {
-                return None;
-            }
-            self.own.reopen_stderr(pid);
+            let processes = work.processes();
+            let pid = processes.first()?.pid();
+            self.own.reopen_stderr(self.process.pid());
             WatchedProcess::stop(
                 processes,
                 self.policy,
