@@ -141,7 +141,7 @@ impl Record {
             terms: StoredTerms::default(),
             unknown: serde_json::Map::new(),
         };
-        self.apply_terms(terms);
+        self.apply_terms(request.lease, terms);
         self.counters.grants += 1;
         self.push_event(holder.event(EventKind::Granted, now, now.since(holder.asked_at), None));
         let grant = holder.grant(request.level, self.pauses_seen);
@@ -182,7 +182,7 @@ impl Record {
                 self.holders[index].sequence_before = self.sequence;
             }
         }
-        self.apply_terms(terms);
+        self.apply_terms(request.lease, terms);
         let holder = &mut self.holders[index];
         holder.levels.push(level);
         let at_least = (!request.min_hold.is_zero()).then(|| now.after(request.min_hold));

@@ -143,16 +143,18 @@ impl Record {
         }
     }
 
-    /// Notes that a request with these terms has got the key, and sends away the waiters to which that is an obstacle.
-    pub(super) fn apply_terms(&mut self, terms: &Terms) {
+    /// Notes that a request for `lease` has got the key, and sends away the waiters to which that is an obstacle.
+    pub(super) fn apply_terms(&mut self, lease: LeaseId, terms: &Terms) {
         if terms.counted_sequence().is_some() {
-            self.sequence = self.sequence.max(terms.sequence);
-            // The number has to stay, even if an earlier grant to the same build is taken back.
+            let before = self.sequence;
+            self.sequence = before.max(terms.sequence);
+            // The number has to stay, even if another lease of the same build is taken back. A lease that confirms its own
+            // tentative number can still take it back.
             let has_number = |holder: &Holder| {
                 holder.terms().sequence == terms.sequence || holder.steps().any(|step| step.sequence == terms.sequence)
             };
             for holder in self.holders.iter_mut().filter(|holder| has_number(holder)) {
-                holder.sequence_before = terms.sequence;
+                holder.sequence_before = if holder.lease == lease { before } else { terms.sequence };
             }
         }
         // No pause keeps this request out, whatever its terms: a run may enter a lease during one.

@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP};
+use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::{BOUNDED, await_beat, lease_end};
@@ -82,6 +82,23 @@ fn leases_that_were_renewed_while_others_were_acquired_do_not_stop_the_command()
         let also = ["--also", "b", "--also", "c", "--also", "d", "--also", "e", "--also", "f"];
         far.run(&[&["run", "--ttl", "2s", "a"][..], &also, &["--", "echo", "in"]].concat()).is(0, "in\n", "");
         assert!(proxy.fault_occurred());
+    });
+}
+
+crate::support::on_a_calm_machine![a_build_with_a_further_key_does_not_count_if_it_is_cancelled_just_before_its_start];
+
+fn a_build_with_a_further_key_does_not_count_if_it_is_cancelled_just_before_its_start() {
+    on_a_server(REDIS, |near| {
+        let (proxy, far) = behind(near);
+        // The third request confirms the number.
+        for delay in [0, 0, 400] {
+            proxy.inject("acquire", Fault::Late(Duration::from_millis(delay)));
+        }
+        let build = Running::start(&mut far.dlock(&["run", "k", "--also=z", "--sequence=9", "--", "echo", "in"]));
+        wait_for("the confirmation", || proxy.fault_occurred());
+        build.signal(SIGTERM);
+        build.finish().died_of(SIGTERM);
+        near.run(&["run", "-n", "k", "--sequence=8", "--", "true"]).is(0, "", "");
     });
 }
 

@@ -1,7 +1,7 @@
 //! Sets what counts for a key only once a run has all its keys: the minimum hold time and the build number.
 //!
-//! Neither may count if dlock gives up or is killed while it waits for a further key. A re-entry sets them, and its release
-//! takes neither back.
+//! Neither may count if dlock gives up or is killed while it waits for a further key. A re-entry sets them. Only the release
+//! of the whole run, without a command, takes them back.
 
 use std::time::Duration;
 

@@ -446,10 +446,11 @@ local function dismiss_all(terms, owner)
   end
 end
 
-local function apply_terms(terms)
+local function apply_terms(lease, terms)
+  local before = fields.sequence
   local number = not terms.tentative and terms.sequence or nil
   if not fields.sequence or is_lower(fields.sequence, number) then set_field('sequence', number) end
-  -- The number has to stay, even if an earlier grant to the same build is taken back.
+  -- The number has to stay, even if another lease of the same build is taken back.
   for _, hold in ipairs(number and holds or {}) do
     local has_number = terms_of(hold.info).sequence == number
     for _, level in ipairs(hold.levels) do
@@ -457,6 +458,7 @@ local function apply_terms(terms)
     end
     if has_number then
       hold.sequence_before, changed['h:' .. hold.lease] = number, hold
+      if hold.lease == lease then hold.sequence_before = before end
     end
   end
   -- No pause keeps this request out, whatever its terms.
@@ -623,7 +625,7 @@ local function enter_again(ask)
     step = {fence = next_fence(ask), process = cjson.decode(ask.info).process, build_number = terms.sequence}
     if terms.sequence then hold.sequence_before = fields.sequence end
   end
-  apply_terms(ask.terms)
+  apply_terms(ask.lease, ask.terms)
   hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step}
   if ask.min_hold ~= '0' then
     hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
@@ -654,7 +656,7 @@ local function grant(ask, ticket)
   if ask.min_hold ~= '0' then hold.hold_until = later(ask.min_hold) end
   if type(ask.mode) == 'table' then hold.slot = free_slot() end
   hold.sequence_before = ask.terms.sequence and fields.sequence
-  apply_terms(ask.terms)
+  apply_terms(ask.lease, ask.terms)
   holds[#holds + 1] = hold
   changed['h:' .. ask.lease] = hold
   count('grants')

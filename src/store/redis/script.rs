@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "46d1d93a809b56612e247310e063aac9aee6c107";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "5112c42d8fbc8f859800a6a7293e70ef6dfe3f7d";
 
 #[cfg(test)]
 mod tests {
