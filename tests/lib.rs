@@ -1,4 +1,15 @@
 //! End-to-end tests of dlock, one file per topic. They run the real binary with real signals and servers.
+//!
+//! # Write a test
+//!
+//! - Name it after the promise that it checks. Add a new promise to `man/promises.md`.
+//! - Check the lock rules with `Journal`, `Tree`, `Store::alone` and `Done::says`, which tell the harness what they see.
+//!   Use `assert_rule!` for other checks of these rules, `Journal::assert_order` for the order of waiters, and
+//!   `assert_within!` or `assert_shorter!` for a time limit.
+//! - A new test of exclusion, crashes or waiting runs on every store only if `tests/select` lists its file or a part of its
+//!   name.
+//! - Do not depend on the date, the time since boot or the length of the host name. `command` starts programs in UTC and
+//!   the C locale. `WallClock` gives a program a wrong clock.
 
 #![cfg_attr(
     not(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),

@@ -3,6 +3,27 @@
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --rest` builds it, and also runs the tests
 //! of that release against the new binary.
+//!
+//! # Public Rust items
+//!
+//! `tests/released/api.rs` compiles only while the public items of 0.3.0 are unchanged. It does not notice a new major
+//! version of a dependency whose types are in a signature, or the loss of `Unpin`, of `UnwindSafe`, or of `Send` in an
+//! `impl Trait`.
+//!
+//! - A public struct gets no field, a public enum no variant, and a public trait no required method.
+//! - A type that has to grow gets a private successor, and the released type converts to it in one place. Do not put new
+//!   facts into `unknown`, or give a variant a second meaning, to keep a public type as it is.
+//! - A new message or finding uses the existing code or id of its kind: `MessageCode` and `FindingId` are public enums,
+//!   too.
+//! - A new item is private unless a user needs it.
+//!
+//! # After a release
+//!
+//! 1. Name its commit in `tests/released/build`, and empty the list in `tests/released/changed`.
+//! 2. Run `tests/released/write-api`. Do that only while today's `api.rs` compiles.
+//! 3. Add its new kinds of data to `tests/released/data/write.rs`, and its version to `tests/released/data.rs`. Then run
+//!    `DLOCK_RELEASED=$(tests/released/build) tests/run write_dumps --ignored`.
+//! 4. Add its new flags, URLs, codes and JSON documents to the other files there.
 
 // A build without a kind of store has fewer items.
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "mysql", feature = "nats"))]
