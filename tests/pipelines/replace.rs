@@ -31,7 +31,6 @@ on_file_and_redis![
     a_run_says_that_it_does_not_replace_its_own_owner,
     a_run_that_a_further_key_keeps_out_stops_no_holder,
     a_build_spares_an_owner_that_would_keep_a_further_key,
-    a_build_replaces_an_older_one_in_the_slot_beside_an_owner,
     acquire_replaces_the_process_of_a_keeper,
 ];
 
@@ -213,16 +212,6 @@ fn a_build_spares_an_owner_that_would_keep_a_further_key(store: &Store) {
     let _newer = store.waiting("k", &["--also", "z", "--replace", "--sequence", "2"], "true");
     assert_not_stopped(store);
     all_succeed([step]);
-}
-
-fn a_build_replaces_an_older_one_in_the_slot_beside_an_owner(store: &Store) {
-    for key in ["k", "z"] {
-        assert!(store.run(&["acquire", key, "--slots=2", "--owner=pr", "--ttl=1h"]).status.success());
-    }
-    let older = store.holding("k", &["--also=z", "--slots=2", "--sequence=1"], STAY);
-    store.run(&["run", "k", "--also=z", "--slots=2", "--sequence=2", "--replace", "-w30", "-c", ":"]).is(0, "", "");
-    older.finish().says(76, &["replaced"]);
-    assert!(store.run(&["check", "k", "--owner=pr"]).status.success());
 }
 
 fn acquire_replaces_the_process_of_a_keeper(store: &Store) {

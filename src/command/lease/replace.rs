@@ -12,7 +12,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::holder::wait::{self, Answer, WaitLimit};
-use crate::model::{Holder, Key, Mode, Obstacle, Record, Request, Timestamp};
+use crate::model::{Key, Obstacle, Record, Request, Timestamp};
 use crate::store::Store;
 
 /// What a request may replace.
@@ -61,7 +61,7 @@ pub(in crate::command) fn restrict(
         }
         let terms = request.info.parse_terms();
         let is_paused = !terms.ignore_pause && has_pause_behind_holder(&records);
-        let is_reserved = terms.sequence.is_some() && owners_fill_further_key(&records, &main, request.mode);
+        let is_reserved = terms.sequence.is_some() && has_owner_of_further_key(&records, &main);
         Ok(if is_paused || is_reserved { Reach::Waiters } else { Reach::All })
     };
     match wait::look(store, limit, events, reach)? {
@@ -86,15 +86,9 @@ fn has_pause_behind_holder(records: &[Record]) -> bool {
     behind.iter().flat_map(Record::pauses).any(|pause| ahead.iter().all(|record| record.hold(pause.lease).is_none()))
 }
 
-/// Returns whether owners of the `main` key leave no room in a further key. No build number counts for those leases.
-fn owners_fill_further_key(records: &[Record], main: &Key, mode: Mode) -> bool {
+/// Returns whether the owner of the `main` key has acquired a further key, too. No build number counts for that lease.
+fn has_owner_of_further_key(records: &[Record], main: &Key) -> bool {
     let (main, further): (Vec<_>, Vec<_>) = records.iter().partition(|record| record.key == *main);
-    let holders = main.iter().flat_map(|record| &record.holders);
-    let owners: Vec<_> = holders.filter_map(|holder| holder.terms().owner.as_ref()).collect();
-    let is_owned = |holder: &&Holder| owners.iter().any(|owner| holder.belongs_to(owner));
-    let slots = if let Mode::Slots(size) = mode { size.get() as usize } else { 1 };
-    further.iter().any(|record| {
-        let owned: Vec<_> = record.holders.iter().filter(is_owned).collect();
-        owned.len() >= slots || owned.iter().any(|holder| !matches!(holder.mode, Mode::Slots(_)))
-    })
+    let mut owners = main.iter().flat_map(|record| &record.holders).filter_map(|holder| holder.terms().owner.as_ref());
+    owners.any(|owner| further.iter().flat_map(|record| &record.holders).any(|holder| holder.belongs_to(owner)))
 }
