@@ -208,7 +208,7 @@ impl ClassifyError for ServerError {
                 (ErrorKind::Unreachable, "it is read-only, and 'target_session_attrs' asks for one that is not".into())
             }
             Self::Subscriber => {
-                (ErrorKind::Unreachable, "it is a read-only subscriber; name its publisher in the URL".into())
+                (ErrorKind::Unreachable, "it is a read-only subscriber; name its publisher first in the URL".into())
             }
             Self::Unconfirmed => {
                 (ErrorKind::Unreachable, "its synchronous standby has not confirmed the change".into())

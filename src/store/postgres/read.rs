@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::json;
 
 use super::error::{RequestError, ServerError};
-use super::tables::READ_POLICIES;
+use super::tables::FOR_SELECT;
 use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
@@ -45,7 +45,7 @@ impl PostgresBackend {
         // A run finds out that the row of its own key is hidden when it cannot insert one.
         let must_know = |key: &Key| !self.client.creates_store || key.is_hidden() || *key == Key::pauses();
         if results[0].is_true(2) && keys.is_none_or(|keys| rows.len() < keys.len() && keys.iter().any(must_know)) {
-            self.check_policies(connection, READ_POLICIES, until)?;
+            self.check_policies(connection, FOR_SELECT, until)?;
         }
         Ok(rows)
     }

@@ -22,13 +22,13 @@ const SCHEMA_PUBLICATIONS: &str = "SELECT pubname FROM pg_publication_namespace 
 
 /// Reads whether the policies of the table `$1` for the command `$2` let this user see each row.
 const SEES_ALL_ROWS: &str = "SELECT bool_or(polpermissive AND is_open) AND bool_and(polpermissive OR is_open) FROM \
-     (SELECT polpermissive, pg_get_expr(polqual, polrelid) IS NOT DISTINCT FROM 'true' AS is_open FROM pg_policy \
+     (SELECT polpermissive, coalesce(pg_get_expr(polqual, polrelid) = 'true', NOT polpermissive) AS is_open FROM pg_policy \
       WHERE polrelid = $1::regclass AND polcmd::text IN ('*', $2) AND EXISTS \
       (SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)) AS policies";
 
-/// The commands whose policies apply to a read, and to the lock of a row. The letters are those of `pg_policy.polcmd`.
-pub(super) const READ_POLICIES: &[&str] = &["r"];
-pub(super) const LOCK_POLICIES: &[&str] = &["r", "w"];
+/// The commands of policies, as `pg_policy.polcmd` has them. Both apply to the lock of a row.
+pub(super) const FOR_SELECT: &str = "r";
+pub(super) const FOR_UPDATE: &str = "w";
 
 /// Reads whether logical replication fills the table `$1` from another server.
 const IS_SUBSCRIBED: &str = "SELECT EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass($1))";
@@ -75,16 +75,14 @@ impl PostgresBackend {
         results
     }
 
-    /// Fails if row-level security, which applies to this user, may hide rows from one of these `commands`.
+    /// Fails if row-level security, which applies to this user, may hide rows from this `command`.
     pub(super) fn check_policies(
         &self,
         connection: &mut Connection,
-        commands: &[&str],
+        command: &str,
         until: BootInstant,
     ) -> Result<(), RequestError> {
-        let query = |command: &&str| with(SEES_ALL_ROWS, [self.address.table.records(), (*command).into()]);
-        let queries: Vec<_> = commands.iter().map(query).collect();
-        if connection.execute(&queries, until)?.iter().all(|result| result.is_true(0)) {
+        if ask(connection, with(SEES_ALL_ROWS, [self.address.table.records(), command.into()]), until)? {
             return Ok(());
         }
         Err(RequestError::Server(ServerError::HiddenRows))
@@ -103,9 +101,10 @@ impl PostgresBackend {
         Ok(())
     }
 
+    /// Returns whether a subscription fills the table, as far as the user may know.
     pub(super) fn is_subscribed(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
-        let results = connection.execute(&[with(IS_SUBSCRIBED, [self.address.table.records()])], until)?;
-        Ok(results.first().is_some_and(|result| result.is_true(0)))
+        let may_ask = ask(connection, plain("SELECT has_table_privilege('pg_subscription_rel', 'SELECT')"), until)?;
+        Ok(may_ask && ask(connection, with(IS_SUBSCRIBED, [self.address.table.records()]), until)?)
     }
 
     /// Returns a publication that would send new tables to its subscribers. They stop at a table that they do not have.
@@ -171,6 +170,11 @@ impl Tables {
             _ => Ok(()),
         }
     }
+}
+
+/// Executes a query whose answer is true or false.
+fn ask(connection: &mut Connection, query: Statement, until: BootInstant) -> Result<bool, RequestError> {
+    Ok(connection.execute(&[query], until)?.first().is_some_and(|result| result.is_true(0)))
 }
 
 /// Returns the first column of a result, as it can stand in a message.

@@ -10,8 +10,9 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::error::{RequestError, ServerError};
+use super::read::query;
 use super::schema::{BEGIN, LIMITS};
-use super::tables::LOCK_POLICIES;
+use super::tables::{FOR_SELECT, FOR_UPDATE};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::{PostgresBackend, Version, encoding};
 use crate::clock::BootInstant;
@@ -161,7 +162,8 @@ impl PostgresBackend {
             }
             // A run finds out about a hidden row when it cannot insert its own.
             if clock.is_true(3) && row.rows.is_empty() && (call.lost_races > 0 || !self.client.creates_store) {
-                self.check_policies(connection, LOCK_POLICIES, call.until)?;
+                let seen = query(connection, with(&self.statements.version, [call.key.as_str().into()]), call.until)?;
+                self.check_policies(connection, if seen.is_empty() { FOR_SELECT } else { FOR_UPDATE }, call.until)?;
             }
             connection.set_backend_process(clock.value(2));
             let cells = [row.value(0), clock.value(0), clock.value(1)].map(|cell| cell.map(str::to_owned));
