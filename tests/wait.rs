@@ -70,6 +70,18 @@ fn it_leaves_the_connections_of_postgres_to_others() {
     }
 }
 
+#[cfg(feature = "postgres")]
+#[test]
+fn it_listens_for_changes_while_postgres_has_room() {
+    use crate::support::postgres::{Server, has_postgres};
+    if has_postgres() {
+        let store = Store::on_own_postgres(Server::start(&["log_statement=all"]));
+        assert!(store.run(&["acquire", "k", "--ttl", "1h"]).status.success());
+        let _waiter = waiting(&store);
+        crate::support::wait_for("a listener", || store.postgres().log().contains("LISTEN"));
+    }
+}
+
 #[cfg(feature = "mysql")]
 #[test]
 fn it_leaves_the_connections_of_mysql_to_others() {

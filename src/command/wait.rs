@@ -20,10 +20,9 @@ use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::message_code::{MessageCode, log_error};
 use crate::model::{Key, LevelId, Record, Timestamp};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
-use crate::url_scheme::Scheme;
 
-/// The longest time between two reads of a SQL database that answers quickly.
-const DATABASE_POLL: Duration = Duration::from_millis(500);
+/// The longest time between two reads of a store without spare connections, if it answers quickly.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits until a key has no holder, no pause and no waiter. Returns code 75 if the time is over before that.
 pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -44,6 +43,7 @@ pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, 
         announced: None,
         is_polling: false,
         took: Duration::ZERO,
+        is_crowded: false,
     };
     let start_wait = |taken: &[TakenKey], _| {
         let taken = TakenKey::find(taken, &key);
@@ -89,6 +89,39 @@ struct FreeKey {
     is_polling: bool,
     /// How long the last read took.
     took: Duration,
+    /// Whether the store has had no spare connections. From then on, this keeps none between its reads.
+    is_crowded: bool,
+}
+
+impl FreeKey {
+    /// Starts to follow the key, unless the store has no spare connections.
+    fn start_following(&mut self) -> Result<(), StoreError> {
+        if self.store.has_spare_connections()? {
+            let (sender, updates) = mpsc::sync_channel(1);
+            follow(&self.settings, self.filter.clone(), move |update| sender.send(update).is_ok())
+                .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
+            self.await_update(&updates)?;
+            // Other waiters may have started at the same time.
+            if self.store.has_spare_connections()? {
+                self.updates = Some(updates);
+            }
+        }
+        self.is_crowded = self.updates.is_none();
+        Ok(())
+    }
+
+    /// Waits until the key may have become free.
+    fn await_update(&mut self, updates: &Receiver<Update>) -> Result<(), StoreError> {
+        loop {
+            match updates.recv().expect("the follower ends only after an error") {
+                Update::Records { records, clock: (now, _), .. } => self.announced = Some((records, now)),
+                Update::Unchanged if self.is_polling => {}
+                Update::Unchanged => continue,
+                Update::Unreachable(error) | Update::Failed(error) => return Err(error),
+            }
+            return Ok(());
+        }
+    }
 }
 
 impl Goal for FreeKey {
@@ -120,30 +153,14 @@ impl Goal for FreeKey {
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {
-        // A database has few connections, and can only turn away the waiters that join a queue.
-        if Scheme::is_of_database(self.store.identity()) {
+        if self.is_crowded {
             self.store.close();
-            backoff(DATABASE_POLL.max(wait::relief(self.took)));
+            backoff(POLL_INTERVAL.max(wait::relief(self.took)));
             return Ok(());
         }
-        let updates = if let Some(updates) = self.updates.take() {
-            updates
-        } else {
-            let (sender, updates) = mpsc::sync_channel(1);
-            let following = follow(&self.settings, self.filter.clone(), move |update| sender.send(update).is_ok());
-            following
-                .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
-            updates
-        };
-        loop {
-            match updates.recv().expect("the follower ends only after an error") {
-                Update::Records { records, clock: (now, _), .. } => self.announced = Some((records, now)),
-                Update::Unchanged if self.is_polling => {}
-                Update::Unchanged => continue,
-                Update::Unreachable(error) | Update::Failed(error) => return Err(error),
-            }
-            self.updates = Some(updates);
-            return Ok(());
-        }
+        let Some(updates) = self.updates.take() else { return self.start_following() };
+        self.await_update(&updates)?;
+        self.updates = Some(updates);
+        Ok(())
     }
 }

@@ -164,6 +164,18 @@ fn a_waiter_that_demands_an_id_creates_no_table_during_a_restore() {
 }
 
 #[test]
+fn a_user_who_is_read_only_by_default_needs_no_right_to_see_subscriptions_or_sessions() {
+    let Some(admin) = own_store() else { return };
+    let user = as_new_user(&admin, "app");
+    admin.postgres().ask(&script(&user));
+    admin.postgres().ask("REVOKE SELECT ON pg_subscription_rel, pg_stat_activity FROM PUBLIC");
+    admin.postgres().ask("ALTER ROLE app SET default_transaction_read_only = on");
+    user.run(&RUN).is(0, "in\n", "");
+    assert!(user.run(&["acquire", "k", "--ttl", "3s"]).status.success());
+    user.run(&["wait", "k"]).is(0, "", "");
+}
+
+#[test]
 fn the_script_does_not_wait_for_a_backup() {
     let Some(store) = own_store() else { return };
     store.postgres().ask(&script(&store));
@@ -204,6 +216,10 @@ fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
     admin.postgres().ask("CREATE POLICY dlock ON dlock USING (true)");
     assert!(user.run(&["check", "k", lease.trim()]).status.success());
     assert!(!user.run(&["doctor"]).stdout.contains("row-level security"));
+    admin.postgres().ask("CREATE POLICY fixed ON dlock AS RESTRICTIVE FOR UPDATE USING (key <> 'k')");
+    admin.postgres().ask("CREATE POLICY short ON dlock AS RESTRICTIVE WITH CHECK (length(key) < 99)");
+    let mut run = user.dlock(&["run", "new", "--", "true"]);
+    crate::support::finish(run.env("DLOCK_STORE_ID", admin.run(&["setup"]).store_id())).is(0, "", "");
     admin.postgres().ask("CREATE POLICY narrow ON dlock AS RESTRICTIVE USING (key <> 'k')");
     user.run(&["wait", "k"]).says(77, &["row-level security"]);
 }

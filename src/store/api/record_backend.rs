@@ -63,6 +63,12 @@ pub trait RecordBackend: Send + Sync {
         Duration::ZERO
     }
 
+    /// See [`Store::has_spare_connections`].
+    #[doc(hidden)]
+    fn has_spare_connections(&self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
     /// See [`Store::inspect`].
     ///
     /// # Errors

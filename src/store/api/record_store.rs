@@ -112,6 +112,10 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.retry_after()
     }
 
+    fn has_spare_connections(&self) -> Result<bool, StoreError> {
+        self.0.has_spare_connections()
+    }
+
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
         self.0.transact(key, Some(level), Some(within), |record, clock| record.renew(clock, level, ttl))
     }

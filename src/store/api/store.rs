@@ -71,6 +71,12 @@ pub trait Store: Send + Sync {
         Duration::ZERO
     }
 
+    /// Returns whether a client that only observes may keep its connections. A SQL database has few.
+    #[doc(hidden)]
+    fn has_spare_connections(&self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
     /// Extends a level of a lease by `ttl`.
     ///
     /// # Errors

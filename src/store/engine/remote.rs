@@ -96,6 +96,11 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
         Ok(Box::new(PollingObserver::new(key)))
     }
 
+    /// See [`RecordBackend::has_spare_connections`].
+    fn has_room_to_observe(&self) -> Result<bool, Failure<Self>> {
+        Ok(true)
+    }
+
     /// Ends the sessions with a server that would otherwise report them as abandoned.
     fn disconnect(&self) {}
 
@@ -210,6 +215,10 @@ impl<B: Operations> RecordBackend for B {
 
     fn retry_after(&self) -> Duration {
         self.client().retry_after()
+    }
+
+    fn has_spare_connections(&self) -> Result<bool, StoreError> {
+        self.has_room_to_observe().map_err(|failure| self.error(failure))
     }
 
     fn now(&self) -> Timestamp {

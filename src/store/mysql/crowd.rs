@@ -85,6 +85,12 @@ impl MysqlBackend {
     }
 }
 
+/// Returns whether this user has at most a quarter of its connections, and the server is not crowded.
+pub(super) fn uses_few(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+    let Usage { is_crowded, mine, most, .. } = usage(connection, until)?;
+    Ok(!is_crowded && mine * 4 <= most)
+}
+
 /// Returns how many connections are in use.
 ///
 /// To select from `information_schema.PROCESSLIST` would make MariaDB write a temporary table to its disk each time.

@@ -114,6 +114,19 @@ impl PostgresBackend {
 struct Usage {
     has_many_holders: bool,
     has_no_room: bool,
+    uses_many: bool,
+}
+
+/// Returns whether dlock has at most a quarter of what other programs leave free. The limits of a pooler are unknown.
+pub(super) fn uses_few(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+    if !connection.is_direct(until)? {
+        return Ok(false);
+    }
+    match count_usage(connection, until) {
+        // insufficient_privilege: an administrator has hidden the sessions.
+        Err(failure) if failure.code() == "42501" => Ok(false),
+        usage => Ok(!usage?.uses_many),
+    }
 }
 
 fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
@@ -121,6 +134,10 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
     if !is_true(&connection.execute(&[plain(IS_BUSY)], until)?, 0) || !connection.is_direct(until)? {
         return Ok(Usage::default());
     }
+    count_usage(connection, until)
+}
+
+fn count_usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, RequestError> {
     let mut usage = Usage::default();
     for row in connection.execute(&[plain(USAGE)], until)?.pop().unwrap_or_default().rows {
         let numbers: Vec<u64> = row.iter().filter_map(|cell| cell.as_deref()?.parse().ok()).collect();
@@ -129,7 +146,9 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
         usage.has_many_holders |=
             of_login * 2 >= limit && own * 4 >= limit && own > FEW_CONNECTIONS.min((limit / 2).saturating_sub(1));
         // Waiters take at most half of what other programs leave free.
-        usage.has_no_room |= own * 2 > limit.saturating_sub(used - own) || of_login * 4 >= limit * 3;
+        let free = limit.saturating_sub(used - own);
+        usage.has_no_room |= own * 2 > free || of_login * 4 >= limit * 3;
+        usage.uses_many |= own * 4 > free || usage.has_no_room;
     }
     Ok(usage)
 }

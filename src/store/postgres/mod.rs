@@ -161,6 +161,11 @@ impl Remote for PostgresBackend {
         Some(schema::script(&self.address.table, &self.address.access.user))
     }
 
+    fn has_room_to_observe(&self) -> Result<bool, RequestError> {
+        let until = self.until();
+        self.with_connection(until, |connection| crowd::uses_few(connection, until))
+    }
+
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
     }

@@ -101,6 +101,10 @@ impl Store for RefreshingStore {
         self.store.retry_after()
     }
 
+    fn has_spare_connections(&self) -> Result<bool, StoreError> {
+        self.request(|store| store.has_spare_connections())
+    }
+
     fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
         self.request_within(within, |store, within| store.renew(key, level, ttl, within))
     }
