@@ -17,6 +17,8 @@ const JUST_NOW: i64 = 60;
 /// The programs that only run the script which follows them, without the numbers of their versions.
 const INTERPRETERS: [&str; 10] = ["sh", "bash", "dash", "ash", "zsh", "python", "perl", "ruby", "node", "php"];
 
+const SCRIPT_ENDINGS: [&str; 6] = [".py", ".pl", ".rb", ".js", ".mjs", ".php"];
+
 /// The programs that run the command which follows their options.
 const WRAPPERS: [&str; 10] = ["chronic", "env", "exec", "ionice", "nice", "nohup", "stdbuf", "sudo", "time", "timeout"];
 
@@ -94,6 +96,7 @@ fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let is_interpreter = |path| INTERPRETERS.contains(&file_name(path).trim_end_matches(|c: char| !c.is_alphabetic()));
     let is_no_program =
         |word: &&str| word.contains('=') || word.starts_with(|c: char| "-<>".contains(c) || c.is_ascii_digit());
+    let is_script = |word: &&str| SCRIPT_ENDINGS.iter().any(|ending| word.ends_with(ending));
     let [program, ref arguments @ ..] = *words else { return Vec::new() };
     let (options, operands) = arguments.split_at(arguments.iter().take_while(|word| word.starts_with('-')).count());
     let has_option = |letter| options.iter().any(|word| !word.starts_with("--") && word.ends_with(letter));
@@ -111,6 +114,9 @@ fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
         (name, Some(script)) if is_interpreter(program) && (options.is_empty() || name.ends_with("sh")) => {
             vec![file_name(script)]
         }
+        (name, Some(module)) if name.starts_with("python") && has_option('m') => vec![module],
+        // Only its ending tells a script from the value of an option.
+        (name, _) if is_interpreter(program) => vec![operands.iter().copied().find(is_script).map_or(name, file_name)],
         (name, _) => vec![name],
     }
 }
@@ -157,7 +163,10 @@ mod tests {
             (&["nice", "-n", "10", "timeout", "1h", "env", "A=1", "vacuum", "orders"], &["vacuum"]),
             (&["bash", "-lc", "exec psql -c 'vacuum; analyze' &>log"], &["psql"]),
             (&["sh", "-e", "vacuum.sh"], &["vacuum.sh"]),
-            (&["python3", "-m", "jobs"], &["python3"]),
+            (&["python3", "-m", "jobs"], &["jobs"]),
+            (&["python3", "-u", "bin/a.py", "2027-01-01"], &["a.py"]),
+            (&["php", "-d", "memory_limit=1G", "cron.php"], &["cron.php"]),
+            (&["perl", "-e", "print 1"], &["perl"]),
         ] {
             assert_eq!(programs(command), names);
         }
