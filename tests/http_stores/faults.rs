@@ -17,6 +17,7 @@ on_both![
     a_server_that_throttles_reads_is_asked_ever_less_often,
     a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease,
     each_request_of_a_run_obeys_retry_after,
+    a_scheduled_run_obeys_retry_after_before_its_wait,
     a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease,
     a_free_key_is_not_reported_as_busy_after_throttling,
     a_waiter_that_is_throttled_when_it_leaves_ends_in_time,
@@ -174,6 +175,15 @@ fn a_waiter_that_is_throttled_when_it_leaves_ends_in_time(store: &Store) {
     let started = Instant::now();
     store.run(&["run", "-S", &proxy.url, "-w", "2s", "k", "--", "true"]).says(75, &["gave up after 2s"]);
     assert_within!(started, Duration::from_millis(3400));
+}
+
+fn a_scheduled_run_obeys_retry_after_before_its_wait(store: &Store) {
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let proxy = faulty(store, Fate::RetryAfter(4), |write| write == 1);
+    let started = Instant::now();
+    let job = store.holding("k", &["-S", &proxy.url, "--once-per", "day"], "echo ready");
+    assert!(started.elapsed() >= Duration::from_secs(4));
+    job.finish().is(0, "", "");
 }
 
 fn a_holder_obeys_retry_after_only_while_its_lease_has_time(store: &Store) {

@@ -167,7 +167,7 @@ pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<Attemp
 impl<F> Wait<F> {
     /// Returns a wait that begins now, and its first step.
     pub(crate) fn start(goal: &impl Goal, limit: WaitLimit) -> (Self, Step) {
-        let (state, step) = State::start(limit, BootInstant::now(), goal.level().is_some());
+        let (state, step) = State::start(limit, BootInstant::now(), goal.level().is_some(), goal.store().retry_after());
         let wait = Self {
             state,
             store: Arc::clone(goal.store()),
@@ -315,7 +315,7 @@ pub(crate) fn wait<G: Goal>(
     // The streams may lose their other ends during the first request.
     let stdio = StdioWatch::new();
     let (mut wait, mut step) = Wait::start(&goal, limit);
-    if G::STARTS_QUICKLY {
+    if G::STARTS_QUICKLY && matches!(step, Step::Attempt(_)) {
         let result = perform(&mut goal, step);
         step = wait.advance(&goal, result);
     }
