@@ -32,6 +32,14 @@ mod a_job_survives_round_trips_of_two_seconds {
     crate::support::on_this_store![postgres mysql: a_job_survives_round_trips_of_two_seconds];
 }
 
+mod a_release_outlasts_a_slow_renewal_beside_it {
+    crate::support::on_this_store![postgres: a_release_outlasts_a_slow_renewal_beside_it];
+}
+
+mod a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow {
+    crate::support::on_this_store![postgres: a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow];
+}
+
 mod a_signal_during_a_slow_release_keeps_the_status {
     crate::support::on_this_store![redis: a_signal_during_a_slow_release_keeps_the_status];
 }
@@ -78,6 +86,33 @@ fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     proxy.delay_each_round_trip(Duration::from_secs(2));
     await_renewal(store);
     await_renewal(store);
+    job.finish().is(0, "", "");
+}
+
+fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let job = proxy.store.hold("k");
+    proxy.delay_each_round_trip(Duration::from_millis(2400));
+    let row_locks = "SELECT count(*) FROM pg_locks WHERE relation = 'TABLE'::regclass AND mode = 'RowShareLock'";
+    wait_for("a renewal", || store.sql(row_locks) != "0");
+    job.finish().is(0, "", "");
+    assert_eq!(store.status("k")["held"], false);
+}
+
+fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let name = store.prefix_of_tables();
+    let url = format!("{}&application_name={name}", proxy.store.url());
+    let job = store.holding("k", &["-S", &url, "--also=a", "--also=b"], "echo ready; cat");
+    let sessions = format!("FROM pg_stat_activity WHERE application_name = '{name}'");
+    let are_at_rest = format!("SELECT count(*) > 3 AND max(state_change) < now() - interval '1.5s' {sessions}");
+    wait_for("a session for each key", || store.sql(&are_at_rest) == "t");
+    let ids = || store.sql(&format!("SELECT array_agg(pid ORDER BY pid) {sessions}"));
+    let before = ids();
+    proxy.delay_each_round_trip(Duration::from_secs(2));
+    await_renewal(store);
+    assert_eq!(ids(), before);
+    proxy.delay(Duration::ZERO);
     job.finish().is(0, "", "");
 }
 

@@ -259,8 +259,8 @@ impl Lease {
     /// Releases the lease, and ends the sessions with its store.
     ///
     /// # Errors
-    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. With a success that
-    /// `--once-per` needs, it is tried until the lease ends.
+    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. A renewal in
+    /// that time triples it. With a success that `--once-per` needs, it is tried until the lease ends.
     pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let released = self.end(ending, false);
         self.store.close();
@@ -283,7 +283,7 @@ impl Lease {
         } else if ending.is_some_and(|ending| ending.stopped) {
             ReleaseTimeouts::of_lease(self.ttl.min(release::STOPPED_TTL))
         } else {
-            ReleaseTimeouts::of_lease(self.ttl)
+            ReleaseTimeouts::of_lease(self.ttl).longer_if(&self.flags.is_renewed_late)
         };
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });

@@ -1,5 +1,6 @@
 //! Releases a level, and retries that for as long as it is worth it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::attempts::{Attempts, first_timeout};
@@ -26,7 +27,7 @@ pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The time for which a release is retried.
 #[derive(Clone, Copy)]
-pub(super) struct ReleaseTimeouts {
+pub(super) struct ReleaseTimeouts<'a> {
     /// The timeout of the first attempt.
     first: Duration,
     timeout: Duration,
@@ -34,9 +35,11 @@ pub(super) struct ReleaseTimeouts {
     busy_timeout: Duration,
     /// The time if the store answers that it is crowded.
     crowded_timeout: Duration,
+    /// Whether the lease was renewed during the release. The store then answers, and the renewal may have been in the way.
+    is_renewed: Option<&'a AtomicBool>,
 }
 
-impl ReleaseTimeouts {
+impl<'a> ReleaseTimeouts<'a> {
     /// Returns timeouts that give a busy store no extra time.
     pub(super) fn fixed(timeout: Duration) -> Self {
         Self {
@@ -44,6 +47,7 @@ impl ReleaseTimeouts {
             timeout,
             busy_timeout: timeout,
             crowded_timeout: timeout,
+            is_renewed: None,
         }
     }
 
@@ -56,7 +60,12 @@ impl ReleaseTimeouts {
     pub(super) fn of_lease(ttl: Duration) -> Self {
         let busy_timeout =
             (ttl / 10 * 3).max(first_timeout(ttl) + SECOND_CHANCE).clamp(RELEASE_TIMEOUT, MAX_BUSY_TIMEOUT);
-        Self { first: first_timeout(ttl), timeout: RELEASE_TIMEOUT, busy_timeout, crowded_timeout: busy_timeout }
+        Self { first: first_timeout(ttl), timeout: RELEASE_TIMEOUT, ..Self::fixed(busy_timeout) }
+    }
+
+    /// Triples the times once the heartbeat has set `is_renewed`.
+    pub(super) const fn longer_if(self, is_renewed: &'a AtomicBool) -> Self {
+        Self { is_renewed: Some(is_renewed), ..self }
     }
 
     /// Returns the timeouts for a success on which later runs depend. It is tried until the lease ends.
@@ -85,7 +94,7 @@ pub(super) fn release_within(
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    ReleaseTimeouts { first, timeout, mut busy_timeout, crowded_timeout }: ReleaseTimeouts,
+    ReleaseTimeouts { first, timeout, mut busy_timeout, crowded_timeout, mut is_renewed }: ReleaseTimeouts<'_>,
 ) -> Result<Released, StoreError> {
     let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
     let mut started = BootInstant::now();
@@ -108,6 +117,10 @@ pub(super) fn release_within(
             Err(error) => error,
         };
         is_busy |= attempts.note_failure(BootInstant::now().since(sent), attempt_timeout);
+        if is_busy && is_renewed.take_if(|is_renewed| is_renewed.load(Ordering::Relaxed)).is_some() {
+            busy_timeout *= 3;
+            attempts = Attempts::new(first.max(MIN_TIMEOUT) * 3);
+        }
         if error.kind() == ErrorKind::Crowded || !store.retry_after().is_zero() {
             (is_busy, busy_timeout) = (true, crowded_timeout);
         }

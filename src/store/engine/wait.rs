@@ -114,6 +114,10 @@ pub(in crate::store) fn sleep_until_due<S: Sleeper>(sleeper: &mut S, wait: &Wait
         if sleeper.sleep(&snapshot, &plan, wake)? == Woken::Act {
             break;
         }
+        // The renewal reads the record anyway. On a slow store, a last read here would time out, and cost its connection.
+        if wait.is_of_holder() && wait.is_over() {
+            break;
+        }
     }
     Ok(())
 }
