@@ -116,7 +116,9 @@ fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
         }
         (name, Some(module)) if name.starts_with("python") && has_option('m') => vec![module],
         // Only its ending tells a script from the value of an option.
-        (name, _) if is_interpreter(program) => vec![operands.iter().copied().find(is_script).map_or(name, file_name)],
+        (name, _) if is_interpreter(program) => {
+            vec![operands.iter().copied().find(|word| !is_no_program(word)).filter(is_script).map_or(name, file_name)]
+        }
         (name, _) => vec![name],
     }
 }
@@ -166,6 +168,7 @@ mod tests {
             (&["python3", "-m", "jobs"], &["jobs"]),
             (&["python3", "-u", "bin/a.py", "2027-01-01"], &["a.py"]),
             (&["php", "-d", "memory_limit=1G", "cron.php"], &["cron.php"]),
+            (&["python3", "-u", "job", "bundle-1.js"], &["python3"]),
             (&["perl", "-e", "print 1"], &["perl"]),
         ] {
             assert_eq!(programs(command), names);
