@@ -124,7 +124,7 @@ fn a_grant_that_arrives_after_its_lease_starts_no_command() {
         proxy.inject("acquire", Fault::Late(Duration::from_millis(1500)));
         let late = ["run", "-w", "40", "k", "--ttl", "0.5", "-k", "0.05", "--", "sh", "-c", &journal.stay("late")];
         let mut late = Running::start(&mut far.dlock(&late));
-        wait_for("the grant", || near.status("k")["held"] == true);
+        wait_for("the grant", || proxy.fault_occurred());
         let other =
             Running::start(&mut near.dlock(&["run", "-w", "40", "k", "--", "sh", "-c", &journal.stay("other")]));
         journal.await_entry("other");
