@@ -25,7 +25,7 @@ pub(super) struct LeaseFlags {
     /// Whether this process gives up the lease now. The store reports that like an unlock.
     pub(super) is_ending: AtomicBool,
     /// Whether a renewal has succeeded since then.
-    pub(super) is_renewed_late: AtomicBool,
+    pub(super) was_renewed: AtomicBool,
     pub(super) is_lost: AtomicBool,
 }
 
@@ -110,16 +110,11 @@ impl Heartbeat {
     /// Renews the lease until it is lost.
     fn renew(&self, deadline: Deadline) {
         let mut renewals = Renewals::new(self.ttl, self.interval, self.kill_after, deadline, self.held_since);
-        let is_ending = || self.flags.is_ending.load(Ordering::Relaxed);
         loop {
             self.sleep(renewals.due(), renewals.latency());
-            // On a slow store, a renewal would take the record or the connection from the release.
-            if is_ending() {
-                thread::sleep(renewals.last_chance().left());
-            }
             match renewals.renew(&*self.store, &self.key, self.level) {
                 Ok(deadline) => {
-                    self.flags.is_renewed_late.store(is_ending(), Ordering::Relaxed);
+                    self.flags.was_renewed.store(self.flags.is_ending.load(Ordering::Relaxed), Ordering::Relaxed);
                     self.events.send(Event::Renewed(self.number, deadline));
                 }
                 Err(Loss::Revoked) => return self.send_revoked(),
@@ -142,6 +137,8 @@ impl Heartbeat {
         match self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
             Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {}
             Err(_) => thread::sleep(next.left()),
+            // Until the lease is released, it still has to be renewed in time.
+            Ok(()) if self.flags.is_ending.load(Ordering::Relaxed) => thread::sleep(next.left()),
             Ok(()) => {}
         }
     }

@@ -283,7 +283,7 @@ impl Lease {
         } else if ending.is_some_and(|ending| ending.stopped) {
             ReleaseTimeouts::of_lease(self.ttl.min(release::STOPPED_TTL))
         } else {
-            ReleaseTimeouts::of_lease(self.ttl).longer_if(&self.flags.is_renewed_late)
+            ReleaseTimeouts::of_lease(self.ttl).longer_if(&self.flags.was_renewed)
         };
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });

@@ -94,7 +94,7 @@ pub(super) fn release_within(
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    ReleaseTimeouts { first, timeout, mut busy_timeout, crowded_timeout, mut is_renewed }: ReleaseTimeouts<'_>,
+    ReleaseTimeouts { first, timeout, mut busy_timeout, mut crowded_timeout, mut is_renewed }: ReleaseTimeouts<'_>,
 ) -> Result<Released, StoreError> {
     let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
     let mut started = BootInstant::now();
@@ -119,6 +119,7 @@ pub(super) fn release_within(
         is_busy |= attempts.note_failure(BootInstant::now().since(sent), attempt_timeout);
         if is_busy && is_renewed.take_if(|is_renewed| is_renewed.load(Ordering::Relaxed)).is_some() {
             busy_timeout *= 3;
+            crowded_timeout *= 3;
             attempts = Attempts::new(first.max(MIN_TIMEOUT) * 3);
         }
         if error.kind() == ErrorKind::Crowded || !store.retry_after().is_zero() {

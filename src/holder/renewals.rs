@@ -73,11 +73,6 @@ impl Renewals {
         self.last_renewal().after(self.interval + relief)
     }
 
-    /// Returns the latest start that leaves a renewal one interval.
-    pub(super) fn last_chance(&self) -> BootInstant {
-        self.last_renewal().after(self.interval * 2)
-    }
-
     /// Renews the level. Returns its new deadline, or the loss at the time when the command must be stopped.
     pub(crate) fn renew(&mut self, store: &dyn Store, key: &Key, level: LevelId) -> Result<Deadline, Loss> {
         let began = BootInstant::now();

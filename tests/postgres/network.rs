@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use dlock::model::{AcquireResult, Key, LeaseId};
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::{BOUNDED, fence_of, lease_end};
 use crate::support::commit_proxy::{Fault, Proxy};
@@ -88,6 +90,26 @@ crate::support::on_a_calm_machine![
     a_short_lease_survives_a_lost_or_unanswered_commit,
     a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second
 ];
+
+#[test]
+fn a_holder_connects_again_after_one_timeout_if_all_its_connections_have_fallen_silent() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(Server::start(&[]));
+    let mut holder = store.holding("k", &["--ttl", "15"], "echo ready; cat");
+    let sessions = "FROM pg_stat_activity WHERE application_name = 'dlock'";
+    let are_at_rest = format!("SELECT count(*) = 2 AND max(state_change) < now() - interval '0.3s' {sessions}");
+    wait_for("the watch", || store.sql(&are_at_rest) == "t");
+    let processes = store.sql(&format!("SELECT pid {sessions}"));
+    for pid in processes.lines() {
+        kill(Pid::from_raw(pid.parse().expect("a number")), Signal::SIGSTOP).expect("it runs");
+    }
+    let before = lease_end(&store);
+    wait_for("a renewal", || holder.has_ended() || lease_end(&store) > before);
+    store.postgres().thaw();
+    holder.finish().is(0, "", "");
+}
 
 #[test]
 fn a_grant_to_a_client_that_gave_up_is_taken_back() {

@@ -109,7 +109,7 @@ impl State {
     /// Returns the state of a wait that begins now, and its first step. `may_write` is whether that may get the key.
     pub(super) fn start(limit: WaitLimit, now: BootInstant, may_write: bool, retry_after: Duration) -> (Self, Step) {
         // A request before the wait may have been throttled. `-w` does not apply yet, so the sleep has to fit into it.
-        let room = limit.timeouts.store.min(limit.timeouts.wait.unwrap_or(Duration::MAX) / 2);
+        let room = limit.timeouts.store.min(limit.until.map_or(Duration::MAX, |until| until.since(now) / 2));
         let step = if !may_write || retry_after.is_zero() || retry_after > room {
             Step::Attempt(FIRST_TIMEOUT.min(limit.timeouts.store))
         } else {

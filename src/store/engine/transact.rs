@@ -14,6 +14,7 @@ use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
+use crate::store::net::pool::PooledConnection as _;
 
 /// One change of a record, and what has happened to it so far.
 #[derive(Clone, Copy)]
@@ -176,6 +177,10 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             Err(failure) => failure,
             attempted => return attempted,
         };
+        // A firewall may have forgotten all connections. One that has only listened since then gives no sign of that.
+        if failure.is_timeout() && server.client().rationing.was_holder() {
+            server.client().idle.retain(|connection| !connection.listens());
+        }
         if failure.is_throttling() {
             let is_passing = server.client().rationing.note_throttling();
             server.client().note_retry_after(&failure);

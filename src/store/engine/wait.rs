@@ -114,10 +114,6 @@ pub(in crate::store) fn sleep_until_due<S: Sleeper>(sleeper: &mut S, wait: &Wait
         if sleeper.sleep(&snapshot, &plan, wake)? == Woken::Act {
             break;
         }
-        // The renewal reads the record anyway. On a slow store, a last read here would time out, and cost its connection.
-        if wait.is_of_holder() && wait.is_over() {
-            break;
-        }
     }
     Ok(())
 }
@@ -252,7 +248,9 @@ impl<S: Waits + Transactions> Sleeper for OnConnection<'_, S> {
     }
 
     fn read(&mut self) -> Read<S> {
-        if is_cancelled(self.server, self.wait) {
+        // The renewal reads the record anyway. On a slow store, a last read here would time out, and cost its connection.
+        let is_renewal_due = self.wait.is_of_holder() && self.wait.is_over();
+        if is_renewal_due || is_cancelled(self.server, self.wait) {
             return Ok(None);
         }
         self.server.read_waiting(self.connection, self.wait, &mut self.state)
