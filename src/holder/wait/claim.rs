@@ -39,7 +39,7 @@ pub(crate) enum Joining {
     Keep,
 }
 
-/// The next request.
+/// The next request. Each has an attempt of its own, so that the wait can end between two.
 enum Phase {
     /// Request the key.
     Queue,
@@ -47,7 +47,9 @@ enum Phase {
     Look(LeaseId),
     /// Add a level to the lease of this holder.
     Enter(Box<Holder>),
-    /// Release that level, and renew the lease.
+    /// Release that level.
+    Leave(Box<Holder>),
+    /// Renew the lease.
     TakeOver(Box<Holder>),
 }
 
@@ -114,7 +116,7 @@ impl Claim {
                 Answer::Entered(self.requester.lease(grant, slot, sent), ttl)
             }
             (Decision::Granted(..), Phase::Enter(holder)) => {
-                self.phase = Phase::TakeOver(holder);
+                self.phase = Phase::Leave(holder);
                 return Ok(Attempt::Again);
             }
             (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
@@ -202,7 +204,6 @@ impl Claim {
     /// Renews the lease of the owner, after a re-entry has shown that the terms of the request allow that.
     fn take_over(&mut self, holder: &Holder, timeout: Duration) -> Result<Attempt, StoreError> {
         let (store, key) = (self.store(), &self.requester.key);
-        store.release(key, self.requester.request.level, None, timeout)?;
         let ttl = match self.joining {
             Joining::Renew { has_ttl: true } => self.wanted.ttl,
             _ => holder.terms().ttl().or(self.wanted.ttl),
@@ -234,6 +235,11 @@ impl Goal for Claim {
         match &self.phase {
             Phase::Queue | Phase::Enter(_) => self.request(timeout),
             Phase::Look(lease) => self.look(*lease),
+            Phase::Leave(holder) => {
+                self.store().release(&self.requester.key, self.requester.request.level, None, timeout)?;
+                self.phase = Phase::TakeOver(holder.clone());
+                Ok(Attempt::Again)
+            }
             Phase::TakeOver(holder) => self.take_over(&holder.clone(), timeout),
         }
     }

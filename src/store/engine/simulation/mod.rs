@@ -183,6 +183,11 @@ fn a_reader_with_terms_does_not_pass_a_writer_in_the_overflow_queue() {
 }
 
 #[test]
+fn an_owner_that_renews_its_lease_on_a_slow_server_keeps_the_time_limit() {
+    assert_eq!(simulate(268_045_797, Workload::Load, None).1.violation, None);
+}
+
+#[test]
 fn a_seed_repeats_its_run_exactly() {
     assert_eq!(simulate(7, Workload::Pipelines, None), simulate(7, Workload::Pipelines, None));
     assert_eq!(simulate(7, Workload::Plain, None), simulate(7, Workload::Plain, None));
