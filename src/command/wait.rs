@@ -41,7 +41,7 @@ pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, 
         filter,
         updates: None,
         announced: None,
-        is_polling: false,
+        has_unobserved_pause: false,
         took: Duration::ZERO,
         is_crowded: false,
     };
@@ -86,7 +86,8 @@ struct FreeKey {
     updates: Option<Receiver<Update>>,
     /// The records and the time of the last update, which take the place of the next read.
     announced: Option<(Vec<Record>, Timestamp)>,
-    is_polling: bool,
+    /// Whether the key has a pause whose end the store does not announce.
+    has_unobserved_pause: bool,
     /// How long the last read took.
     took: Duration,
     /// Whether the store has had no spare connections. From then on, this keeps none between its reads.
@@ -115,7 +116,7 @@ impl FreeKey {
         loop {
             match updates.recv().expect("the follower ends only after an error") {
                 Update::Records { records, clock: (now, _), .. } => self.announced = Some((records, now)),
-                Update::Unchanged if self.is_polling => {}
+                Update::Unchanged if self.has_unobserved_pause => {}
                 Update::Unchanged => continue,
                 Update::Unreachable(error) | Update::Failed(error) => return Err(error),
             }
@@ -148,7 +149,7 @@ impl Goal for FreeKey {
             return Ok(Attempt::Done(Answer::Found(())));
         };
         // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
-        self.is_polling = record.may_miss_pauses() && record.pauses().next().is_some();
+        self.has_unobserved_pause = record.may_miss_pauses() && record.pauses().next().is_some();
         Ok(Attempt::Taken(vec![TakenKey::of(record, now)]))
     }
 

@@ -36,7 +36,7 @@ pub(super) struct ReleaseTimeouts<'a> {
     /// The time if the store answers that it is crowded.
     crowded_timeout: Duration,
     /// Whether the lease was renewed during the release. The store then answers, and the renewal may have been in the way.
-    is_renewed: Option<&'a AtomicBool>,
+    was_renewed: Option<&'a AtomicBool>,
 }
 
 impl<'a> ReleaseTimeouts<'a> {
@@ -47,7 +47,7 @@ impl<'a> ReleaseTimeouts<'a> {
             timeout,
             busy_timeout: timeout,
             crowded_timeout: timeout,
-            is_renewed: None,
+            was_renewed: None,
         }
     }
 
@@ -63,9 +63,9 @@ impl<'a> ReleaseTimeouts<'a> {
         Self { first: first_timeout(ttl), timeout: RELEASE_TIMEOUT, ..Self::fixed(busy_timeout) }
     }
 
-    /// Triples the times once the heartbeat has set `is_renewed`.
-    pub(super) const fn longer_if(self, is_renewed: &'a AtomicBool) -> Self {
-        Self { is_renewed: Some(is_renewed), ..self }
+    /// Triples the times once the heartbeat has set `was_renewed`.
+    pub(super) const fn longer_if(self, was_renewed: &'a AtomicBool) -> Self {
+        Self { was_renewed: Some(was_renewed), ..self }
     }
 
     /// Returns the timeouts for a success on which later runs depend. It is tried until the lease ends.
@@ -94,7 +94,7 @@ pub(super) fn release_within(
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    ReleaseTimeouts { first, timeout, mut busy_timeout, mut crowded_timeout, mut is_renewed }: ReleaseTimeouts<'_>,
+    ReleaseTimeouts { first, timeout, mut busy_timeout, mut crowded_timeout, mut was_renewed }: ReleaseTimeouts<'_>,
 ) -> Result<Released, StoreError> {
     let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
     let mut started = BootInstant::now();
@@ -117,7 +117,7 @@ pub(super) fn release_within(
             Err(error) => error,
         };
         is_busy |= attempts.note_failure(BootInstant::now().since(sent), attempt_timeout);
-        if is_busy && is_renewed.take_if(|is_renewed| is_renewed.load(Ordering::Relaxed)).is_some() {
+        if is_busy && was_renewed.take_if(|was_renewed| was_renewed.load(Ordering::Relaxed)).is_some() {
             busy_timeout *= 3;
             crowded_timeout *= 3;
             attempts = Attempts::new(first.max(MIN_TIMEOUT) * 3);

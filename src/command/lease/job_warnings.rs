@@ -117,7 +117,8 @@ fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
         (name, Some(module)) if name.starts_with("python") && has_option('m') => vec![module],
         // Only its ending tells a script from the value of an option.
         (name, _) if is_interpreter(program) => {
-            vec![operands.iter().copied().find(|word| !is_no_program(word)).filter(is_script).map_or(name, file_name)]
+            let operand = operands.iter().copied().find(|word| !is_no_program(word));
+            vec![operand.filter(is_script).map_or(name, file_name)]
         }
         (name, _) => vec![name],
     }

@@ -86,7 +86,7 @@ impl MysqlBackend {
 }
 
 /// Returns whether this user has at most a quarter of its connections, and the server is not crowded.
-pub(super) fn uses_few(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+pub(super) fn has_spare_connections(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
     let Usage { is_crowded, mine, most, .. } = usage(connection, until)?;
     Ok(!is_crowded && mine * 4 <= most)
 }

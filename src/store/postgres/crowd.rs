@@ -118,7 +118,7 @@ struct Usage {
 }
 
 /// Returns whether dlock has at most a quarter of what other programs leave free. The limits of a pooler are unknown.
-pub(super) fn uses_few(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+pub(super) fn has_spare_connections(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
     if !connection.is_direct(until)? {
         return Ok(false);
     }

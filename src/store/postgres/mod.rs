@@ -163,7 +163,7 @@ impl Remote for PostgresBackend {
 
     fn has_room_to_observe(&self) -> Result<bool, RequestError> {
         let until = self.until();
-        self.with_connection(until, |connection| crowd::uses_few(connection, until))
+        self.with_connection(until, |connection| crowd::has_spare_connections(connection, until))
     }
 
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
