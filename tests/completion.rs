@@ -123,6 +123,14 @@ fn complete(terminal: &mut Terminal, line: &str) -> String {
     }
 }
 
+/// Types `line`, a tab and `Z`, and lets the shell print the resulting line with `|0` after it. Returns the screen.
+fn print_completed(terminal: &mut Terminal, line: &str) -> String {
+    terminal.types(&format!("{line}\tZ"));
+    // The typed text has no `|0`, so its echo does not end the wait.
+    terminal.types(&format!("{LINE_START}printf '%s|%d\\n' '{LINE_END}' 0\n"));
+    terminal.await_screen(|screen| screen.contains("|0"))
+}
+
 /// Waits until `dlock keys` offers exactly `keys` for the last of `words`. A loaded machine may need several attempts.
 #[track_caller]
 fn await_offer(store: &Store, words: &[&str], keys: &[&str]) {
@@ -169,12 +177,17 @@ fn every_shell_completes_keys(store: &Store) {
     let _held = store.hold("held");
     in_each_shell(|shell| {
         let mut terminal = prompt(store, shell);
+        // If the store lists its keys in time but does not read them in time, free keys are offered too.
+        wait_for(&format!("{shell} to complete the held key"), || {
+            let screen = print_completed(&mut terminal, "dlock unlock ");
+            clear(&mut terminal);
+            screen.contains("dlock unlock held Z|")
+        });
         let mut becomes = |typed: &str, line: &str| {
             let completed = complete(&mut terminal, typed);
             assert!(completed.ends_with(line), "{shell} makes {completed:?} of {typed:?}");
         };
-        becomes("dlock unlock ", " dlock unlock held ");
-        becomes("\u{15}dlock run held --also al", " dlock run held --also alpha ");
+        becomes("dlock run held --also al", " dlock run held --also alpha ");
         becomes("\u{15}dlock status be", " dlock status beta:");
         becomes("1 al", " dlock status beta:1 alpha ");
         terminal.types("\n");
@@ -211,9 +224,8 @@ fn every_shell_quotes_special_characters_in_keys(store: &Store) {
 fn offers_nothing(store: &Store, line: &str) {
     in_each_shell(|shell| {
         let mut terminal = prompt(store, shell);
-        terminal.types(&format!("{line}\t"));
-        terminal.types(&format!("{LINE_START}printf '%s|\\n' '{LINE_END}'\n"));
-        let screen = terminal.await_screen(|screen| screen.contains(&format!("{line}|")));
+        let screen = print_completed(&mut terminal, line);
+        assert!(screen.contains(&format!("{line}Z|")), "{shell}:\n{screen}");
         for word in ["dlock: ", "some-file", "alpha", "rror"] {
             assert!(!screen.contains(word), "{shell}:\n{screen}");
         }
