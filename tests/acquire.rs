@@ -6,28 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Done, Running, Store, command, finish, on_all_stores, on_stores_and_quorum, through_a_pooler, unread_pipe,
-    wait_for,
-};
-
-on_all_stores![a_script_holds_a_key_from_acquire_to_release, an_unrenewed_lease_expires_after_its_ttl,];
-
-on_stores_and_quorum![
-    a_renewal_extends_from_now_and_never_shortens_the_lease,
-    acquire_releases_the_lease_if_its_id_cannot_be_written,
-    acquire_takes_no_key_if_stdout_is_unwritable,
-    a_signal_during_acquire_leaves_no_lease_and_no_waiter,
-    check_prints_the_remaining_seconds_of_a_lease,
-    scripts_cannot_renew_or_release_the_lease_of_a_run,
-    unlock_ends_the_lease_of_a_script_at_once,
-    min_hold_applies_after_a_release,
-    acquire_does_not_wait_for_its_enclosing_run,
-    acquire_json_has_key_lease_fence_and_end,
-    acquire_records_the_calling_script_as_the_holder,
-];
-
-through_a_pooler![a_script_holds_a_key_from_acquire_to_release, unlock_ends_the_lease_of_a_script_at_once,];
+use crate::support::{DLOCK, Done, Running, Store, command, finish, unread_pipe, wait_for};
 
 /// Runs `dlock acquire` and returns the lease id.
 fn acquired(store: &Store, key: &str, options: &[&str]) -> String {
@@ -43,6 +22,7 @@ fn with_lease(store: &Store, args: &[&str], key: &str, lease: &str) -> Done {
     finish(store.dlock(args).env("DLOCK_KEY", key).env("DLOCK_LEASE", lease).stdin(Stdio::null()))
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn a_script_holds_a_key_from_acquire_to_release(store: &Store) {
     let id = acquired(store, "k", &[]);
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
@@ -59,6 +39,7 @@ fn a_script_holds_a_key_from_acquire_to_release(store: &Store) {
     assert_eq!(store.leftovers(), Vec::<String>::new());
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     let start = Instant::now();
     let id = acquired(store, "k", &["--ttl", "500ms"]);
@@ -69,6 +50,7 @@ fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     store.run(&["renew", "k", &id]).says(76, &["not held"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_renewal_extends_from_now_and_never_shortens_the_lease(store: &Store) {
     let left = |id: &str| store.run(&["check", "k", id]).stdout.trim().parse::<u64>().expect("seconds");
     let id = acquired(store, "k", &["--ttl", "1h"]);
@@ -79,6 +61,7 @@ fn a_renewal_extends_from_now_and_never_shortens_the_lease(store: &Store) {
     store.run(&["renew", "k", &id, "--ttl", "1ms"]).says(64, &["--ttl must be at least 500ms"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_releases_the_lease_if_its_id_cannot_be_written(store: &Store) {
     let done = finish(store.dlock(&["acquire", "k", "--min-hold", "1h"]).stdout(unread_pipe()));
     done.says(71, &["the lease was released", "broken pipe"]);
@@ -88,6 +71,7 @@ fn acquire_releases_the_lease_if_its_id_cannot_be_written(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
     for stdout in [">&-", "1</dev/null", ">\"$FILE\""] {
         let mut shell = command("bash");
@@ -101,6 +85,7 @@ fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_signal_during_acquire_leaves_no_lease_and_no_waiter(store: &Store) {
     let holder = store.hold("k");
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
@@ -115,6 +100,7 @@ fn a_signal_during_acquire_leaves_no_lease_and_no_waiter(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn check_prints_the_remaining_seconds_of_a_lease(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "100s"]);
     let left: u64 = with_lease(store, &["check"], "k", &id).stdout.trim().parse().expect("seconds");
@@ -141,6 +127,7 @@ fn check_prints_the_remaining_seconds_of_a_lease(store: &Store) {
     store.run(&["check", "k", "12345678"]).says(64, &["invalid lease id"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn scripts_cannot_renew_or_release_the_lease_of_a_run(store: &Store) {
     let mut holder = store.holding("k", &[], "echo ready; echo $DLOCK_LEASE; cat >/dev/null");
     let id = holder.read_line().expect("the lease id");
@@ -151,6 +138,7 @@ fn scripts_cannot_renew_or_release_the_lease_of_a_run(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum, pooler))]
 fn unlock_ends_the_lease_of_a_script_at_once(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "1h"]);
     let start = Instant::now();
@@ -160,6 +148,7 @@ fn unlock_ends_the_lease_of_a_script_at_once(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn min_hold_applies_after_a_release(store: &Store) {
     let id = acquired(store, "k", &["--min-hold", "1h"]);
     store.run(&["release", "k", &id]).is(0, "", "");
@@ -167,11 +156,13 @@ fn min_hold_applies_after_a_release(store: &Store) {
     store.run(&["release", "k", &id]).says(76, &["not held"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_does_not_wait_for_its_enclosing_run(store: &Store) {
     let done = store.run(&["run", "k", "--", crate::support::DLOCK, "acquire", "k"]);
     done.says(75, &["'k' is already held by the enclosing dlock run"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_json_has_key_lease_fence_and_end(store: &Store) {
     let done = store.run(&["acquire", "--json", "--ttl", "1m", "k"]);
     let object = assert_schema("acquire", &done.stdout);
@@ -186,6 +177,7 @@ fn acquire_json_has_key_lease_fence_and_end(store: &Store) {
     store.run(&["release", "k", object["lease"].as_str().expect("an id")]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_records_the_calling_script_as_the_holder(store: &Store) {
     let script = format!("{} acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK);
     let mut shell = crate::support::command("sh");

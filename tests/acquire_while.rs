@@ -11,29 +11,8 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Running, Store, await_number, command, finish, is_alive, on_all_stores, on_file_and_redis,
-    on_stores_and_quorum, unread_pipe, wait_for,
-};
+use crate::support::{DLOCK, Running, Store, await_number, command, finish, is_alive, unread_pipe, wait_for};
 use crate::users::{ALICE, TEAM, as_user, is_root, shared};
-
-on_all_stores![a_script_holds_the_key_until_it_ends, release_ends_the_keeper_and_spares_the_script];
-
-on_stores_and_quorum![
-    a_release_that_only_the_store_sees_spares_the_script,
-    unlock_frees_the_key_after_the_script_and_its_descendants_have_ended,
-    a_lost_lease_stops_the_script_and_its_descendants,
-    acquire_leaves_the_queue_when_the_process_ends,
-];
-
-on_file_and_redis![
-    the_keeper_has_no_descriptor_and_no_argument_of_its_caller,
-    signals_to_the_group_of_the_script_do_not_end_the_lease,
-    a_signal_to_a_waiting_acquire_leaves_no_waiter,
-    a_busy_key_and_an_unread_id_end_acquire_as_usual,
-    min_hold_applies_after_the_end_of_the_process,
-    a_trap_cannot_release_the_key_while_the_script_is_stopped,
-];
 
 /// Takes the key `k` for the shell that runs this line.
 const ACQUIRE: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$ --ttl 3s) || exit; export DLOCK_LEASE";
@@ -79,6 +58,7 @@ fn last_event(store: &Store) -> serde_json::Value {
     history["events"].as_array().and_then(|events| events.last()).expect("an event")["event"].clone()
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_script_holds_the_key_until_it_ends(store: &Store) {
     let script =
         script(store, &format!("{ACQUIRE}; echo ready; read -r; \"$DLOCK\" renew && \"$DLOCK\" check >/dev/null"));
@@ -93,6 +73,7 @@ fn a_script_holds_the_key_until_it_ends(store: &Store) {
     assert!(!store.run(&["history", "k"]).stdout.contains("expired"));
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn release_ends_the_keeper_and_spares_the_script(store: &Store) {
     let script = script(store, &format!("{ACQUIRE}; \"$DLOCK\" release || exit; echo ready; read -r; echo alive"));
     assert_eq!(last_event(store), "released");
@@ -102,6 +83,7 @@ fn release_ends_the_keeper_and_spares_the_script(store: &Store) {
 }
 
 /// A `dlock release` on another host cannot reach the keeper.
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     let process = process();
     let id = finish(&mut acquire_for(store, &process, &[])).stdout;
@@ -115,6 +97,7 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     process.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &Store) {
     let mut script = script(store, &format!("{ACQUIRE}; {STUBBORN} echo ready; read -r"));
     let stubborn = await_number(&store.path("stubborn"));
@@ -127,6 +110,7 @@ fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &
     assert!(done.stderr.contains("'k' was unlocked by") && done.stderr.contains("; stopping process"), "{done:?}");
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_lost_lease_stops_the_script_and_its_descendants(store: &Store) {
     let lines = format!("{ACQUIRE}; trap 'echo term' TERM; {STUBBORN} echo ready; while :; do sleep 0.05; done");
     let script = script(store, &lines);
@@ -138,6 +122,7 @@ fn a_lost_lease_stops_the_script_and_its_descendants(store: &Store) {
     wait_for("the end of all processes", || !is_alive(stubborn) && keepers(store).is_empty());
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_leaves_the_queue_when_the_process_ends(store: &Store) {
     let (holder, mut process) = (store.hold("k"), process());
     let waiter = Running::start(&mut acquire_for(store, &process, &[]));
@@ -149,6 +134,7 @@ fn acquire_leaves_the_queue_when_the_process_ends(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn the_keeper_has_no_descriptor_and_no_argument_of_its_caller(store: &Store) {
     // The substitution ends when no process has its pipe open any more.
     let lines =
@@ -160,6 +146,7 @@ fn the_keeper_has_no_descriptor_and_no_argument_of_its_caller(store: &Store) {
     script.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn signals_to_the_group_of_the_script_do_not_end_the_lease(store: &Store) {
     let lines = format!("{ACQUIRE}; trap 'echo got' INT HUP TERM; echo ready; until [ -e end ]; do sleep 0.02; done");
     let mut script = script(store, &lines);
@@ -176,6 +163,7 @@ fn signals_to_the_group_of_the_script_do_not_end_the_lease(store: &Store) {
     assert_eq!(last_event(store), "released");
 }
 
+#[test(quick(file, redis))]
 fn a_signal_to_a_waiting_acquire_leaves_no_waiter(store: &Store) {
     let (holder, process) = (store.hold("k"), process());
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {
@@ -190,6 +178,7 @@ fn a_signal_to_a_waiting_acquire_leaves_no_waiter(store: &Store) {
     process.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_busy_key_and_an_unread_id_end_acquire_as_usual(store: &Store) {
     let (holder, process) = (store.hold("k"), process());
     finish(&mut acquire_for(store, &process, &["-n", "-E", "5"])).says(5, &["'k' is held by"]);
@@ -199,6 +188,7 @@ fn a_busy_key_and_an_unread_id_end_acquire_as_usual(store: &Store) {
     process.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn min_hold_applies_after_the_end_of_the_process(store: &Store) {
     let process = process();
     assert!(finish(&mut acquire_for(store, &process, &["--min-hold", "1h"])).status.success());
@@ -207,6 +197,7 @@ fn min_hold_applies_after_the_end_of_the_process(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for"]);
 }
 
+#[test(quick(file, redis))]
 fn a_trap_cannot_release_the_key_while_the_script_is_stopped(store: &Store) {
     let acquire = ACQUIRE.replace("3s", "30s");
     let script =
@@ -247,7 +238,7 @@ mod outage {
     use crate::support::redis::{REDIS, Server};
     use crate::support::{Store, await_number, has, is_alive, wait_for};
 
-    #[test]
+    #[test(quick(redis))]
     fn a_silent_store_stops_the_script() {
         if has(REDIS) {
             let store = Store::on(Server::start(REDIS, &[]));
@@ -259,7 +250,7 @@ mod outage {
         }
     }
 
-    #[test]
+    #[test(quick(redis))]
     fn a_release_that_fails_still_spares_the_script() {
         if has(REDIS) {
             let mut store = Store::on(Server::start(REDIS, &[]));

@@ -6,40 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Running, Store, await_number, command, finish, on_all_stores, on_file_and_redis, on_stores,
-    on_stores_and_quorum, wait_for,
-};
-
-on_all_stores![
-    a_run_holds_all_its_keys_and_names_the_first_one_to_the_command,
-    min_hold_keeps_all_keys_taken,
-    a_longer_min_hold_of_an_inner_run_counts,
-    status_shows_for_which_key_a_holder_waits,
-];
-
-on_stores_and_quorum![
-    runs_that_name_their_keys_in_opposite_orders_never_deadlock,
-    a_busy_key_leaves_the_others_free,
-    a_lost_key_stops_the_command_and_is_named,
-    a_killed_dlock_frees_all_keys_after_its_command_has_ended,
-    an_inner_run_enters_each_key_again,
-];
-
-on_stores![
-    a_run_that_loses_a_key_while_it_waits_starts_again,
-    a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen,
-    keys_are_renewed_while_the_run_waits_for_another_one,
-];
-
-on_file_and_redis![
-    a_run_that_gives_up_leaves_no_min_hold,
-    the_limit_of_a_wait_is_that_of_all_keys_together,
-    a_key_that_is_given_twice_is_taken_once,
-    once_per_concerns_the_first_key,
-    the_report_lists_the_other_keys,
-    status_watch_shows_when_a_holder_begins_and_ends_to_wait,
-];
+use crate::support::{DLOCK, Running, Store, await_number, command, finish, wait_for};
 
 /// The number of rounds of two jobs that compete for the same keys.
 const ROUNDS: usize = 25;
@@ -58,6 +25,7 @@ fn await_held(store: &Store, key: &str) {
     wait_for(&format!("a holder of {key}"), || store.status(key)["held"] == true);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_run_holds_all_its_keys_and_names_the_first_one_to_the_command(store: &Store) {
     let script = "echo $DLOCK_KEY $DLOCK_FENCE; echo ready; cat >/dev/null";
     let mut holder =
@@ -72,6 +40,7 @@ fn a_run_holds_all_its_keys_and_names_the_first_one_to_the_command(store: &Store
     are_free(store, &["a", "b", "c"]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn runs_that_name_their_keys_in_opposite_orders_never_deadlock(store: &Store) {
     let files = ["a", "b"].map(|key| store.path(key));
     for file in &files {
@@ -98,6 +67,7 @@ fn runs_that_name_their_keys_in_opposite_orders_never_deadlock(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_busy_key_leaves_the_others_free(store: &Store) {
     let holder = store.hold("b");
     let done = store.run(&["run", "-n", "c", "--also", "b", "--also", "a", "--", "echo", "in"]);
@@ -113,6 +83,7 @@ fn a_busy_key_leaves_the_others_free(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_lost_key_stops_the_command_and_is_named(store: &Store) {
     for (key, options, words) in [
         ("a", &[][..], "'a' was unlocked by"),
@@ -126,6 +97,7 @@ fn a_lost_key_stops_the_command_and_is_named(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_killed_dlock_frees_all_keys_after_its_command_has_ended(store: &Store) {
     let pid = store.path("pid");
     let script = format!("trap '' TERM; echo $$ >'{}'; echo ready; while :; do sleep 0.05; done", pid.display());
@@ -141,6 +113,7 @@ fn a_killed_dlock_frees_all_keys_after_its_command_has_ended(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn an_inner_run_enters_each_key_again(store: &Store) {
     let inner = format!(
         "for key in a b c; do {DLOCK} run -n $key -- echo $key || exit; done; \
@@ -152,6 +125,7 @@ fn an_inner_run_enters_each_key_again(store: &Store) {
     are_free(store, &["a", "b", "c", "d"]);
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_run_that_loses_a_key_while_it_waits_starts_again(store: &Store) {
     let holder = store.hold("b");
     let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--ttl", "3s", "--", "echo", "in"]));
@@ -175,6 +149,7 @@ fn a_run_that_loses_a_key_while_it_waits_starts_again(store: &Store) {
     assert_eq!(done.stderr.matches("lost 'a'").count(), 2, "{done:#?}");
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Store) {
     let ran = store.path("ran");
     let holder = store.hold("b");
@@ -193,6 +168,7 @@ fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Sto
     assert!(ran.exists());
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     let holder = store.hold("b");
     let start = Instant::now();
@@ -206,6 +182,7 @@ fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     waiter.finish().is(0, "in\n", "");
 }
 
+#[test(quick(file, redis))]
 fn a_run_that_gives_up_leaves_no_min_hold(store: &Store) {
     let holder = store.hold("b");
     for options in [&["-n"][..], &["-w", "0.2s"]] {
@@ -227,6 +204,7 @@ fn a_run_that_gives_up_leaves_no_min_hold(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn min_hold_keeps_all_keys_taken(store: &Store) {
     store.run(&["run", "--min-hold", "1h", "a", "--also", "b", "--also", "c", "--", "true"]).is(0, "", "");
     for key in ["a", "b", "c"] {
@@ -234,11 +212,13 @@ fn min_hold_keeps_all_keys_taken(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_longer_min_hold_of_an_inner_run_counts(store: &Store) {
     store.run(&["run", "k", "--", DLOCK, "run", "--min-hold", "1h", "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for"]);
 }
 
+#[test(quick(file, redis))]
 fn the_limit_of_a_wait_is_that_of_all_keys_together(store: &Store) {
     let (first, second) = (store.hold("a"), store.hold("b"));
     let start = Instant::now();
@@ -253,6 +233,7 @@ fn the_limit_of_a_wait_is_that_of_all_keys_together(store: &Store) {
     second.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_key_that_is_given_twice_is_taken_once(store: &Store) {
     let args =
         ["run", "-n", "--max-reentry", "0", "b", "--also", "a", "--also", "b", "--also", "a", "--", "echo", "in"];
@@ -264,6 +245,7 @@ fn a_key_that_is_given_twice_is_taken_once(store: &Store) {
     }
 }
 
+#[test(quick(file, redis))]
 fn once_per_concerns_the_first_key(store: &Store) {
     let once = |key: &str, other: &str| {
         store.run(&["run", "-n", "--once-per", "1h", key, "--also", other, "--", "echo", "in"])
@@ -275,6 +257,7 @@ fn once_per_concerns_the_first_key(store: &Store) {
     are_free(store, &["a", "b", "c"]);
 }
 
+#[test(quick(file, redis))]
 fn the_report_lists_the_other_keys(store: &Store) {
     let file = store.path("report.json");
     let path = file.to_str().expect("a path in UTF-8");
@@ -315,6 +298,7 @@ fn a_fence_belongs_to_one_key_and_the_number_of_keys_is_limited() {
     finish(command.args(&many).args(["--", "echo", "in"])).says(64, &["at most 32 keys"]);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn status_shows_for_which_key_a_holder_waits(store: &Store) {
     let holder = store.hold("c");
     let script = "echo ready; cat >/dev/null";
@@ -338,6 +322,7 @@ fn status_shows_for_which_key_a_holder_waits(store: &Store) {
     run.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn status_watch_shows_when_a_holder_begins_and_ends_to_wait(store: &Store) {
     let holder = store.hold("b");
     let mut watch = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));

@@ -10,18 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::activity::at_rest;
 use crate::support::terminal::Terminal;
-use crate::support::{
-    DLOCK, Running, Store, await_number, child_of, command, is_alive, on_file_and_redis, on_stores_and_quorum, state,
-    wait_for,
-};
-
-on_stores_and_quorum![work_that_is_killed_with_the_guardian_is_no_success];
-
-on_file_and_redis![
-    work_that_dies_of_a_signal_is_no_success,
-    work_that_dlock_stops_is_no_success,
-    an_inner_run_without_the_variables_does_not_wait_for_a_run_that_waits_for_it,
-];
+use crate::support::{DLOCK, Running, Store, await_number, child_of, command, is_alive, state, wait_for};
 
 /// A Perl program that prints its process id, and ends with its input. SIGINT ends it, although a shell ignores that.
 const WORK: &str = r#"perl -e '$SIG{INT} = "DEFAULT"; syswrite STDOUT, "$$\n"; 1 while <STDIN>'"#;
@@ -69,6 +58,7 @@ fn reported(store: &Store) -> Value {
     json!(["outcome", "exit", "signal", "command_exit"].map(|field| &report[field]))
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn work_that_is_killed_with_the_guardian_is_no_success(store: &Store) {
     let job = Job::start(store, WORK);
     send(job.guardian, SIGKILL);
@@ -81,6 +71,7 @@ fn work_that_is_killed_with_the_guardian_is_no_success(store: &Store) {
     assert!(is_due(store));
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
     for (signal, is_forwarded) in [(SIGKILL, false), (SIGTERM, false), (SIGTERM, true), (SIGUSR1, true)] {
         let job = Job::start(store, WORK);
@@ -92,6 +83,7 @@ fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn work_that_dlock_stops_is_no_success(store: &Store) {
     for is_frozen in [false, true] {
         let job = Job::start(store, WORK);
@@ -109,7 +101,7 @@ fn work_that_dlock_stops_is_no_success(store: &Store) {
     assert!(is_due(store));
 }
 
-#[test]
+#[test(quick, ci)]
 fn work_that_exits_when_it_is_asked_to_is_no_success() {
     let store = Store::new();
     let job = Job::start(&store, &WORK.replace("syswrite", "$SIG{TERM} = sub { exit }; syswrite"));
@@ -119,7 +111,7 @@ fn work_that_exits_when_it_is_asked_to_is_no_success() {
     assert!(is_due(&store));
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_job_may_kill_its_own_helpers() {
     let helper = "sleep 1000 & kill $!";
     for script in [helper.into(), format!("(sleep 0.1; {helper}) &")] {
@@ -129,7 +121,7 @@ fn a_job_may_kill_its_own_helpers() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_user_signal_reaches_the_work_but_not_its_children() {
     let store = Store::new();
     let work = r#"perl -e '$SIG{USR1} = sub { syswrite STDOUT, "heard\n" }; my $cat = fork or exec "cat";
@@ -142,7 +134,7 @@ fn a_user_signal_reaches_the_work_but_not_its_children() {
     assert!(!is_due(&store));
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_c_reaches_work_in_any_process_group() {
     for prefix in ["", "setsid "] {
         let store = Store::new();
@@ -154,7 +146,7 @@ fn ctrl_c_reaches_work_in_any_process_group() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_z_stops_the_work_and_fg_and_bg_continue_it() {
     let store = Store::new();
     let mut shell = command("bash");
@@ -183,6 +175,7 @@ fn ctrl_z_stops_the_work_and_fg_and_bg_continue_it() {
     assert!(!is_due(&store));
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn an_inner_run_without_the_variables_does_not_wait_for_a_run_that_waits_for_it(store: &Store) {
     let inner = format!("(env -u DLOCK_HELD '{DLOCK}' run k -w 20 -- true; echo $?) &");
     let waits = ["--wait-for-background", "--", "sh", "-c", &inner];

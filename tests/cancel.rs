@@ -5,11 +5,10 @@ use std::fs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::{DLOCK, Running, Store, child_of, command, finish, on_file_and_redis, state, wait_for};
+use crate::support::{DLOCK, Running, Store, child_of, command, finish, state, wait_for};
 use crate::users::is_root;
 
-on_file_and_redis![a_signal_to_the_idle_guardian_ends_the_wait, a_second_keeper_names_the_holder];
-
+#[test(quick(file, redis), ci(file, redis))]
 fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {
     let holder = store.hold("k");
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
@@ -22,7 +21,7 @@ fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn the_idle_guardian_ignores_a_signal_that_dlock_ignores() {
     let store = Store::new();
     let holder = store.hold("k");
@@ -33,6 +32,7 @@ fn the_idle_guardian_ignores_a_signal_that_dlock_ignores() {
     waiter.finish().is(0, "in\n", "");
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_second_keeper_names_the_holder(store: &Store) {
     let scripts = [(); 2].map(|()| Running::start(&mut command("cat")));
     let [first, second] = scripts.each_ref().map(|script| script.pid().to_string());
@@ -50,7 +50,7 @@ fn as_process_1(store: &Store, args: &[&str]) -> Running {
     Running::start(&mut unshared)
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_signal_ends_each_verb_that_waits_as_process_1() {
     if !is_root() {
         return;
@@ -77,7 +77,7 @@ fn a_signal_ends_each_verb_that_waits_as_process_1() {
     holder.finish();
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_run_as_process_1_reaps_the_orphans_of_others() {
     if !is_root() {
         return;

@@ -44,7 +44,7 @@ fn trusts_only_the_named_certificate<S>(start: impl Fn(&str, &str, &str) -> (S, 
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn redis_may_show_a_self_signed_certificate() {
     let Some(program) = redis::tls::with_tls().pop() else { return };
     trusts_only_the_named_certificate(|host, cert, key| {
@@ -54,7 +54,7 @@ fn redis_may_show_a_self_signed_certificate() {
     });
 }
 
-#[test]
+#[test(quick(redis))]
 fn redis_may_not_show_a_self_signed_certificate_for_clients() {
     let Some(program) = redis::tls::with_tls().pop().filter(|_| has("openssl")) else { return };
     for (purposes, code) in [("clientAuth", 77), ("clientAuth,serverAuth", 0)] {
@@ -72,30 +72,30 @@ fn redis_may_not_show_a_self_signed_certificate_for_clients() {
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn nats_may_show_a_self_signed_certificate() {
-    if has(nats::NATS) {
+    if has(nats::usual_nats()) {
         trusts_only_the_named_certificate(|host, cert, key| {
             let settings = format!("tls {{ cert_file: \"{cert}\", key_file: \"{key}\" }}");
-            let server = nats::Server::start_at(nats::NATS, host, &settings);
+            let server = nats::Server::start_at(nats::usual_nats(), host, &settings);
             let url = server.url().replace("nats:", "nats+tls:") + "?ca=";
             (server, url)
         });
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn etcd_may_show_a_self_signed_certificate() {
-    if has(etcd::ETCD) {
+    if has(etcd::usual_etcd()) {
         trusts_only_the_named_certificate(|host, cert, key| {
-            let server = etcd::Server::start_at(etcd::ETCD, host, &["--cert-file", cert, "--key-file", key]);
+            let server = etcd::Server::start_at(etcd::usual_etcd(), host, &["--cert-file", cert, "--key-file", key]);
             let url = server.url().replace("etcd:", "etcds:") + "?ca=";
             (server, url)
         });
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn postgres_may_show_a_self_signed_certificate() {
     if !postgres::has_postgres() {
         return;

@@ -10,7 +10,7 @@ use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Store, command, finish, has, on_file_and_redis, on_stores, wait_for};
+use crate::support::{DLOCK, Store, command, finish, has, wait_for};
 
 /// Keys with characters that are special in shells.
 const SPECIAL_KEYS: [&str; 14] = [
@@ -142,6 +142,8 @@ fn await_offer(store: &Store, words: &[&str], keys: &[&str]) {
     });
 }
 
+// A debug build is too slow for completions on a cluster.
+#[test(quick(file, redis), all(each_kind))]
 fn unlock_completes_held_keys_and_other_verbs_complete_all_keys(store: &Store) {
     store.run(&["run", "free", "--", "true"]).is(0, "", "");
     let _one = store.hold("held/one");
@@ -157,6 +159,7 @@ fn unlock_completes_held_keys_and_other_verbs_complete_all_keys(store: &Store) {
     }
 }
 
+#[test(quick(file, redis))]
 fn completion_uses_the_store_named_on_the_command_line(store: &Store) {
     let other = other_store(store, 1);
     store.run(&["-S", &other, "run", "other", "--", "true"]).is(0, "", "");
@@ -170,6 +173,7 @@ fn completion_uses_the_store_named_on_the_command_line(store: &Store) {
     });
 }
 
+#[test(quick(file, redis))]
 fn every_shell_completes_keys(store: &Store) {
     for key in ["alpha", "beta:1", "beta:2"] {
         store.run(&["run", key, "--", "true"]).is(0, "", "");
@@ -198,6 +202,7 @@ fn every_shell_completes_keys(store: &Store) {
     });
 }
 
+#[test(quick(file, redis))]
 fn every_shell_quotes_special_characters_in_keys(store: &Store) {
     let urls: Vec<String> = (0..SPECIAL_KEYS.len()).map(|number| other_store(store, number)).collect();
     let fences = urls.iter().zip(SPECIAL_KEYS).map(|(url, key)| {
@@ -299,15 +304,6 @@ fn fish_completes_keys_without_a_terminal() {
     }
 }
 
-// A debug build is too slow for completions on a cluster.
-on_stores![unlock_completes_held_keys_and_other_verbs_complete_all_keys];
-
-on_file_and_redis![
-    completion_uses_the_store_named_on_the_command_line,
-    every_shell_completes_keys,
-    every_shell_quotes_special_characters_in_keys
-];
-
 #[cfg(feature = "redis")]
 mod redis {
     use std::time::Duration;
@@ -315,7 +311,7 @@ mod redis {
     use super::{await_offer, fastest_of_three, offers_nothing};
     use crate::support::redis::{REDIS, on_a_server};
 
-    #[test]
+    #[test(all(redis))]
     fn completion_returns_within_a_second_if_the_server_is_silent() {
         on_a_server(REDIS, |store| {
             store.run(&["run", "alpha", "--", "true"]).is(0, "", "");
@@ -330,7 +326,7 @@ mod redis {
         });
     }
 
-    #[test]
+    #[test(all(redis))]
     fn completion_offers_at_most_500_keys_with_the_first_and_the_last() {
         on_a_server(REDIS, |store| {
             let mut add = redis::cmd("ZADD");

@@ -99,7 +99,7 @@ fn the_config_file_sets_kill_after() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn the_config_file_sets_the_ttl() {
     use crate::support::Running;
     use crate::support::redis::{REDIS, on_a_server};
@@ -390,7 +390,7 @@ fn a_nested_run_has_no_config_file_if_the_outer_run_has_none() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn passwords_in_config_files_do_not_reach_the_environment() {
     use crate::support::redis::on_both_with;
     on_both_with(&["--requirepass", SECRET], |store| {

@@ -10,37 +10,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use crate::support::tree::Tree;
-use crate::support::{
-    Running, Store, await_number, child_of, command, finish, is_alive, on_all_stores, on_stores, on_stores_and_quorum,
-    skipped, state, through_a_pooler, wait_for,
-};
-
-on_all_stores![
-    the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts,
-    the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts,
-    the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_killed,
-    a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then,
-];
-
-on_stores_and_quorum![
-    background_processes_survive_a_normal_exit_of_the_command,
-    max_run_kills_the_process_tree_before_the_key_is_free,
-    a_second_signal_skips_the_kill_after_delay,
-];
-
-on_stores![
-    the_next_waiter_gets_the_key_whenever_dlock_is_killed,
-    the_command_never_survives_a_dlock_killed_at_any_moment,
-    a_command_gets_kill_after_to_exit_and_is_then_killed,
-    a_command_can_clean_up_if_dlock_is_killed,
-    a_killed_dlock_is_reported_on_stderr,
-    dlock_stops_the_command_if_its_guardian_is_frozen,
-];
-
-through_a_pooler![
-    the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts,
-    the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts,
-];
+use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
 
 /// The number of holders that a test kills: on the file store, and on stores where each kill costs a TTL.
 ///
@@ -101,6 +71,7 @@ fn kill_holders(store: &Store, name: &str, victim: fn(&Tree) -> Pid, handover: D
     assert!(median < handover, "{delays:?}");
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts(store: &Store) {
     // One process ignores SIGTERM. Its time to end is a third of the lease.
     let end = if store.beats() { TTL.max(store.least_ttl()) + store.grain() } else { TTL / 3 };
@@ -109,6 +80,7 @@ fn the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts(store:
     kill_holders(store, "dlock", dlock, handover, |holder| holder.dlock.finish().died_of(SIGKILL));
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn a_command_can_clean_up_if_dlock_is_killed(store: &Store) {
     let (cleaned, locked) = (store.path("cleaned"), store.path("locked"));
     let script =
@@ -121,6 +93,7 @@ fn a_command_can_clean_up_if_dlock_is_killed(store: &Store) {
     assert!(locked.exists());
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts(store: &Store) {
     let guardian = |holder: &Tree| Pid::from_raw(child_of(holder.dlock.pid().as_raw()));
     // dlock survives and releases the key.
@@ -131,6 +104,7 @@ fn the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts(sto
     });
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_killed(store: &Store) {
     let started = store.path("started");
     // The background process starts before `alone` takes its lock, so only the main process counts as an overlap.
@@ -156,6 +130,7 @@ fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_kil
     holder.finish().died_of(SIGKILL);
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then(store: &Store) {
     let tree = store.holding_tree(&SHORT);
     tree.dlock.freeze();
@@ -176,6 +151,7 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
     next.dlock.signal(SIGKILL);
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; echo $DLOCK_FENCE", store.alone());
@@ -207,6 +183,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     assert_rule!(done.stdout.trim_end().parse::<u64>().is_ok_and(|fence| fence > last), "{done:#?}");
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn the_command_never_survives_a_dlock_killed_at_any_moment(store: &Store) {
     let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; sleep 60; :", store.alone());
@@ -220,6 +197,7 @@ fn the_command_never_survives_a_dlock_killed_at_any_moment(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn background_processes_survive_a_normal_exit_of_the_command(store: &Store) {
     let done = store.run(&["run", "k", "--", "sh", "-c", "sleep 100 >/dev/null 2>&1 & echo $!"]);
     let daemon = done.stdout.trim_end().parse().expect("the script writes a process id");
@@ -232,6 +210,7 @@ fn background_processes_survive_a_normal_exit_of_the_command(store: &Store) {
     assert!(survived && still_alive);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
     let holder = store.holding_tree(&["--max-run", "0.3", "-k", "0.3"]);
     let mut waiter = store.tree(&[]);
@@ -241,6 +220,7 @@ fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
     holder.dlock.finish().says(124, &["'k'", "ran for 300ms"]);
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let start = Instant::now();
     let stubborn = ["run", "--max-run", "0.1", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
@@ -261,6 +241,7 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     );
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
     let start = Instant::now();
     let script = "exec 2>&-; trap 'echo asked' TERM; echo ready; while :; do sleep 0.02; done";
@@ -274,7 +255,7 @@ fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
 }
 
 /// If dlock were killed during the release, a frozen guardian would otherwise keep the mutex of the file.
-#[test]
+#[test(quick, ci)]
 fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
     let args = ["run", "k", "--", "/bin/true"];
     let Some(calls) = Store::new().trace("?open,openat,pwrite64,fcntl,close,sendmsg", &args) else { return };
@@ -294,6 +275,7 @@ fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
     assert_eq!(steps, ["write", "unlock", "close", "report", "write", "unlock"], "{calls}");
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     let holder = store.holding_tree(&["--max-run", "1", "-k", "0.3"]);
     let start = Instant::now();
@@ -312,7 +294,7 @@ fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     assert!(done.stderr.contains("ran for 1s"), "{done:#?}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_dies_of_the_real_time_signal_that_killed_its_command() {
     let store = Store::new();
     for number in [37, 64] {
@@ -322,13 +304,13 @@ fn dlock_dies_of_the_real_time_signal_that_killed_its_command() {
 }
 
 /// musl keeps number 34 for itself, but it is `SIGRTMIN` for programs with glibc.
-#[test]
+#[test(quick, ci)]
 fn no_real_time_signal_ends_the_guardian() {
     let script = "trap '' 34 64; kill -34 $PPID; kill -64 $PPID; echo sent";
     Store::new().run(&["run", "k", "--", "sh", "-c", script]).is(0, "sent\n", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_dies_of_sigquit_without_a_core_dump() {
     let store = Store::new();
     let abort = |program: &str| {
@@ -346,7 +328,7 @@ fn dlock_dies_of_sigquit_without_a_core_dump() {
     assert!(!done.status.core_dumped(), "{done:#?}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_tree_of_400_processes_is_killed_quickly() {
     let store = Store::new();
     // Child processes inherit ignored signals.
@@ -358,6 +340,7 @@ fn a_tree_of_400_processes_is_killed_quickly() {
     done.says(124, &["the command ran for 4s"]);
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn a_killed_dlock_is_reported_on_stderr(store: &Store) {
     let holder = store.holding("k", &[], "echo ready; exec sleep 1000");
     holder.signal(SIGKILL);

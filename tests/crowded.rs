@@ -40,7 +40,7 @@ fn session(url: &str) -> Option<Running> {
     client.read_line().map(|_| client)
 }
 
-#[test]
+#[test(all(postgres))]
 fn postgres_at_the_limit_of_a_user() {
     if has_postgres() {
         let admin = Store::on_own_postgres(postgres::Server::start(&[]));
@@ -51,7 +51,7 @@ fn postgres_at_the_limit_of_a_user() {
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
     if !has_pooler() {
         return;
@@ -67,7 +67,7 @@ fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn idle_sessions_of_a_pooler_of_postgres_keep_no_waiter_out() {
     if !has_pooler() {
         return;
@@ -102,7 +102,7 @@ fn fill(store: &Store, host: &str) -> Vec<TcpStream> {
     crowd
 }
 
-#[test]
+#[test(quick(redis))]
 fn redis_at_its_limit_of_clients() {
     if has(redis::REDIS) {
         let store = Store::on(redis::Server::start(redis::REDIS, &["--maxclients", "8"]));
@@ -110,7 +110,7 @@ fn redis_at_its_limit_of_clients() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn mysql_at_its_limit_of_connections() {
     if mysql::has_mysql() {
         let settings = ["max_connections=10", "connect_timeout=60", "max_connect_errors=1000"];
@@ -120,16 +120,16 @@ fn mysql_at_its_limit_of_connections() {
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn nats_at_the_limit_of_an_account() {
-    if !has(nats::NATS) {
+    if !has(nats::usual_nats()) {
         return;
     }
     let account =
         "accounts { A { jetstream: enabled, limits { max_connections: 4 }, users: [{user: u, password: secret}] } }";
     let files = Store::new();
     let settings = format!("jetstream {{ store_dir: \"{}\" }}\n{account}", files.path("streams").display());
-    let server = nats::Server::start(nats::NATS, &settings);
+    let server = nats::Server::start(nats::usual_nats(), &settings);
     let store = Store::new().at_url(&format!("nats://u:secret@{}:{PORT}", server.host));
     store.run(&["setup"]).store_id();
     let mut crowd = Vec::new();

@@ -13,15 +13,10 @@ use serde_json::Value;
 use crate::directory::{set_mode, used_store, with_mounts};
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Done, Store, command, finish, on_all_stores};
+use crate::support::{DLOCK, Done, Store, command, finish};
 use crate::users::{ALICE, BOB, TEAM, as_user, is_root, shared};
 
-on_all_stores![doctor_measures_the_latency_and_the_clock_offset_of_the_store];
-
 // The other stores need no set-up, so they get the key of the trial.
-mod doctor_does_not_set_up_the_store {
-    crate::support::on_this_store![file postgres mysql nats ring: doctor_does_not_set_up_the_store];
-}
 
 /// Parses the output of `doctor --json`, and checks that the exit code matches the findings.
 #[track_caller]
@@ -54,6 +49,7 @@ fn doctor(store: &Store) -> Done {
     store.run(&["doctor", "--json"])
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn doctor_measures_the_latency_and_the_clock_offset_of_the_store(store: &Store) {
     let report = read(&doctor(store));
     assert_eq!(report["reachable"], true);
@@ -65,6 +61,7 @@ fn doctor_measures_the_latency_and_the_clock_offset_of_the_store(store: &Store) 
     assert!(offset.abs() <= bound + 1, "{report:#}");
 }
 
+#[test(quick(file), all(postgres, mysql, nats, ring))]
 fn doctor_does_not_set_up_the_store(store: &Store) {
     read(&doctor(store));
     store.run(&["doctor"]);

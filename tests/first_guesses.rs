@@ -6,10 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use crate::config::dlock;
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Done, Running, Store, command, finish, on_file_and_redis};
+use crate::support::{DLOCK, Done, Running, Store, command, finish};
 use crate::users::{ALICE, is_root, shared, user};
-
-on_file_and_redis![status_shows_the_keys_that_match_a_pattern, status_watches_a_pattern];
 
 /// Runs a line of shell in the test's directory. `dlock` is the binary under test.
 fn typed(store: &Store, line: &str) -> Done {
@@ -198,6 +196,7 @@ fn keys_in(json: &str) -> Vec<String> {
     keys.map(|key| key["key"].as_str().expect("a name").to_owned()).collect()
 }
 
+#[test(quick(file, redis))]
 fn status_shows_the_keys_that_match_a_pattern(store: &Store) {
     let shows = |args: &[&str], code: i32, keys: &[&str]| {
         let done = store.run(&[&["status", "--json"], args].concat());
@@ -218,6 +217,7 @@ fn status_shows_the_keys_that_match_a_pattern(store: &Store) {
     shows(&["*free"], 1, &["nightly/free"]);
 }
 
+#[test(quick(file, redis))]
 fn status_watches_a_pattern(store: &Store) {
     let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json", "nightly/*"]));
     watcher.read_line().expect("the first state");

@@ -13,11 +13,7 @@ use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
 use crate::support::journal::Journal;
-use crate::support::{
-    DLOCK, Done, Running, Store, child_of, command, finish, is_alive, on_stores_and_quorum, wait_for,
-};
-
-on_stores_and_quorum![guard_uses_the_fence_of_the_enclosing_run, guard_refuses_a_holder_that_lost_its_lock,];
+use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, is_alive, wait_for};
 
 /// Returns a `dlock guard db` command that runs `script` with this fence.
 fn guard(store: &Store, fence: u64, script: &str) -> Command {
@@ -322,6 +318,7 @@ fn guard_in(store: &Store) -> String {
     format!("{DLOCK} -S 'file:{}' guard db", store.path("guards").display())
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn guard_uses_the_fence_of_the_enclosing_run(store: &Store) {
     let write = format!("{} -- sh -c 'echo $DLOCK_FENCE $DLOCK_KEY $DLOCK_STORE'; echo $DLOCK_FENCE", guard_in(store));
     let done = store.run(&["run", "k", "--", "sh", "-c", &write]);
@@ -330,6 +327,7 @@ fn guard_uses_the_fence_of_the_enclosing_run(store: &Store) {
     done.is(0, &done.stdout, "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn guard_refuses_a_holder_that_lost_its_lock(store: &Store) {
     let late = format!("echo ready; read go; {} -- echo late", guard_in(store));
     let mut late = store.holding("k", &["--on-lost", "continue"], &late);

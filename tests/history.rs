@@ -11,20 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::schema::assert_schema;
-use crate::support::{DLOCK, Store, finish, on_all_stores, on_stores, on_stores_and_quorum, wait_for};
-
-on_all_stores![history_json_has_an_object_for_each_event,];
-
-on_stores_and_quorum![
-    history_lists_each_hold_with_its_end_oldest_first,
-    history_shows_who_unlocked_a_holder,
-    history_shows_a_killed_holder_as_expired,
-    history_shows_current_holders_and_cooling_keys,
-    a_key_that_was_never_held_has_no_history,
-    history_escapes_control_characters_in_notes,
-];
-
-on_stores![history_shows_a_holder_whose_grant_event_was_dropped,];
+use crate::support::{DLOCK, Store, finish, wait_for};
 
 /// Returns the cells of each row of the table. Two or more blanks separate cells.
 #[track_caller]
@@ -61,6 +48,7 @@ fn acquired(store: &Store, options: &[&str]) -> String {
     done.stdout.trim().to_owned()
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn history_lists_each_hold_with_its_end_oldest_first(store: &Store) {
     let holder = store.holding("k", &["--note", "the note"], "echo ready; cat >/dev/null; exit 3");
     let waiter = store.waiting("k", &[], "kill -9 $$");
@@ -90,6 +78,7 @@ fn history_lists_each_hold_with_its_end_oldest_first(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn history_shows_who_unlocked_a_holder(store: &Store) {
     let holder = store.hold("k");
     store.await_listening(&holder);
@@ -113,6 +102,7 @@ fn history_shows_who_unlocked_a_holder(store: &Store) {
     assert!(by(1).is_some() && by(4).is_some() && by(2).is_none(), "{json:#}");
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn history_shows_a_killed_holder_as_expired(store: &Store) {
     let holder = store.holding("k", &["--ttl", "1s"], "echo ready; cat >/dev/null");
     holder.signal(Signal::SIGKILL);
@@ -148,6 +138,7 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     assert!(held.iter().zip(due).all(|(held, due)| in_time(*held, due)), "{held:?}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn history_shows_current_holders_and_cooling_keys(store: &Store) {
     let holder = store.hold("k");
     assert_eq!(endings(store, "k"), ["held"]);
@@ -164,6 +155,7 @@ fn history_shows_current_holders_and_cooling_keys(store: &Store) {
     assert!(endings(store, "deaf")[0].starts_with("being unlocked by "), "{:?}", endings(store, "deaf"));
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn history_json_has_an_object_for_each_event(store: &Store) {
     store.run(&["run", "k", "--note", "n", "--", "sh", "-c", "exit 3"]).is(3, "", "");
     let history = json(store, "k");
@@ -177,6 +169,7 @@ fn history_json_has_an_object_for_each_event(store: &Store) {
     assert!(granted["fence"].as_u64() < history["fence"].as_u64());
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_key_that_was_never_held_has_no_history(store: &Store) {
     store.run(&["history", "k"]).is(0, "", "");
     store.run(&["history", "k", "-v"]).says(0, &["'k' was never held in "]);
@@ -186,6 +179,7 @@ fn a_key_that_was_never_held_has_no_history(store: &Store) {
     assert!(store.is_untouched());
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn history_shows_a_holder_whose_grant_event_was_dropped(store: &Store) {
     let _reader = store.holding("k", &["-s", "--note", "first"], "echo ready; cat >/dev/null");
     let many = format!("i=0; while [ $i -lt 17 ]; do {DLOCK} run -s k -- true || exit; i=$((i + 1)); done");
@@ -200,6 +194,7 @@ fn history_shows_a_holder_whose_grant_event_was_dropped(store: &Store) {
     assert_eq!(leases.len(), 17);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn history_escapes_control_characters_in_notes(store: &Store) {
     store.run(&["run", "k", "--note", "\u{1b}[2J\u{202e}owned", "--", "true"]).is(0, "", "");
     for args in [&["history", "k"][..], &["history", "k", "--json"]] {

@@ -11,10 +11,6 @@ use crate::support::{Done, Store, skipped};
 
 const NAME: &str = "store.dlock.test";
 
-mod a_server_is_found_in_dns {
-    crate::support::on_this_store![redis postgres mysql nats etcd s3: a_server_is_found_in_dns];
-}
-
 /// Runs a job in the store at `url`, without `/etc/hosts`, and with a name server that has `address` for all names.
 fn run_with_dns(store: &Store, url: &str, address: Option<Ipv4Addr>) -> Option<Done> {
     let host = new_host();
@@ -52,6 +48,7 @@ fn answer(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     [&header, &query[12..], &record.unwrap_or_default()].concat()
 }
 
+#[test(quick(redis), ci(redis), all(postgres, mysql, nats, etcd, s3))]
 fn a_server_is_found_in_dns(store: &Store) {
     let mut words = store.url().split(|c: char| !c.is_ascii_digit() && c != '.');
     let address: Ipv4Addr = words.find_map(|word| word.parse().ok()).expect("the URL has an address");
@@ -60,7 +57,7 @@ fn a_server_is_found_in_dns(store: &Store) {
     }
 }
 
-#[test]
+#[test(quick(redis), ci(redis))]
 #[cfg(feature = "redis")]
 fn a_name_from_dns_is_checked_against_the_certificate_of_redis() {
     use crate::support::redis::{self, tls};
@@ -76,7 +73,7 @@ fn a_name_from_dns_is_checked_against_the_certificate_of_redis() {
     run("other.dlock.test").expect("it has worked before").says(77, &["not valid for"]);
 }
 
-#[test]
+#[test(quick, ci)]
 #[cfg(feature = "redis")]
 fn localhost_is_found_without_a_file_of_hosts() {
     let store = Store::new();

@@ -10,17 +10,6 @@ use std::io::Write as _;
 use crate::support::journal::Journal;
 use crate::support::{Running, Store};
 
-/// Creates the tests of functions on both stores.
-macro_rules! on_both {
-    ($($(#[$attribute:meta])? $promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store!(@http kubernetes $promise $(#[$attribute])?);
-            $crate::support::on_this_store!(@http s3 $promise $(#[$attribute])?);
-        })+
-    };
-}
-use on_both;
-
 /// Starts `count` runs at once on the key `k` of the store at `url`. Each makes a visit with this `body`.
 fn start_runs(store: &Store, url: &str, journal: &Journal, count: usize, options: &[&str], body: &str) -> Vec<Running> {
     let start = |number: usize| {

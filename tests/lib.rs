@@ -6,8 +6,8 @@
 //! - Check the lock rules with `Journal`, `Tree`, `Store::alone` and `Done::says`, which tell the harness what they see.
 //!   Use `assert_rule!` for other checks of these rules, `Journal::assert_order` for the order of waiters, and
 //!   `assert_within!` or `assert_shorter!` for a time limit.
-//! - A new test of exclusion, crashes or waiting runs on every store only if `tests/select` lists its file or a part of its
-//!   name.
+//! - Declare its tiers and stores in its attribute, as `man/tests.md` shows.
+//! - Use a long lease, unless the end of the lease is the subject of the test.
 //! - Do not depend on the date, the time since boot or the length of the host name. `command` starts programs in UTC and
 //!   the C locale. `WallClock` gives a program a wrong clock.
 
@@ -17,7 +17,9 @@
 )]
 
 // Replaces `#[test]`.
-#[macro_use]
+#[macro_use(test)]
+extern crate dlock_harness_attribute;
+#[macro_use(assert_rule, assert_rule_eq, assert_shorter, assert_within)]
 extern crate harness;
 
 mod acquire;
@@ -112,3 +114,7 @@ mod unlock;
 mod users;
 mod wait;
 mod waiting;
+
+fn main() -> std::process::ExitCode {
+    support::runner::main()
+}

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 use crate::released::version_0_1_0;
 use crate::support::journal::{Journal, assert_order};
 use crate::support::mysql::{Server as Mysql, has_mysql};
-use crate::support::nats::{NATS, Server as Nats};
+use crate::support::nats::{Server as Nats, usual_nats};
 use crate::support::postgres::{Server as Postgres, has_postgres};
 use crate::support::{DLOCK, Running, Store, has, wait_for};
 
@@ -17,7 +17,7 @@ const RECORD: usize = 64;
 /// Starts a server that accepts enough connections.
 fn store(kind: &str) -> Option<Store> {
     if kind == "nats" {
-        return has(NATS).then(|| Store::on_own_nats(Nats::start(NATS, "")));
+        return has(usual_nats()).then(|| Store::on_own_nats(Nats::start(usual_nats(), "")));
     }
     let store = match kind {
         "postgres" if has_postgres() => Store::on_own_postgres(Postgres::start(&["max_connections=400"])),
@@ -53,62 +53,9 @@ fn overflow(store: &Store) -> usize {
     count.trim().parse().expect("a number")
 }
 
-macro_rules! on_each_store {
-    ($($test:ident),+ $(,)?) => {
-        $(mod $test {
-            #[test]
-            fn postgres() {
-                super::store("postgres").iter().for_each(super::$test);
-            }
-
-            #[test]
-            fn mysql() {
-                super::store("mysql").iter().for_each(super::$test);
-            }
-
-            #[test]
-            fn nats() {
-                super::store("nats").iter().for_each(super::$test);
-            }
-        })+
-    };
-}
-
-/// `tests/run --rest` runs only a few tests of a module with this name at once.
-mod crowds {
-    use super::{
-        clients_of_0_1_0_do_not_leave_others_behind, readers_of_a_very_long_queue_share_the_key, store,
-        the_last_living_waiters_of_a_very_long_queue_get_the_key, waiters_of_a_very_long_queue_get_the_key_in_order,
-        waiters_that_die_or_leave_do_not_delay_a_very_long_queue,
-    };
-
-    on_each_store![
-        waiters_of_a_very_long_queue_get_the_key_in_order,
-        waiters_that_die_or_leave_do_not_delay_a_very_long_queue,
-        readers_of_a_very_long_queue_share_the_key,
-        the_last_living_waiters_of_a_very_long_queue_get_the_key,
-    ];
-
-    #[test]
-    #[ignore = "it needs version 0.1.0"]
-    fn clients_of_0_1_0_share_a_very_long_queue() {
-        for kind in ["postgres", "nats"] {
-            store(kind).iter().for_each(clients_of_0_1_0_do_not_leave_others_behind);
-        }
-    }
-
-    #[test]
-    fn a_restart_of_nats_costs_no_waiter_of_a_very_long_queue_its_place() {
-        store("nats").iter_mut().for_each(super::waiters_keep_their_places_in_a_restart);
-    }
-
-    #[test]
-    fn a_table_without_room_for_the_overflow_queue_is_enough() {
-        store("mysql").iter().for_each(super::a_narrow_table_keeps_all_waiters_in_the_record);
-    }
-}
-
-fn waiters_of_a_very_long_queue_get_the_key_in_order(store: &Store) {
+#[test(ci(postgres, mysql, nats), crowd)]
+fn waiters_of_a_very_long_queue_get_the_key_in_order(kind: &str) {
+    let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
@@ -127,7 +74,9 @@ fn waiters_of_a_very_long_queue_get_the_key_in_order(store: &Store) {
     assert_eq!(overflow(store), 0);
 }
 
-fn waiters_that_die_or_leave_do_not_delay_a_very_long_queue(store: &Store) {
+#[test(all(postgres, mysql, nats), crowd)]
+fn waiters_that_die_or_leave_do_not_delay_a_very_long_queue(kind: &str) {
+    let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
@@ -150,7 +99,9 @@ fn waiters_that_die_or_leave_do_not_delay_a_very_long_queue(store: &Store) {
     assert_eq!(overflow(store), 0);
 }
 
-fn readers_of_a_very_long_queue_share_the_key(store: &Store) {
+#[test(all(postgres, mysql, nats), crowd)]
+fn readers_of_a_very_long_queue_share_the_key(kind: &str) {
+    let Some(store) = &store(kind) else { return };
     let count = RECORD + 30;
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -168,7 +119,10 @@ fn readers_of_a_very_long_queue_share_the_key(store: &Store) {
 }
 
 /// Clients of version 0.1.0 do not know the overflow queue, and move no waiter from there to the record.
-fn clients_of_0_1_0_do_not_leave_others_behind(store: &Store) {
+#[test(all(postgres, nats), crowd)]
+#[ignore = "it needs version 0.1.0"]
+fn clients_of_0_1_0_share_a_very_long_queue(kind: &str) {
+    let Some(store) = &store(kind) else { return };
     let old = version_0_1_0();
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -185,7 +139,9 @@ fn clients_of_0_1_0_do_not_leave_others_behind(store: &Store) {
 }
 
 /// Early builds have created such tables in `MySQL`.
-fn a_narrow_table_keeps_all_waiters_in_the_record(store: &Store) {
+#[test(all(mysql), crowd)]
+fn a_table_without_room_for_the_overflow_queue_is_enough() {
+    let Some(store) = &store("mysql") else { return };
     store.mysql_sql("ALTER TABLE $T_life MODIFY lease CHAR(32) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL");
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -199,7 +155,9 @@ fn a_narrow_table_keeps_all_waiters_in_the_record(store: &Store) {
 }
 
 /// Everyone else dies at once, like the processes of one host.
-fn the_last_living_waiters_of_a_very_long_queue_get_the_key(store: &Store) {
+#[test(all(postgres, mysql, nats), crowd)]
+fn the_last_living_waiters_of_a_very_long_queue_get_the_key(kind: &str) {
+    let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.holding("k", &["--ttl", "10"], "echo ready; cat >/dev/null");
     let mut dead = crowd(store, &journal, DLOCK, ("dead", RECORD));
@@ -217,7 +175,9 @@ fn the_last_living_waiters_of_a_very_long_queue_get_the_key(store: &Store) {
 }
 
 /// For a moment, no client listens to the new server.
-fn waiters_keep_their_places_in_a_restart(store: &mut Store) {
+#[test(all(nats), crowd)]
+fn a_restart_of_nats_costs_no_waiter_of_a_very_long_queue_its_place() {
+    let Some(store) = &mut store("nats") else { return };
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let names: Vec<String> = (0..45).map(|number| format!("w{number}")).collect();

@@ -21,14 +21,14 @@ fn compare(tool: &str, part: u64) {
 }
 
 macro_rules! in_four_parts {
-    ($($name:ident: $tool:literal if $is_installed:expr;)+) => {$(
+    ($(#[$test:meta] $name:ident: $tool:literal if $is_installed:expr;)+) => {$(
         mod $name {
             use super::*;
-            in_four_parts!(@parts $tool, $is_installed, first 0 second 1 third 2 fourth 3);
+            in_four_parts!(@parts $test, $tool, $is_installed, first 0 second 1 third 2 fourth 3);
         }
     )+};
-    (@parts $tool:literal, $is_installed:expr, $($part:ident $number:literal)+) => {$(
-        #[test]
+    (@parts $test:meta, $tool:literal, $is_installed:expr, $($part:ident $number:literal)+) => {$(
+        #[$test]
         fn $part() {
             if $is_installed {
                 compare($tool, $number);
@@ -38,8 +38,12 @@ macro_rules! in_four_parts {
 }
 
 in_four_parts! {
+    #[test(all(s3), crowd)]
     s3_agrees_with_botocore: "botocore" if has_module("botocore");
+    #[test(all(kubernetes), crowd)]
     kubernetes_agrees_with_kubectl: "kubectl" if has("kubectl") && has("openssl") && has_module("yaml");
+    #[test(all(postgres), crowd)]
     postgres_agrees_with_psql: "psql" if postgres::has_postgres();
+    #[test(all(mysql), crowd)]
     mysql_agrees_with_mariadb: "mariadb" if has("mariadb");
 }

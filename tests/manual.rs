@@ -196,7 +196,7 @@ fn the_example_config_file_is_valid() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn the_redis_examples_succeed() {
     use crate::support::redis::{REDIS, on_a_server};
     on_a_server(REDIS, |store| {
@@ -237,7 +237,7 @@ fn the_printed_setups_match_the_manual() {
 }
 
 #[cfg(feature = "postgres")]
-#[test]
+#[test(all(postgres))]
 fn the_example_query_on_the_table_returns_the_holder() {
     use crate::support::postgres::has_postgres;
     if !has_postgres() {
@@ -250,7 +250,7 @@ fn the_example_query_on_the_table_returns_the_holder() {
 }
 
 #[cfg(feature = "mysql")]
-#[test]
+#[test(all(mysql))]
 fn the_example_query_on_the_table_of_mysql_returns_the_holder() {
     if !crate::support::mysql::has_mysql() {
         return;
@@ -262,7 +262,7 @@ fn the_example_query_on_the_table_of_mysql_returns_the_holder() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn the_documented_redis_acl_rules_are_the_tested_ones() {
     let mut blocks = blocks("acl");
     let expected = format!("ACL SETUSER dlock on >PASSWORD {}\n", crate::redis::access::RULE);
@@ -343,9 +343,8 @@ fn every_test_named_in_the_table_of_promises_exists() {
     if !cfg!(all(feature = "etcd", feature = "nats", feature = "postgres", feature = "redis")) {
         return;
     }
-    let this = std::env::current_exe().expect("it runs");
-    let list = finish(command(this.to_str().expect("its path is UTF-8")).args(["--list", "--format", "terse"])).stdout;
-    let is_there = |name: &String| list.lines().any(|line| line.strip_suffix(": test") == Some(name));
+    let tests = crate::support::runner::all_tests();
+    let is_there = |name: &String| tests.iter().any(|test| test.name == *name);
     let text = page("promises");
     let (introduction, tables) = text.split_once("\n\n**").expect("tables follow");
     assert!(introduction.contains("`crash::name::{file,etcd}`"), "how a name is read");

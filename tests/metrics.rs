@@ -8,18 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::schema::python;
-use crate::support::{Store, finish, on_all_stores, on_stores, on_stores_and_quorum, wait_for};
-
-on_all_stores![metrics_can_be_filtered_by_prefix,];
-
-on_stores_and_quorum![
-    both_prometheus_parsers_read_the_metrics,
-    metrics_omit_unknown_times,
-    metrics_count_expired_and_evicted_leases,
-    a_store_without_keys_has_metrics_without_values,
-];
-
-on_stores![metrics_agree_with_status,];
+use crate::support::{Store, finish, wait_for};
 
 /// A Python program that parses stdin as `OpenMetrics` and as the older text format of Prometheus.
 ///
@@ -66,6 +55,7 @@ fn seconds(values: &BTreeMap<String, String>, name: &str) -> f64 {
     values[name].parse().expect("a number")
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn both_prometheus_parsers_read_the_metrics(store: &Store) {
     let special_key = r#"a "b" \n {c="d"},e # 東京 \"#;
     store.run(&["run", special_key, "--", "true"]).is(0, "", "");
@@ -87,6 +77,7 @@ fn both_prometheus_parsers_read_the_metrics(store: &Store) {
     assert_eq!(values(&text, "held")["dlock_fence"], fence.trim(), "no digit of it is lost");
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn metrics_agree_with_status(store: &Store) {
     let _holders = [(); 2].map(|()| store.holding("k", &["--slots", "2"], "echo ready; cat >/dev/null"));
     let _waiter = store.waiting("k", &[], "true");
@@ -123,6 +114,7 @@ fn a_command_that_exits_with_0_after_a_signal_is_the_last_success() {
     assert!(values(&text(&store, &[]), "k").contains_key("dlock_last_success_timestamp_seconds"));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn metrics_omit_unknown_times(store: &Store) {
     let success = || values(&text(store, &[]), "k").get("dlock_last_success_timestamp_seconds").cloned();
     store.run(&["run", "k", "--", "false"]).is(1, "", "");
@@ -149,6 +141,7 @@ fn is_quorum(store: &Store) -> bool {
     store.url().starts_with("redis+quorum")
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn metrics_count_expired_and_evicted_leases(store: &Store) {
     store.run(&["acquire", "k", "--ttl", "500ms"]);
     wait_for("the end of the lease", || store.status("k")["held"] == false);
@@ -170,6 +163,7 @@ fn metrics_count_expired_and_evicted_leases(store: &Store) {
     assert!((3000.0..3600.1).contains(&seconds(&now, "dlock_ttl_left_seconds")), "{now:?}");
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn metrics_can_be_filtered_by_prefix(store: &Store) {
     for key in ["app/one", "web/two"] {
         store.run(&["run", key, "--", "true"]).is(0, "", "");
@@ -180,6 +174,7 @@ fn metrics_can_be_filtered_by_prefix(store: &Store) {
     assert!(values(&app, "web/two").is_empty() && !values(&all, "web/two").is_empty(), "{all}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_store_without_keys_has_metrics_without_values(store: &Store) {
     let text = text(store, &[]);
     assert!(text.lines().all(|line| line.starts_with("# ")), "{text}");

@@ -53,7 +53,7 @@ fn agrees_with_the_model(store: &Store, url: &str, cases: u32) {
     agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
@@ -61,7 +61,7 @@ fn a_table_agrees_with_the_model() {
     }
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_long_queue_in_a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
@@ -73,7 +73,7 @@ fn a_long_queue_in_a_table_agrees_with_the_model() {
     }
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_client_that_was_stopped_in_a_transaction_tries_again() {
     if has_mysql() {
         let store = Store::on_mysql();

@@ -5,17 +5,9 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{DLOCK, Running, Store, on_stores, on_stores_and_quorum, wait_for};
+use crate::support::{DLOCK, Running, Store, wait_for};
 
-on_stores_and_quorum![
-    a_success_keeps_later_runs_out_and_a_failure_does_not,
-    a_run_that_waited_for_a_success_is_left_out,
-    of_many_hosts_that_try_at_once_one_runs_the_command,
-    the_outermost_run_decides_whichever_run_ends_last,
-];
-
-on_stores![a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric];
-
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn the_outermost_run_decides_whichever_run_ends_last(store: &Store) {
     for (key, outer, inner, next) in [("a", 1, "exit 0", 0), ("b", 0, "exit 1", 75), ("c", 0, "kill -9 $PPID", 75)] {
         let [began, ends] = ["began", "ends"].map(|name| store.path(&format!("{key}-{name}")));
@@ -29,6 +21,7 @@ fn the_outermost_run_decides_whichever_run_ends_last(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric(store: &Store) {
     let last_success = || {
         let metrics = store.run(&["metrics"]).stdout;
@@ -47,6 +40,7 @@ fn a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric(store: &St
     store.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     let once = |script: &str| store.run(&["run", "-n", "k", "--once-per", "1h", "--", "sh", "-c", script]);
     once("exit 3").is(3, "", "");
@@ -82,6 +76,7 @@ fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     });
 }
 
+#[test(quick(redis), all(postgres, mysql, nats, etcd, kubernetes))]
 #[cfg(feature = "remote")]
 fn the_clocks_of_hosts_do_not_matter(store: &Store) {
     use crate::support::finish;
@@ -95,10 +90,6 @@ fn the_clocks_of_hosts_do_not_matter(store: &Store) {
         finish(store.dlock(&[]).args(args(&second))).is(0, "done\n", "");
         with_clock(shift, &second).says(75, &["has succeeded "]);
     }
-}
-
-mod the_clocks_of_hosts_do_not_matter {
-    crate::support::on_this_store![redis postgres mysql nats etcd kubernetes: the_clocks_of_hosts_do_not_matter];
 }
 
 #[test]
@@ -118,6 +109,7 @@ fn a_time_that_dlock_cannot_remember_and_an_inner_run_are_refused() {
     store.run(&["run", "k", "--", "sh", "-c", &inner]).says(64, &["use it for the outer run"]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_run_that_waited_for_a_success_is_left_out(store: &Store) {
     let first = store.hold("k");
     let waiter = Running::start(&mut store.dlock(&["run", "k", "--once-per", "1h", "--", "echo", "again"]));
@@ -127,6 +119,7 @@ fn a_run_that_waited_for_a_success_is_left_out(store: &Store) {
     store.run(&["run", "-n", "k", "--", "echo", "free"]).is(0, "free\n", "");
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn of_many_hosts_that_try_at_once_one_runs_the_command(store: &Store) {
     let ran = store.path("ran");
     let script = format!("echo >>'{}'", ran.display());

@@ -62,13 +62,13 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(quick(redis), ci(redis))]
     fn redis() {
         alone(REDIS);
     }
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn valkey() {
         alone(VALKEY);
     }
@@ -79,7 +79,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
         Setup { server: &[], sentinel: &[], tls: false, down_after: std::time::Duration::from_secs(60) };
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn sentinel() {
         if has(REDIS) {
             let mut group = Sentinels::start(REDIS, &SLOW);
@@ -91,7 +91,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn cluster() {
         if has(REDIS) {
             let mut cluster = Cluster::start(REDIS, &SLOW);
@@ -102,7 +102,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn ring() {
         if has(REDIS) {
             let mut nodes = ServerList::start(REDIS, 3, &[]);
@@ -115,7 +115,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "postgres")]
-    #[test]
+    #[test(ci(postgres))]
     fn postgres() {
         if postgres::has_postgres() {
             let store = Store::on_own_postgres(postgres::Server::start(&[]));
@@ -124,7 +124,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "mysql")]
-    #[test]
+    #[test(ci(mysql))]
     fn mysql() {
         if mysql::has_mysql() {
             let store = Store::on_own_mysql(mysql::Server::start(&[]));
@@ -133,39 +133,39 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "nats")]
-    #[test]
+    #[test(ci(nats))]
     fn nats() {
-        if has(nats::NATS) {
-            let store = Store::on_own_nats(nats::Server::start(nats::NATS, ""));
+        if has(nats::usual_nats()) {
+            let store = Store::on_own_nats(nats::Server::start(nats::usual_nats(), ""));
             ends_for_all(store, |store| store.nats_mut()[0].kill());
         }
     }
 
     /// Kills two of three servers.
     #[cfg(feature = "nats")]
-    #[test]
+    #[test(ci(nats))]
     fn most_of_nats() {
-        if has(nats::NATS) {
-            let store = Store::on_own_nats_cluster(nats::Cluster::start(nats::NATS));
+        if has(nats::usual_nats()) {
+            let store = Store::on_own_nats_cluster(nats::Cluster::start(nats::usual_nats()));
             ends_for_all(store, |store| store.nats_mut()[..2].iter_mut().for_each(nats::Server::kill));
         }
     }
 
     #[cfg(feature = "etcd")]
-    #[test]
+    #[test(ci(etcd))]
     fn etcd() {
-        if has(etcd::ETCD) {
-            let store = Store::on_own_etcd(etcd::Server::start(etcd::ETCD, &[]));
+        if has(etcd::usual_etcd()) {
+            let store = Store::on_own_etcd(etcd::Server::start(etcd::usual_etcd(), &[]));
             ends_for_all(store, |store| store.etcd_servers()[0].kill());
         }
     }
 
     /// Kills two of three servers.
     #[cfg(feature = "etcd")]
-    #[test]
+    #[test(ci(etcd))]
     fn most_of_etcd() {
-        if has(etcd::ETCD) {
-            let store = Store::on_own_etcd_cluster(etcd::Cluster::start(etcd::ETCD));
+        if has(etcd::usual_etcd()) {
+            let store = Store::on_own_etcd_cluster(etcd::Cluster::start(etcd::usual_etcd()));
             ends_for_all(store, |store| store.etcd_servers()[..2].iter_mut().for_each(etcd::Server::kill));
         }
     }
@@ -189,7 +189,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off whose sentinel names the address of a proxy as that of the master.
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn sentinel() {
         if !has(REDIS) {
             return;
@@ -226,7 +226,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off from the node that has the key.
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn cluster() {
         if !has(REDIS) {
             return;
@@ -252,7 +252,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
     }
 
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn ring() {
         if !has(REDIS) {
             return;
@@ -268,7 +268,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off from two of three nodes.
     #[cfg(feature = "redis")]
-    #[test]
+    #[test(ci(redis))]
     fn quorum() {
         if !has(REDIS) {
             return;
@@ -280,14 +280,14 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
     }
 
     #[cfg(feature = "nats")]
-    #[test]
+    #[test(ci(nats))]
     fn nats() {
-        if !has(nats::NATS) {
+        if !has(nats::usual_nats()) {
             return;
         }
-        let near = Store::on_nats(nats::NATS);
+        let near = Store::on_nats(nats::usual_nats());
         near.run(&["setup"]).store_id();
-        let proxy = nats::proxy::Proxy::to(&nats::shared_server(nats::NATS).host);
+        let proxy = nats::proxy::Proxy::to(&nats::shared_server(nats::usual_nats()).host);
         let far = Store::new().at_url(&proxy.url(near.url()));
         let mut next = None;
         ends_in_time(far, |far| {

@@ -82,7 +82,7 @@ fn json_logs_have_one_object_per_line() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn json_logs_report_an_unreachable_server() {
     let store = Store::new();
     let url = format!("redis://:secret@{}:1", crate::support::redis::new_host());

@@ -31,26 +31,21 @@ const TOLERANCE: f64 = 1.05;
 /// The number of runs after which the history of a key is full.
 const HISTORY: usize = 16;
 
-mod on_a_calm_machine {
-    use super::check;
-    use crate::support::Store;
+#[test(ci, alone)]
+fn a_run_on_files_costs_no_more_than_before() {
+    check(&Store::new(), |cost| cost.on_files);
+}
 
-    #[test]
-    fn a_run_on_files_costs_no_more_than_before() {
-        check(&Store::new(), |cost| cost.on_files);
-    }
-
-    #[test]
-    #[cfg(feature = "redis")]
-    fn a_run_on_redis_costs_no_more_than_before() {
-        use crate::support::redis::{REDIS, on_a_server};
-        on_a_server(REDIS, |store| check(store, |cost| cost.on_redis));
-    }
+#[test(ci(redis), alone)]
+#[cfg(feature = "redis")]
+fn a_run_on_redis_costs_no_more_than_before() {
+    use crate::support::redis::{REDIS, on_a_server};
+    on_a_server(REDIS, |store| check(store, |cost| cost.on_redis));
 }
 
 fn check(store: &Store, expected: fn(&Cost) -> f64) {
     if DLOCK == DYNAMIC_DLOCK {
-        skipped("only the static binary counts: 'tests/run --rest' builds it");
+        skipped("only the static binary counts: 'tests/run --ci' builds it");
         return;
     }
     if !["valgrind", "strace", "python3"].into_iter().all(has) {

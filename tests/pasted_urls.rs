@@ -27,7 +27,7 @@ fn name_the_same_store(plain: &Store, urls: &[String]) {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(all(mysql))]
 fn urls_of_mysql_drivers_are_accepted() {
     if !has_mysql() {
         return;
@@ -51,7 +51,7 @@ fn urls_of_mysql_drivers_are_accepted() {
     name_the_same_store(&store, &urls.map(complete));
 }
 
-#[test]
+#[test(all(postgres))]
 fn urls_of_postgres_drivers_are_accepted() {
     if !has_postgres() {
         return;
@@ -77,7 +77,7 @@ fn urls_of_postgres_drivers_are_accepted() {
     name_the_same_store(&plain("pasted.dlock"), &urls.map(complete));
 }
 
-#[test]
+#[test(quick(redis))]
 fn urls_of_redis_clients_are_accepted() {
     crate::support::redis::on_a_share(Store::on_sentinels, |store| {
         name_the_same_store(store, &[store.url().replace("redis+sentinel", "redis-sentinel")]);

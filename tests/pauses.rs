@@ -4,33 +4,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{DLOCK, Done, Running, Store, on_all_stores, on_stores_and_quorum, wait_for};
-
-on_all_stores![
-    a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended,
-    a_pause_includes_keys_that_are_used_for_the_first_time,
-];
-
-on_stores_and_quorum![
-    a_pause_ends_by_itself,
-    a_single_key_can_be_taken_out_of_a_pause,
-    a_new_pause_replaces_the_one_with_the_same_pattern,
-    status_metrics_and_history_tell_of_a_pause,
-    unlock_leaves_a_pause_alone,
-    a_pause_does_not_change_the_fencing_token,
-    status_shows_a_pause_once_although_a_run_waits,
-    many_keys_are_paused_at_once,
-    a_record_that_cannot_be_read_does_not_keep_others_paused,
-    a_pattern_pauses_a_key_whatever_its_past,
-    a_key_that_was_taken_out_stays_free,
-    resume_does_not_claim_to_end_a_part_of_a_pause,
-    a_run_that_waits_for_a_further_key_gives_a_paused_one_back,
-];
+use crate::support::{DLOCK, Done, Running, Store, wait_for};
 
 fn json(done: &Done) -> Value {
     serde_json::from_str(&done.stdout).unwrap_or_else(|error| panic!("{error}: {done:#?}"))
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended(store: &Store) {
     // The holder can still enter the lock again.
     let script = format!("echo ready; cat >/dev/null; '{DLOCK}' run job/a -- echo inner");
@@ -49,6 +29,7 @@ fn a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended(store: 
     store.run(&["resume", "job/*"]).says(1, &["'job/*' is not paused"]);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     store.run(&["pause", "new/*", "exact", "--for", "1h"]).is(0, "", "");
     assert!(store.run(&["status", "new/never"]).stdout.contains("paused"));
@@ -69,6 +50,7 @@ fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_pause_ends_by_itself(store: &Store) {
     let left = store.least_ttl().max(Duration::from_secs(1));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -80,6 +62,7 @@ fn a_pause_ends_by_itself(store: &Store) {
     assert!(metrics.contains("dlock_expiries_total{key=\"k\"} 0\n"), "{metrics}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_single_key_can_be_taken_out_of_a_pause(store: &Store) {
     for key in ["a", "b"] {
         store.run(&["run", key, "--", "true"]).is(0, "", "");
@@ -94,6 +77,7 @@ fn a_single_key_can_be_taken_out_of_a_pause(store: &Store) {
     store.run(&["resume", "c"]).says(1, &["'c' is not paused; these are paused: '*'"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_new_pause_replaces_the_one_with_the_same_pattern(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     store.run(&["pause", "k*", "--for", "30d"]).is(0, "", "");
@@ -104,6 +88,7 @@ fn a_new_pause_replaces_the_one_with_the_same_pattern(store: &Store) {
     store.run(&["run", "-n", "k", "--", "echo", "free"]).is(0, "free\n", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn status_metrics_and_history_tell_of_a_pause(store: &Store) {
     store.run(&["run", "job/a", "--", "true"]).is(0, "", "");
     store.run(&["pause", "job/*", "--for", "1h", "--note", "INC-42"]).is(0, "", "");
@@ -129,6 +114,7 @@ fn status_metrics_and_history_tell_of_a_pause(store: &Store) {
     assert!(history.contains("paused, resumed by ") && history.contains(" 'done'"), "{history}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_leaves_a_pause_alone(store: &Store) {
     let holder = store.hold("k");
     store.run(&["pause", "k", "--for", "1h"]).says(0, &["still held"]);
@@ -138,6 +124,7 @@ fn unlock_leaves_a_pause_alone(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["is paused"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn status_shows_a_pause_once_although_a_run_waits(store: &Store) {
     store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
     let waiter = store.waiting("k", &["-w", "60"], "true");
@@ -147,6 +134,7 @@ fn status_shows_a_pause_once_although_a_run_waits(store: &Store) {
     waiter.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn many_keys_are_paused_at_once(store: &Store) {
     let mut keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
     for key in &keys {
@@ -165,6 +153,7 @@ fn many_keys_are_paused_at_once(store: &Store) {
     assert!(keys.is_empty(), "not paused: {keys:?}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_pause_does_not_change_the_fencing_token(store: &Store) {
     store.run(&["run", "old", "--", "true"]).is(0, "", "");
     let fence = store.run(&["fence", "old"]).stdout;
@@ -177,6 +166,7 @@ fn a_pause_does_not_change_the_fencing_token(store: &Store) {
     run("new", "0").is(0, "same\n", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_record_that_cannot_be_read_does_not_keep_others_paused(store: &Store) {
     if !store.url().starts_with("file:") {
         return;
@@ -196,6 +186,7 @@ fn a_record_that_cannot_be_read_does_not_keep_others_paused(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_pattern_pauses_a_key_whatever_its_past(store: &Store) {
     store.run(&["pause", "resumed", "--for", "1h"]).is(0, "", "");
     store.run(&["resume", "resumed"]).is(0, "", "");
@@ -207,6 +198,7 @@ fn a_pattern_pauses_a_key_whatever_its_past(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_key_that_was_taken_out_stays_free(store: &Store) {
     store.run(&["pause", "*", "k*", "--for", "1h"]).is(0, "", "");
     store.run(&["resume", "k1", "k2"]).is(0, "", "");
@@ -225,6 +217,7 @@ fn a_key_that_was_taken_out_stays_free(store: &Store) {
     store.run(&["run", "--if-fence", "0", "k2", "--", "echo", "free"]).is(0, "free\n", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn resume_does_not_claim_to_end_a_part_of_a_pause(store: &Store) {
     store.run(&["run", "night/a", "--", "true"]).is(0, "", "");
     store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
@@ -234,6 +227,7 @@ fn resume_does_not_claim_to_end_a_part_of_a_pause(store: &Store) {
     store.run(&["run", "-n", "night/a", "--", "true"]).says(75, &["is paused"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_run_that_waits_for_a_further_key_gives_a_paused_one_back(store: &Store) {
     for (pattern, releases_at_once) in [("a", true), ("*", false)] {
         let mut holder = Some(store.hold("b"));

@@ -7,35 +7,7 @@ use serde_json::json;
 
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
-use crate::support::{
-    DLOCK, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, through_a_pooler, wait_for,
-};
-
-on_all_stores![a_run_takes_the_first_free_key_and_no_other];
-
-/// Several of these tests at once leave the servers of a small machine no time for the heartbeats.
-mod on_a_calm_machine {
-    crate::support::on_this_store![
-        file redis postgres mysql nats etcd cluster ring quorum: sixty_jobs_share_five_devices_while_one_is_paused
-    ];
-}
-
-on_stores_and_quorum![
-    a_waiting_run_is_in_no_queue_and_takes_the_key_that_is_free_first,
-    a_paused_key_is_passed_over_until_it_is_resumed,
-    a_key_is_taken_when_its_holder_has_died_or_its_min_hold_is_over,
-    a_frozen_waiter_does_not_keep_a_key_from_the_pool,
-];
-
-on_file_and_redis![
-    a_run_that_gives_up_names_the_holders,
-    a_key_with_room_for_another_holder_is_free,
-    an_inner_run_enters_the_key_of_the_outer_run,
-    the_report_and_the_messages_name_the_key_that_was_taken,
-    a_signal_ends_the_wait,
-];
-
-through_a_pooler![a_waiting_run_is_in_no_queue_and_takes_the_key_that_is_free_first];
+use crate::support::{DLOCK, Running, Store, wait_for};
 
 /// Returns the arguments of a run that needs `b` or `a`.
 fn either<'a>(options: &[&'a str], script: &'a str) -> Vec<&'a str> {
@@ -54,6 +26,7 @@ fn waiting(store: &Store, options: &[&str]) -> Running {
     run
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_run_takes_the_first_free_key_and_no_other(store: &Store) {
     store.run(&either(&["--or", "b"], PRINT_KEY)).is(0, "b\n", "");
     let holder = store.hold("b");
@@ -62,6 +35,7 @@ fn a_run_takes_the_first_free_key_and_no_other(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum, pooler))]
 fn a_waiting_run_is_in_no_queue_and_takes_the_key_that_is_free_first(store: &Store) {
     let [a, b] = ["a", "b"].map(|key| store.hold(key));
     let run = waiting(store, &[]);
@@ -71,6 +45,7 @@ fn a_waiting_run_is_in_no_queue_and_takes_the_key_that_is_free_first(store: &Sto
     b.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_paused_key_is_passed_over_until_it_is_resumed(store: &Store) {
     // No run has used the key yet, so only the list of pauses includes it.
     assert!(store.run(&["pause", "b*", "--for", "1h"]).status.success());
@@ -82,6 +57,7 @@ fn a_paused_key_is_passed_over_until_it_is_resumed(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_key_is_taken_when_its_holder_has_died_or_its_min_hold_is_over(store: &Store) {
     let (a, b) = (store.holding("a", &["--ttl", "3s"], "echo ready; cat >/dev/null"), store.hold("b"));
     let run = waiting(store, &["--min-hold", "2s"]);
@@ -92,6 +68,7 @@ fn a_key_is_taken_when_its_holder_has_died_or_its_min_hold_is_over(store: &Store
     b.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_frozen_waiter_does_not_keep_a_key_from_the_pool(store: &Store) {
     let [a, b] = ["a", "b"].map(|key| store.hold(key));
     let frozen = store.waiting("a", &[], "true");
@@ -102,6 +79,7 @@ fn a_frozen_waiter_does_not_keep_a_key_from_the_pool(store: &Store) {
     b.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_run_that_gives_up_names_the_holders(store: &Store) {
     let holder = store.hold("b");
     assert!(store.run(&["pause", "a", "--for", "1h"]).status.success());
@@ -118,6 +96,7 @@ fn a_run_that_gives_up_names_the_holders(store: &Store) {
     assert_eq!(reason(), "paused");
 }
 
+#[test(quick(file, redis))]
 fn a_key_with_room_for_another_holder_is_free(store: &Store) {
     let hold = |options: &[&str]| store.holding("b", options, "echo ready; cat >/dev/null");
     let reader = hold(&["--shared"]);
@@ -136,6 +115,7 @@ fn a_key_with_room_for_another_holder_is_free(store: &Store) {
     store.run(&either(&slots, PRINT_KEY)).is(0, "a\n", "");
 }
 
+#[test(quick(file, redis))]
 fn an_inner_run_enters_the_key_of_the_outer_run(store: &Store) {
     let inside = |outer: &[&str], inner: &[&str]| {
         store.run(&[&["run", "a"], outer, &["--"], inner, &either(&[], PRINT_KEY)].concat())
@@ -146,6 +126,7 @@ fn an_inner_run_enters_the_key_of_the_outer_run(store: &Store) {
     inside(&["--also", "b"], &["env", "-u", "DLOCK_HELD", DLOCK]).says(75, &["has lost DLOCK_HELD"]);
 }
 
+#[test(quick(file, redis))]
 fn the_report_and_the_messages_name_the_key_that_was_taken(store: &Store) {
     let _holder = store.hold("b");
     let file = store.path("report").display().to_string();
@@ -159,6 +140,7 @@ fn the_report_and_the_messages_name_the_key_that_was_taken(store: &Store) {
     assert!(done.stderr.contains("'a': dlock was killed"), "{done:?}");
 }
 
+#[test(quick(file, redis))]
 fn a_signal_ends_the_wait(store: &Store) {
     let _holders = ["a", "b"].map(|key| store.hold(key));
     let run = waiting(store, &[]);
@@ -187,6 +169,8 @@ fn has_run_alone(job: Running) {
 }
 
 /// Each job uses its device until the test removes its file. So the test sees whether a free device is taken again.
+// Several of these tests at once leave the servers of a small machine no time for the heartbeats.
+#[test(ci(file, redis, postgres, mysql, nats, etcd, cluster, ring, quorum), alone)]
 fn sixty_jobs_share_five_devices_while_one_is_paused(store: &Store) {
     const DEVICES: [&str; 5] = ["d1", "d2", "d3", "d4", "d5"];
     const JOBS: usize = 60;
@@ -221,7 +205,7 @@ fn sixty_jobs_share_five_devices_while_one_is_paused(store: &Store) {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn a_wait_outlasts_a_short_outage_and_ends_with_a_long_one() {
     use crate::support::redis::{REDIS, Server};
     if crate::support::has(REDIS) {
@@ -237,7 +221,7 @@ fn a_wait_outlasts_a_short_outage_and_ends_with_a_long_one() {
 }
 
 #[cfg(feature = "postgres")]
-#[test]
+#[test(all(postgres))]
 fn waiting_runs_leave_the_connections_of_a_database_to_others() {
     use crate::support::postgres::{Server, has_postgres};
     if has_postgres() {

@@ -4,27 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::support::{
-    DLOCK, Running, Store, await_number, finish, on_all_stores, on_stores, on_stores_and_quorum, through_a_pooler,
-    wait_for,
-};
-
-on_all_stores![a_nested_run_of_the_same_key_reenters_its_lease, min_hold_applies_if_the_holder_is_killed,];
-
-on_stores_and_quorum![
-    max_reentry_limits_the_depth_of_nested_runs,
-    a_nested_run_in_the_background_keeps_the_lease_until_it_ends,
-    a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended,
-    min_hold_keeps_the_key_taken_after_dlock_exits,
-    if_fence_refuses_an_outdated_fence,
-];
-
-on_stores![a_shared_run_reenters_an_exclusive_lease_but_not_the_reverse,];
-
-through_a_pooler![
-    a_nested_run_of_the_same_key_reenters_its_lease,
-    a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended,
-];
+use crate::support::{DLOCK, Running, Store, await_number, finish, wait_for};
 
 /// Returns the arguments for `depth` nested runs of `k`, the innermost of which runs the script `last`.
 fn nested(depth: usize, last: &str) -> Vec<String> {
@@ -44,6 +24,7 @@ fn run(store: &Store, words: &[String]) -> crate::support::Done {
     store.run(&words)
 }
 
+#[test(quick(file, redis), all(every_store, pooler))]
 fn a_nested_run_of_the_same_key_reenters_its_lease(store: &Store) {
     let inner = format!("echo $DLOCK_FENCE $DLOCK_LEASE; {DLOCK} run -n k -- sh -c 'echo $DLOCK_FENCE $DLOCK_LEASE'");
     let done = store.run(&["run", "k", "--", "sh", "-c", &inner]);
@@ -52,6 +33,7 @@ fn a_nested_run_of_the_same_key_reenters_its_lease(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn max_reentry_limits_the_depth_of_nested_runs(store: &Store) {
     run(store, &nested(17, "echo in")).is(0, "in\n", "");
     run(store, &nested(18, "echo in")).says(75, &["'k' can be reentered at most 16 levels deep"]);
@@ -61,6 +43,7 @@ fn max_reentry_limits_the_depth_of_nested_runs(store: &Store) {
     store.run(&["run", "k", "--", "sh", "-c", &inner]).is(0, "in\n", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_nested_run_in_the_background_keeps_the_lease_until_it_ends(store: &Store) {
     let fifo = store.path("fifo");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::from_bits_truncate(0o600)).expect("a fifo");
@@ -74,6 +57,7 @@ fn a_nested_run_in_the_background_keeps_the_lease_until_it_ends(store: &Store) {
     store.run(&["run", "-w", "20s", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_shared_run_reenters_an_exclusive_lease_but_not_the_reverse(store: &Store) {
     let inner = format!("{DLOCK} run -s k -- echo in");
     store.run(&["run", "k", "--", "sh", "-c", &inner]).is(0, "in\n", "");
@@ -81,6 +65,7 @@ fn a_shared_run_reenters_an_exclusive_lease_but_not_the_reverse(store: &Store) {
     store.run(&["run", "-s", "k", "--", "sh", "-c", &inner]).says(75, &["as shared", "entered as exclusive"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum, pooler))]
 fn a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended(store: &Store) {
     let done = store.run(&["run", "k", "--", "sh", "-c", "printf %s \"$DLOCK_HELD\""]);
     let held = done.stdout;
@@ -102,6 +87,7 @@ fn a_nested_run_reenters_by_store_identity_and_not_by_path() {
     store.run(&["run", "k", "--", "sh", "-c", &same]).is(0, "in\n", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     let start = Instant::now();
     store.run(&["run", "--min-hold", "2s", "k", "--", "true"]).is(0, "", "");
@@ -120,6 +106,7 @@ fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     assert_shorter!(taken, Duration::from_secs(4));
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn min_hold_applies_if_the_holder_is_killed(store: &Store) {
     let start = Instant::now();
     // Longer than the lease, including the delay with which others see its end.
@@ -136,6 +123,7 @@ fn min_hold_applies_if_the_holder_is_killed(store: &Store) {
     assert_shorter!(taken, shortest + Duration::from_secs(2));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn if_fence_refuses_an_outdated_fence(store: &Store) {
     let fence = |store: &Store| store.run(&["fence", "k"]).stdout.trim().to_owned();
     assert_eq!(fence(store), "0");

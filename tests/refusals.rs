@@ -2,12 +2,9 @@
 
 use serde_json::Value;
 
-use crate::support::{Store, on_all_stores, on_stores_and_quorum};
+use crate::support::Store;
 
-on_all_stores![history_and_metrics_tell_of_the_last_refusal,];
-
-on_stores_and_quorum![history_keeps_an_unlock_with_its_user_and_note,];
-
+#[test(quick(file, redis), all(every_store))]
 fn history_and_metrics_tell_of_the_last_refusal(store: &Store) {
     let holder = store.hold("k");
     let refused = || store.run(&["run", "-n", "k", "--note", "nightly", "--", "report"]).says(75, &["is held by"]);
@@ -34,6 +31,7 @@ fn history_and_metrics_tell_of_the_last_refusal(store: &Store) {
     assert!(store.run(&["metrics"]).stdout.contains("dlock_refusals{key=\"k\"} 0\n"));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn history_keeps_an_unlock_with_its_user_and_note(store: &Store) {
     let holder = store.hold("k");
     let unlock = &mut store.dlock(&["unlock", "k", "--yes", "--note", "INC-7"]);

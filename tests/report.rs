@@ -12,26 +12,7 @@ use nix::unistd::mkfifo;
 use serde_json::Value;
 
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Done, Running, Store, child_of, command, finish, is_alive, on_file_and_redis, on_stores_and_quorum, wait_for,
-};
-
-on_stores_and_quorum![
-    a_busy_run_reports_the_holders_of_the_key,
-    a_lost_lease_is_reported_even_if_the_command_continues,
-    an_unlocked_run_reports_who_unlocked_it
-];
-
-on_file_and_redis![
-    a_report_says_how_the_command_ended,
-    a_failed_fence_comparison_is_reported_as_busy,
-    a_command_stopped_by_max_run_is_reported,
-    a_signal_before_the_command_starts_is_reported,
-    a_failure_to_start_the_command_is_reported,
-    a_run_does_not_start_if_its_report_cannot_be_written,
-    a_report_does_not_follow_a_link_of_another_user_in_a_sticky_directory,
-    a_killed_dlock_leaves_the_old_report_unchanged
-];
+use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, is_alive, wait_for};
 
 /// Runs `dlock run` with a report, and returns its output and the report.
 #[track_caller]
@@ -72,6 +53,7 @@ fn message(done: &Done) -> &str {
     line.strip_prefix("dlock: ").expect("it says something")
 }
 
+#[test(quick(file, redis))]
 fn a_report_says_how_the_command_ended(store: &Store) {
     let script = "echo $DLOCK_LEASE $DLOCK_FENCE $PPID; exit 3";
     let (done, report) = reported(store, &["k", "--note", "the note", "--", "sh", "-c", script]);
@@ -94,6 +76,7 @@ fn a_report_says_how_the_command_ended(store: &Store) {
     assert!(report["held_ms"].as_u64() >= Some(200), "{report:#}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_busy_run_reports_the_holders_of_the_key(store: &Store) {
     let holder = store.holding("k", &["--note", "mine"], "echo ready; cat >/dev/null");
     for (options, code) in [(&["-n"][..], 75), (&["-n", "-q", "-E", "0"], 0), (&["-w", "0.3"], 75)] {
@@ -109,6 +92,7 @@ fn a_busy_run_reports_the_holders_of_the_key(store: &Store) {
     }
 }
 
+#[test(quick(file, redis))]
 fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
     let (done, report) = reported(store, &["k", "--if-fence", "7", "--", "true"]);
     assert_eq!((&report["outcome"], &report["exit"]), (&"busy".into(), &75.into()));
@@ -152,6 +136,7 @@ fn loss(store: &Store) -> String {
     format!("rm '{}'", store.key_file("k").display())
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_lost_lease_is_reported_even_if_the_command_continues(store: &Store) {
     let stopped = format!("{}; exec sleep 60", loss(store));
     let (done, report) = reported(store, &["k", "--ttl", "1500ms", "--", "sh", "-c", &stopped]);
@@ -166,6 +151,7 @@ fn a_lost_lease_is_reported_even_if_the_command_continues(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn an_unlocked_run_reports_who_unlocked_it(store: &Store) {
     let file = store.path("report.json");
     let holder =
@@ -179,12 +165,14 @@ fn an_unlocked_run_reports_who_unlocked_it(store: &Store) {
     assert!(report["error"].as_str().is_some_and(|error| error.contains("was unlocked by ")), "{report:#}");
 }
 
+#[test(quick(file, redis))]
 fn a_command_stopped_by_max_run_is_reported(store: &Store) {
     let (done, report) = reported(store, &["k", "--max-run", "0.1", "--", "sleep", "60"]);
     assert_eq!((&report["outcome"], &report["exit"]), (&"max-run".into(), &124.into()));
     assert_eq!((&report["error"], &report["command_signal"]), (&message(&done).into(), &15.into()));
 }
 
+#[test(quick(file, redis))]
 fn a_signal_before_the_command_starts_is_reported(store: &Store) {
     let file = store.path("report.json");
     let holder = store.hold("k");
@@ -204,6 +192,7 @@ fn a_signal_before_the_command_starts_is_reported(store: &Store) {
     assert_eq!((&read(&file)["outcome"], &read(&file)["exit"]), (&"ran".into(), &4.into()));
 }
 
+#[test(quick(file, redis))]
 fn a_failure_to_start_the_command_is_reported(store: &Store) {
     let cases: [(&[&str], i32, &str); 5] = [
         (&["", "--", "true"], 64, ""),
@@ -227,6 +216,7 @@ fn a_failure_to_start_the_command_is_reported(store: &Store) {
     assert_eq!((&report["error"], report["lease"].is_string()), (&message(&done).into(), true));
 }
 
+#[test(quick(file, redis))]
 fn a_report_does_not_follow_a_link_of_another_user_in_a_sticky_directory(store: &Store) {
     if !(nix::unistd::geteuid().is_root() || crate::support::skipped("only root can make links of other users")) {
         return;
@@ -245,6 +235,7 @@ fn a_report_does_not_follow_a_link_of_another_user_in_a_sticky_directory(store: 
     read(&target);
 }
 
+#[test(quick(file, redis))]
 fn a_run_does_not_start_if_its_report_cannot_be_written(store: &Store) {
     fs::write(store.path("file"), "").expect("a file");
     fs::create_dir(store.path("shut")).expect("a folder");
@@ -260,6 +251,7 @@ fn a_run_does_not_start_if_its_report_cannot_be_written(store: &Store) {
     assert!(store.is_untouched());
 }
 
+#[test(quick(file, redis))]
 fn a_killed_dlock_leaves_the_old_report_unchanged(store: &Store) {
     let (_, before) = reported(store, &["k", "--note", "the old one", "--", "true"]);
     let file = store.path("report.json");
@@ -357,7 +349,7 @@ mod on_redis {
     use super::{message, path, read, reported};
     use crate::support::redis::on_both;
 
-    #[test]
+    #[test(all(redis))]
     fn a_report_of_an_unreachable_or_refusing_server_hides_the_password() {
         on_both(|store| {
             let (done, report) =
@@ -375,7 +367,7 @@ mod on_redis {
         });
     }
 
-    #[test]
+    #[test(all(redis))]
     fn a_lease_that_cannot_be_renewed_is_reported_as_lost() {
         on_both(|store| {
             let file = store.path("report.json");

@@ -6,20 +6,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::activity::at_rest;
-use crate::support::{Running, Store, child_of, is_alive, on_file_and_redis, on_stores_and_quorum, wait_for};
+use crate::support::{Running, Store, child_of, is_alive, wait_for};
 
-on_stores_and_quorum![
-    a_command_that_cannot_be_started_releases_the_lease,
-    a_signal_after_the_end_of_the_command_does_not_change_the_exit_status,
-    background_work_holds_the_key_if_asked
-];
-
-on_file_and_redis![
-    dlock_exits_as_its_command_does,
-    a_busy_key_is_reported_with_its_holder,
-    a_blocked_stderr_does_not_keep_dlock_from_stopping_the_command
-];
-
+#[test(quick(file, redis), ci(file, redis))]
 fn dlock_exits_as_its_command_does(store: &Store) {
     store.run(&["run", "k", "--", "sh", "-c", "exit 7"]).is(7, "", "");
     store.run(&["run", "k", "--", "sh", "-c", "echo out; echo err >&2"]).is(0, "out\n", "err\n");
@@ -27,12 +16,14 @@ fn dlock_exits_as_its_command_does(store: &Store) {
     store.run(&["run", "k", "--", "sh", "-c", "kill -KILL $$"]).died_of(Signal::SIGKILL);
 }
 
+#[test(quick(file, redis), ci(file, redis), all(each_kind, quorum))]
 fn a_command_that_cannot_be_started_releases_the_lease(store: &Store) {
     store.run(&["run", "k", "--", "/nonexistent"]).says(127, &["cannot find", "'/nonexistent'"]);
     store.run(&["run", "-n", "k", "--", "/etc/passwd"]).says(126, &["cannot execute", "'/etc/passwd'"]);
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), ci(file, redis), all(each_kind, quorum))]
 fn background_work_holds_the_key_if_asked(store: &Store) {
     let background = "(trap 'echo asked; exit' TERM; echo $$; while :; do sleep 0.05; done) 2>/dev/null & exit 7";
     let mut run =
@@ -47,6 +38,7 @@ fn background_work_holds_the_key_if_asked(store: &Store) {
     store.run(&limited).says(124, &["'k': the command ran for 300ms"]);
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_busy_key_is_reported_with_its_holder(store: &Store) {
     let holder = store.hold("k");
     let pid = format!("pid {}", holder.pid());
@@ -58,6 +50,7 @@ fn a_busy_key_is_reported_with_its_holder(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), ci(file, redis), all(each_kind, quorum))]
 fn a_signal_after_the_end_of_the_command_does_not_change_the_exit_status(store: &Store) {
     let run = store.holding("k", &[], "echo ready; cat");
     let guardian = child_of(run.pid().as_raw());
@@ -74,6 +67,7 @@ fn a_signal_after_the_end_of_the_command_does_not_change_the_exit_status(store: 
     assert_eq!(done.stderr, "");
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_blocked_stderr_does_not_keep_dlock_from_stopping_the_command(store: &Store) {
     let mut dlock =
         store.dlock(&["run", "--max-run", "0.3", "-k", "0.2", "k", "--", "sh", "-c", "trap '' TERM; yes >&2"]);

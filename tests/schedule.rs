@@ -16,15 +16,7 @@ use serde_json::Value;
 
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Done, Running, Store, finish, on_all_stores, on_stores_and_quorum};
-
-on_all_stores![only_a_scheduled_success_keeps_later_runs_out];
-
-on_stores_and_quorum![
-    a_run_that_waits_is_for_the_time_at_which_it_gets_the_key,
-    replicas_tell_a_success_from_a_timeout_and_a_pause,
-    another_schedule_or_zone_is_reported_once,
-];
+use crate::support::{DLOCK, Done, Running, Store, finish};
 
 /// Returns the option of a job that is due once a year. Its last time is long past, and its next one is far away.
 pub(crate) fn yearly() -> String {
@@ -57,6 +49,7 @@ fn run_at(store: &Store, clock: &WallClock, time: &str, line: &str) -> Done {
     finish(clock.shift(&mut command, shift_to(time.parse().expect("a time"))))
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn only_a_scheduled_success_keeps_later_runs_out(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "--once-per", "1ms", "-E", "0", "-q", "--", "true"]).is(0, "", "");
@@ -71,6 +64,8 @@ fn only_a_scheduled_success_keeps_later_runs_out(store: &Store) {
     run_job(store, "k", "-q -E 0 --done-exit-code 9", "echo again").is(9, "", "");
 }
 
+// S3 refuses the signature of a host whose clock is months wrong.
+#[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn a_run_that_waits_is_for_the_time_at_which_it_gets_the_key(store: &Store) {
     let (clock, holder) = (WallClock::new(store), store.hold("k"));
     let shift = shift_to("2025-05-01T11:59:58Z".parse().expect("a time"));
@@ -84,6 +79,7 @@ fn a_run_that_waits_is_for_the_time_at_which_it_gets_the_key(store: &Store) {
     waiter.finish().is(0, "2025-05-01T12:00:00+00:00\n", missed);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn replicas_tell_a_success_from_a_timeout_and_a_pause(store: &Store) {
     let options = |wait: &str| {
         let report = store.path("report");
@@ -107,6 +103,7 @@ fn replicas_tell_a_success_from_a_timeout_and_a_pause(store: &Store) {
     check(replica.finish(), 0, "done");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn another_schedule_or_zone_is_reported_once(store: &Store) {
     let run = |options: &[&str]| finish(store.dlock(&["run", "-q", "-E", "0", "k"]).args(options).args(["--", "true"]));
     run(&["--schedule", "@yearly"]).is(0, "", "");
@@ -117,6 +114,7 @@ fn another_schedule_or_zone_is_reported_once(store: &Store) {
     run(&["--schedule", "0 3 1 1 *", "--time-zone", "Europe/London"]).says(0, &["in Europe/London here"]);
 }
 
+#[test(quick(redis), all(postgres, mysql, nats, etcd, kubernetes, cluster, ring, quorum))]
 #[cfg(feature = "remote")]
 fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store: &Store) {
     let clock = WallClock::new(store);
@@ -129,13 +127,6 @@ fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store
     let second = jiff::Timestamp::now().as_second() % 60;
     run(-3600 - second).says(0, &["'k' may run at the wrong time: the clock of this host shows"]);
     run(5).says(0, &["has missed"]);
-}
-
-mod a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned {
-    crate::support::on_this_store![
-        redis postgres mysql nats etcd kubernetes cluster ring quorum:
-        a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned
-    ];
 }
 
 #[test]

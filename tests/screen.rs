@@ -6,21 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Running, Store, command, host_name, on_all_ordered_stores, on_file_and_redis};
-
-on_all_ordered_stores![status_watch_updates_its_table,];
-
-on_file_and_redis![
-    the_progress_line_names_the_holder_and_counts_the_waiters_ahead,
-    the_progress_line_fits_the_terminal_after_a_resize,
-    the_progress_line_is_cleared_when_the_wait_ends,
-    the_progress_line_respects_quiet_json_and_dumb_terminals,
-    notes_cannot_control_the_terminal,
-    verbose_reports_a_wait_without_a_terminal,
-    status_tables_fit_the_terminal,
-    unlock_shows_the_holder_and_asks_for_confirmation,
-    unlock_shows_that_it_waits_for_a_holder
-];
+use crate::support::{DLOCK, Running, Store, command, host_name};
 
 /// Starts dlock on a terminal with this many columns.
 fn on_terminal(store: &Store, columns: u16, args: &[&str]) -> Terminal {
@@ -38,6 +24,7 @@ fn shows_waiting_time(screen: &str) -> bool {
     screen.split("; waiting ").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
 }
 
+#[test(quick(file, redis))]
 fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store) {
     let holder = store.holding("deploy", &["--note", "build 41"], "echo ready; cat >/dev/null");
     let other = store.waiting("deploy", &[], "true");
@@ -56,6 +43,7 @@ fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store
     assert_eq!(terminal.screen(), "got it");
 }
 
+#[test(quick(file, redis))]
 fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     let holder = store.holding("deploy/prod", &["--note", &"long ".repeat(30)], "echo ready; cat >/dev/null");
     let mut terminal = on_terminal(store, beside_host(80), &["run", "deploy/prod", "--", "true"]);
@@ -73,6 +61,7 @@ fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     terminal.await_screen(is_complete);
 }
 
+#[test(quick(file, redis))]
 fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     let holder = store.hold("k");
     // The wait ends with a signal, with its time limit, and with the grant of the key.
@@ -94,6 +83,7 @@ fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     assert!(screen.len() == 32 && screen.bytes().all(|byte| byte.is_ascii_hexdigit()), "{screen:?}");
 }
 
+#[test(quick(file, redis))]
 fn the_progress_line_respects_quiet_json_and_dumb_terminals(store: &Store) {
     let holder = store.hold("k");
     let mut quiet = on_terminal(store, beside_host(80), &["run", "-q", "k", "--", "true"]);
@@ -113,6 +103,7 @@ fn the_progress_line_respects_quiet_json_and_dumb_terminals(store: &Store) {
     assert!(!plain.shown.contains("[1m"), "{:?}", plain.shown);
 }
 
+#[test(quick(file, redis))]
 fn notes_cannot_control_the_terminal(store: &Store) {
     let nasty = "\u{1b}[2J\u{1b}]0;owned\u{7}\u{9b}5A\u{202e}\r\n";
     let _holder = store.holding("k", &["--note", nasty], "echo ready; cat >/dev/null");
@@ -134,6 +125,7 @@ fn notes_cannot_control_the_terminal(store: &Store) {
     watched.ends();
 }
 
+#[test(quick(file, redis))]
 fn verbose_reports_a_wait_without_a_terminal(store: &Store) {
     let holder = store.holding("k", &["--note", "why"], "echo ready; cat >/dev/null");
     let silent = store.waiting("k", &[], "true");
@@ -147,6 +139,7 @@ fn verbose_reports_a_wait_without_a_terminal(store: &Store) {
     assert!(waiter.wait().expect("it ends").success());
 }
 
+#[test(quick(file, redis))]
 fn status_tables_fit_the_terminal(store: &Store) {
     let _holder = store.holding("deploy/prod", &["--note", "build 4711 of main"], "echo ready; cat >/dev/null");
     let _waiter = store.waiting("deploy/prod", &[], "true");
@@ -181,6 +174,7 @@ fn await_table(terminal: &mut Terminal, condition: impl Fn(&str) -> bool) {
     });
 }
 
+#[test(quick(file, redis), all(ordered_stores))]
 fn status_watch_updates_its_table(store: &Store) {
     let mut terminal = on_terminal(store, 160, &["status", "--watch"]);
     await_table(&mut terminal, |screen| screen == "no key is held");
@@ -205,6 +199,7 @@ fn status_watch_updates_its_table(store: &Store) {
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&terminal.ends()), Some(Signal::SIGINT as i32));
 }
 
+#[test(quick(file, redis))]
 fn unlock_shows_that_it_waits_for_a_holder(store: &Store) {
     let stubborn = "trap '' TERM; echo ready; cat >/dev/null";
     let mut holder = store.holding("k", &["--ttl", "2m", "--kill-after", "30s"], stubborn);
@@ -217,6 +212,7 @@ fn unlock_shows_that_it_waits_for_a_holder(store: &Store) {
     holder.finish();
 }
 
+#[test(quick(file, redis))]
 fn unlock_shows_the_holder_and_asks_for_confirmation(store: &Store) {
     let holder = store.holding("k", &["--note", "why"], "echo ready; cat >/dev/null");
     let mut asked = on_terminal(store, 120, &["unlock", "k"]);
@@ -244,22 +240,6 @@ mod watched_by_programs {
     use serde_json::Value;
 
     use super::{Duration, Running, Signal, Stdio, Store, kill};
-    use crate::support::{on_all_stores, through_a_pooler};
-
-    on_all_stores![
-        status_watch_json_prints_one_object_per_change,
-        status_watch_json_reports_short_holds_as_events,
-        status_watch_json_filters_by_key_and_prefix,
-        status_watch_json_ends_when_its_reader_closes_the_pipe,
-        status_watch_json_ends_on_a_signal_if_its_reader_is_blocked,
-        status_watch_json_leaks_no_file_or_thread_per_key,
-    ];
-
-    through_a_pooler![
-        status_watch_json_prints_one_object_per_change,
-        status_watch_json_reports_short_holds_as_events,
-        status_watch_json_filters_by_key_and_prefix,
-    ];
 
     fn next(watcher: &mut Running) -> Value {
         let line = watcher.read_line().expect("it goes on");
@@ -279,6 +259,7 @@ mod watched_by_programs {
         }
     }
 
+    #[test(quick(file, redis), all(every_store, pooler))]
     fn status_watch_json_prints_one_object_per_change(store: &Store) {
         let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));
         assert_eq!(next(&mut watcher)["keys"], serde_json::json!([]), "it begins with how it is");
@@ -300,6 +281,7 @@ mod watched_by_programs {
         assert_eq!((&*done.stdout, &*done.stderr), ("", ""));
     }
 
+    #[test(quick(file, redis), all(every_store, pooler))]
     fn status_watch_json_reports_short_holds_as_events(store: &Store) {
         store.run(&["run", "old", "--", "true"]).is(0, "", "");
         let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));
@@ -321,6 +303,7 @@ mod watched_by_programs {
         assert_eq!(events, expected, "each once and in order");
     }
 
+    #[test(quick(file, redis), all(every_store, pooler))]
     fn status_watch_json_filters_by_key_and_prefix(store: &Store) {
         let mut by_key = Running::start(&mut store.dlock(&["status", "--watch", "--json", "app/a"]));
         let mut by_prefix = Running::start(&mut store.dlock(&["status", "--watch", "--json", "--prefix", "app/"]));
@@ -341,6 +324,7 @@ mod watched_by_programs {
         }
     }
 
+    #[test(quick(file, redis), all(every_store))]
     fn status_watch_json_ends_on_a_signal_if_its_reader_is_blocked(store: &Store) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         fcntl(&writer, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).expect("it is ours");
@@ -357,6 +341,7 @@ mod watched_by_programs {
         drop(reader);
     }
 
+    #[test(quick(file, redis), all(every_store))]
     fn status_watch_json_leaks_no_file_or_thread_per_key(store: &Store) {
         let _held = store.hold("held");
         let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));
@@ -375,6 +360,7 @@ mod watched_by_programs {
         });
     }
 
+    #[test(quick(file, redis), all(every_store))]
     fn status_watch_json_ends_when_its_reader_closes_the_pipe(store: &Store) {
         let _holder = store.hold("k");
         let mut command = crate::support::command("bash");
@@ -392,7 +378,7 @@ mod without_a_server {
     use super::{Running, Store, on_terminal};
     use crate::support::redis::{REDIS, Server};
 
-    #[test]
+    #[test(quick(redis))]
     fn status_watch_reports_an_outage_and_recovers() {
         if !crate::support::has(REDIS) {
             return;
@@ -410,7 +396,7 @@ mod without_a_server {
         terminal.await_screen(|screen| screen.contains("other"));
     }
 
-    #[test]
+    #[test(quick(redis))]
     fn status_watch_reports_a_silent_store() {
         if !crate::support::has(REDIS) {
             return;
@@ -425,7 +411,7 @@ mod without_a_server {
         terminal.await_screen(|screen| screen.starts_with("KEY") && screen.contains("exclusive"));
     }
 
-    #[test]
+    #[test(quick(redis))]
     fn status_watch_exits_with_69_if_the_store_stays_unreachable() {
         if !crate::support::has(REDIS) {
             return;

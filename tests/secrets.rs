@@ -119,7 +119,7 @@ fn a_short_token_is_not_revealed_by_hiding_other_words() {
     assert!(done.stderr.contains("'dump@x'"), "{done:#?}");
 }
 
-#[test]
+#[test(all(redis, postgres, mysql, nats, etcd))]
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 fn a_refused_login_reads_the_same_with_a_short_or_ordinary_password() {
     use crate::support::{etcd, mysql, nats, postgres, redis};

@@ -15,7 +15,7 @@ use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunne
 use self::driver::Driver;
 use self::reference::Reference;
 use self::steps::{Abilities, Step};
-use crate::support::{Store, on_this_store, property};
+use crate::support::{Store, property};
 
 /// How long dlock has for a change that no process reports, such as the next move of a waiter.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -26,23 +26,12 @@ const SHRINK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time for each of the two rounds of shrinking. The test has to report its result within the limit of the harness.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 
-mod any_sequence_of_subcommands_follows_the_rules {
-    super::on_this_store![
-        file redis postgres mysql nats etcd kubernetes s3 ring quorum: any_sequence_of_subcommands_follows_the_rules
-    ];
-}
-
-mod any_sequence_with_options_for_pipelines_follows_the_rules {
-    super::on_this_store![
-        file redis postgres mysql nats etcd kubernetes s3 ring quorum:
-        any_sequence_with_options_for_pipelines_follows_the_rules
-    ];
-}
-
+#[test(quick(file, redis), ci(each_kind, ring, quorum))]
 fn any_sequence_of_subcommands_follows_the_rules(store: &Store) {
     try_sequences(store, Abilities::of(store));
 }
 
+#[test(quick(file, redis), ci(each_kind, ring, quorum))]
 fn any_sequence_with_options_for_pipelines_follows_the_rules(store: &Store) {
     try_sequences(store, Abilities::of(store).with_terms());
 }

@@ -2,10 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::support::{Store, on_all_stores};
+use crate::support::Store;
 
-on_all_stores![setup_prints_only_the_id_and_can_be_repeated, setup_print_only_prints_the_manual_steps,];
-
+#[test(quick(file, redis), all(every_store))]
 fn setup_prints_only_the_id_and_can_be_repeated(store: &Store) {
     store.run(&["setup"]).store_id();
     let holder = store.hold("k");
@@ -19,6 +18,7 @@ fn needs_setup(store: &Store) -> bool {
     ["redis+ring", "postgres", "mysql", "nats"].iter().any(|kind| store.url().starts_with(kind))
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn setup_print_only_prints_the_manual_steps(store: &Store) {
     let done = store.run(&["setup", "--print"]);
     assert!(store.is_untouched());

@@ -11,17 +11,7 @@ use nix::sys::signal::Signal::{
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
-use crate::support::{
-    DLOCK, Done, Running, Store, child_of, command, finish, on_a_calm_machine, on_file_and_redis, skipped, state,
-    wait_for,
-};
-
-on_file_and_redis![
-    a_signal_to_dlock_reaches_the_command_once,
-    the_command_decides_what_a_signal_does,
-    a_signal_at_any_moment_ends_the_run,
-    only_a_signal_that_asks_for_the_end_spoils_a_success
-];
+use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, skipped, state, wait_for};
 
 /// The signals that dlock forwards and that kill a command by default.
 const TERMINATING: [Signal; 6] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGINT];
@@ -83,6 +73,7 @@ fn expect_signal(dlock: &mut Running, signal: Signal) {
     assert_eq!(dlock.read_line().as_deref(), Some(signal.as_str()));
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_signal_to_dlock_reaches_the_command_once(store: &Store) {
     let (mut dlock, listener) = listening(&mut job(store, &["perl", "-e", LISTENER]));
     for _ in 0..ROUNDS {
@@ -94,6 +85,7 @@ fn a_signal_to_dlock_reaches_the_command_once(store: &Store) {
     end(dlock, listener);
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
     let requests = [SIGTERM, SIGHUP, SIGINT, SIGQUIT].map(|signal| ([signal, SIGUSR1], false));
     for (signals, is_success) in requests.into_iter().chain([([SIGUSR1, SIGUSR2], true)]) {
@@ -108,7 +100,7 @@ fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_signal_to_the_whole_process_group_reaches_the_command_once() {
     let store = Store::new();
     for _ in 0..ROUNDS {
@@ -127,6 +119,7 @@ fn a_signal_to_the_whole_process_group_reaches_the_command_once() {
 }
 
 /// systemd and Jenkins signal the processes of a job one by one. All copies come within 20 ms.
+#[test(ci, alone)]
 fn a_sender_that_signals_every_process_reaches_the_command_once() {
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
@@ -146,9 +139,7 @@ fn a_sender_that_signals_every_process_reaches_the_command_once() {
     end(dlock, listener);
 }
 
-on_a_calm_machine![a_sender_that_signals_every_process_reaches_the_command_once];
-
-#[test]
+#[test(quick, ci)]
 fn a_signal_by_the_command_line_of_dlock_reaches_the_command_once() {
     let store = Store::new();
     let key = store.path("k").display().to_string();
@@ -162,7 +153,7 @@ fn a_signal_by_the_command_line_of_dlock_reaches_the_command_once() {
     end(dlock, listener);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_signal_to_the_whole_process_group_reaches_a_command_that_left_it() {
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["setsid", "perl", "-e", LISTENER]));
@@ -173,6 +164,7 @@ fn a_signal_to_the_whole_process_group_reaches_a_command_that_left_it() {
     end(dlock, listener);
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn the_command_decides_what_a_signal_does(store: &Store) {
     for signal in TERMINATING {
         let (dlock, _) = listening(&mut job(store, &["sh", "-c", "echo $$; exec sleep 60"]));
@@ -195,6 +187,7 @@ fn the_command_decides_what_a_signal_does(store: &Store) {
     end(dlock, listener);
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_signal_at_any_moment_ends_the_run(store: &Store) {
     for moment in 0..MOMENTS {
         let dlock = Running::start(&mut job(store, &["sleep", "60"]));
@@ -212,7 +205,7 @@ fn a_signal_at_any_moment_ends_the_run(store: &Store) {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_group_signal_before_the_command_starts_does_not_suppress_later_ones() {
     let store = Store::new();
     let holder = store.hold("k");
@@ -232,7 +225,7 @@ fn a_group_signal_before_the_command_starts_does_not_suppress_later_ones() {
     end(waiter, listener);
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_and_its_command_survive_a_hangup_under_nohup() {
     let store = Store::new();
     let dlock = store.dlock(&["run", "k", "--", "sh", "-c", "echo $$; read line; echo $line"]);
@@ -257,7 +250,7 @@ fn without_and_with_dlock(script: &str) -> [Done; 2] {
     })
 }
 
-#[test]
+#[test(quick, ci)]
 fn the_command_inherits_ignored_and_blocked_signals() {
     let show = "exec $dlock grep -E '^Sig(Ign|Blk)' /proc/self/status";
     let block = "exec perl -MPOSIX -e 'sigprocmask(SIG_BLOCK, POSIX::SigSet->new(SIGUSR1, SIGALRM)); exec @ARGV' \
@@ -276,7 +269,7 @@ fn the_command_inherits_ignored_and_blocked_signals() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_reports_the_exit_status_if_its_caller_ignores_sigchld() {
     let [_, exited] = without_and_with_dlock("trap '' CHLD; exec $dlock sh -c 'exit 7'");
     exited.is(7, "", "");
@@ -286,7 +279,7 @@ fn dlock_reports_the_exit_status_if_its_caller_ignores_sigchld() {
     failed.says(127, &["'/nonexistent'"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn the_command_inherits_exactly_the_file_descriptors_of_the_caller() {
     for how in ["exec $dlock ls /proc/self/fd", "exec 7</dev/null 12>/dev/null; exec $dlock ls /proc/self/fd"] {
         let [without, with] = without_and_with_dlock(how);
@@ -308,7 +301,7 @@ fn await_both(what: &str, processes: [Pid; 2], stopped: bool) {
     wait_for(what, || processes.into_iter().all(is_so));
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_stops_and_continues_with_its_command() {
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
@@ -332,7 +325,7 @@ fn dlock_stops_and_continues_with_its_command() {
     assert_eq!(done.status.code(), Some(0), "{done:#?}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_that_ignores_the_stop_does_not_stop_dlock() {
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER, "TSTP"]));
@@ -344,7 +337,7 @@ fn a_command_that_ignores_the_stop_does_not_stop_dlock() {
     end(dlock, listener);
 }
 
-#[test]
+#[test(quick, ci)]
 fn timeout_ends_a_run_and_its_command() {
     let store = Store::new();
     let script = format!("exec timeout 0.3 '{DLOCK}' run k -- sh -c \"$0; sleep 60; :\"");
@@ -354,7 +347,7 @@ fn timeout_ends_a_run_and_its_command() {
     store.run(&["run", "-n", "k", "--", "sh", "-c", &store.alone()]).is(0, "", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_works_as_the_first_process_of_a_pid_namespace() {
     for proc in [&[][..], &["--mount-proc"]] {
         let store = Store::new();

@@ -7,51 +7,6 @@ use nix::sys::signal::Signal;
 use crate::support::slow::{SILENCE, SlowProxy};
 use crate::support::{Running, Store, child_of, wait_for};
 
-/// Creates tests on each kind of server, and on each kind of group.
-macro_rules! on_servers {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            crate::support::on_this_store![redis postgres mysql nats etcd kubernetes s3 quorum valkey sentinel cluster ring: $promise];
-        })+
-    };
-}
-
-on_servers![
-    a_job_survives_renewals_of_three_and_six_seconds,
-    a_slow_store_that_falls_silent_stops_the_command_in_time,
-    a_slow_release_frees_the_key,
-    a_run_gets_a_free_key_on_a_slow_store,
-    a_wait_on_a_slow_store_ends_with_its_limit,
-    a_wait_on_a_store_that_stops_answering_takes_two_seconds_more,
-    a_run_that_gives_up_on_a_slow_store_knows_why,
-    a_signal_ends_each_kind_of_wait_on_a_silent_store,
-    a_second_signal_ends_a_release_on_a_silent_store,
-];
-
-mod a_job_survives_round_trips_of_two_seconds {
-    crate::support::on_this_store![postgres mysql: a_job_survives_round_trips_of_two_seconds];
-}
-
-mod a_release_outlasts_a_slow_renewal_beside_it {
-    crate::support::on_this_store![postgres: a_release_outlasts_a_slow_renewal_beside_it];
-}
-
-mod a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow {
-    crate::support::on_this_store![postgres: a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow];
-}
-
-mod a_signal_during_a_slow_release_keeps_the_status {
-    crate::support::on_this_store![redis: a_signal_during_a_slow_release_keeps_the_status];
-}
-
-mod slow_writes_of_waiters_stop_no_job {
-    crate::support::on_this_store![kubernetes s3: slow_writes_of_waiters_stop_no_job];
-}
-
-mod slow_writes_that_arrive_late_end_a_wait {
-    crate::support::on_this_store![kubernetes s3: slow_writes_that_arrive_late_end_a_wait];
-}
-
 /// The time for the end of a wait, and for a loaded machine to start or to reap the process.
 const PROMPTLY: Duration = Duration::from_millis(1500);
 
@@ -67,6 +22,7 @@ fn await_renewal(store: &Store) {
     wait_for("a renewal", || renewed_at() > before);
 }
 
+#[test(quick(redis), ci(every_server))]
 fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -80,6 +36,7 @@ fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     store.run(&["run", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
 }
 
+#[test(all(postgres, mysql))]
 fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -89,6 +46,7 @@ fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     job.finish().is(0, "", "");
 }
 
+#[test(all(postgres))]
 fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -99,6 +57,7 @@ fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
     assert_eq!(store.status("k")["held"], false);
 }
 
+#[test(all(postgres))]
 fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: &Store) {
     let proxy = SlowProxy::before(store);
     let name = store.prefix_of_tables();
@@ -116,6 +75,7 @@ fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: 
     job.finish().is(0, "", "");
 }
 
+#[test(quick(redis))]
 fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &[], "echo ready; read -r _; exit 3");
@@ -129,6 +89,7 @@ fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     job.finish().is(3, "", "");
 }
 
+#[test(all(kubernetes, s3))]
 fn slow_writes_of_waiters_stop_no_job(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -142,6 +103,7 @@ fn slow_writes_of_waiters_stop_no_job(store: &Store) {
     }
 }
 
+#[test(all(kubernetes, s3))]
 fn slow_writes_that_arrive_late_end_a_wait(store: &Store) {
     let proxy = SlowProxy::before(store);
     assert!(store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
@@ -149,6 +111,7 @@ fn slow_writes_that_arrive_late_end_a_wait(store: &Store) {
     proxy.store.run(&["run", "-w", "5s", "k", "--", "true"]).says(75, &["gave up after 5s"]);
 }
 
+#[test(quick(redis), ci(every_server))]
 fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -161,6 +124,7 @@ fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     job.finish().says(76, &["lost 'k'"]);
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     proxy.store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -168,6 +132,7 @@ fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
     proxy.store.run(&["run", "--store-timeout", "20s", "k", "--", "echo", "in"]).is(0, "in\n", "");
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_slow_release_frees_the_key(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -178,6 +143,7 @@ fn a_slow_release_frees_the_key(store: &Store) {
     assert!(!store.run(&["history", "k"]).stdout.contains("expired"));
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -193,6 +159,7 @@ fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_wait_on_a_store_that_stops_answering_takes_two_seconds_more(store: &Store) {
     let proxy = SlowProxy::before(store);
     let holder = proxy.store.hold("k");
@@ -207,6 +174,7 @@ fn a_wait_on_a_store_that_stops_answering_takes_two_seconds_more(store: &Store) 
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -231,6 +199,7 @@ fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
     proxy.delay(Duration::ZERO);
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &["--ttl", "5m"], "echo ready; exec cat");
@@ -244,6 +213,7 @@ fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     job.finish().died_of(Signal::SIGTERM);
 }
 
+#[test(quick(redis), all(every_server))]
 fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     assert!(proxy.store.run(&["acquire", "k", "--owner", "o", "--ttl", "5m"]).status.success());

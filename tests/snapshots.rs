@@ -8,24 +8,7 @@ use serde_json::Value;
 
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Running, Store, command, finish, on_all_stores, on_file_and_redis};
-
-on_all_stores![findings_of_the_doctor,];
-
-on_file_and_redis![
-    status_tables,
-    status_tables_on_terminals,
-    status_as_json,
-    status_watch_as_json,
-    messages_about_a_busy_key,
-    messages_about_the_end_of_a_run,
-    messages_about_leases_of_scripts,
-    the_progress_line_of_a_waiter,
-    history_of_a_key,
-    metrics_of_all_keys,
-    reports_of_runs,
-    words_of_a_guard
-];
+use crate::support::{DLOCK, Running, Store, command, finish};
 
 const NOTE: &str = "build 41 \u{1b}[2Jof main";
 
@@ -178,6 +161,7 @@ fn as_json(text: &str) -> String {
     format!("{value:#}")
 }
 
+#[test(quick(file, redis))]
 fn status_tables(store: &Store) {
     let _scene = scene(store);
     let shown = |args: &[&str]| masked_table(&store.run(args).stdout);
@@ -186,6 +170,7 @@ fn status_tables(store: &Store) {
     assert_matches_snapshot!(store, "status_of_a_free_key", shown(&["status", "free"]));
 }
 
+#[test(quick(file, redis))]
 fn status_tables_on_terminals(store: &Store) {
     let _scene = scene(store);
     let show = |columns: u16| {
@@ -202,6 +187,7 @@ fn status_tables_on_terminals(store: &Store) {
     terminal.ends();
 }
 
+#[test(quick(file, redis))]
 fn status_as_json(store: &Store) {
     let _scene = scene(store);
     let done = store.run(&["status", "--all", "--json"]);
@@ -209,6 +195,7 @@ fn status_as_json(store: &Store) {
     assert_matches_snapshot!(store, "status_json", as_json(&done.stdout));
 }
 
+#[test(quick(file, redis))]
 fn status_watch_as_json(store: &Store) {
     let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json", "k"]));
     let mut lines = Vec::new();
@@ -225,6 +212,7 @@ fn status_watch_as_json(store: &Store) {
     assert_matches_snapshot!(store, "status_watch_json", lines.join("\n"));
 }
 
+#[test(quick(file, redis))]
 fn messages_about_a_busy_key(store: &Store) {
     let _scene = scene(store);
     let say = |args: &[&str]| masked_line(store, &store.run(args).stderr);
@@ -240,6 +228,7 @@ fn messages_about_a_busy_key(store: &Store) {
     assert_matches_snapshot!(store, "words_about_a_taken_key", said.concat());
 }
 
+#[test(quick(file, redis))]
 fn messages_about_the_end_of_a_run(store: &Store) {
     let unlocked = store.hold("k");
     store.run(&["unlock", "--yes", "k"]).is(0, "", "");
@@ -259,6 +248,7 @@ fn messages_about_the_end_of_a_run(store: &Store) {
     assert_matches_snapshot!(store, "words_about_runs", masked_line(store, &said.concat()));
 }
 
+#[test(quick(file, redis))]
 fn messages_about_leases_of_scripts(store: &Store) {
     let done = store.run(&["acquire", "--json", "--ttl", "1h", "k"]);
     assert_matches_snapshot!(store, "acquire_json", as_json(&done.stdout));
@@ -272,6 +262,7 @@ fn messages_about_leases_of_scripts(store: &Store) {
     assert_matches_snapshot!(store, "words_about_leases", said.concat());
 }
 
+#[test(quick(file, redis))]
 fn the_progress_line_of_a_waiter(store: &Store) {
     let _scene = scene(store);
     let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["run", "deploy/prod", "--", "true"]), 24, 250);
@@ -281,6 +272,7 @@ fn the_progress_line_of_a_waiter(store: &Store) {
     assert_matches_snapshot!(store, "progress_of_a_waiter", masked_line(store, &screen));
 }
 
+#[test(quick(file, redis))]
 fn history_of_a_key(store: &Store) {
     store.run(&["run", "--note", NOTE, "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "--", "sh", "-c", "exit 3"]);
@@ -315,6 +307,7 @@ fn history_of_a_key(store: &Store) {
     }
 }
 
+#[test(quick(file, redis))]
 fn metrics_of_all_keys(store: &Store) {
     let _scene = scene(store);
     let text = store.run(&["metrics"]).stdout;
@@ -327,6 +320,7 @@ fn metrics_of_all_keys(store: &Store) {
     assert_matches_snapshot!(store, "metrics", text.lines().map(line).collect::<Vec<_>>().join("\n"));
 }
 
+#[test(quick(file, redis))]
 fn reports_of_runs(store: &Store) {
     let file = store.path("report.json");
     let file = file.to_str().expect("a path in UTF-8");
@@ -342,6 +336,7 @@ fn reports_of_runs(store: &Store) {
     assert_matches_snapshot!(store, "reports", [ran, report()].join("\n"));
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn findings_of_the_doctor(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     #[cfg(feature = "nats")]
@@ -398,6 +393,7 @@ fn findings_of_the_doctor(store: &Store) {
     assert_matches_snapshot!(@kind kind, "doctor_json", format!("{report:#}"));
 }
 
+#[test(quick(file, redis))]
 fn words_of_a_guard(store: &Store) {
     let directory = format!("file:{}", store.path("seen").display());
     let guard = |args: &[&str]| store.run(&[&["guard", "-S", &directory, "db"], args].concat()).stderr;

@@ -1,19 +1,9 @@
 //! `dlock status` and `dlock fence`: the table for people and the JSON for programs.
 
 use crate::support::schema::assert_schema;
-use crate::support::{Running, Store, on_all_stores, on_stores, on_stores_and_quorum};
+use crate::support::{Running, Store};
 
-on_all_stores![
-    status_json_lists_holders_and_the_queue_in_order,
-    status_shows_only_held_keys_without_all,
-    status_and_fence_create_nothing_in_the_store,
-    status_json_of_an_empty_store_is_an_empty_list,
-];
-
-on_stores_and_quorum![status_escapes_control_characters_in_notes, the_fence_rises_at_each_acquire_and_release,];
-
-on_stores![status_distinguishes_slots_from_shared_holders, the_field_names_of_status_json_are_stable,];
-
+#[test(quick(file, redis), all(every_store))]
 fn status_json_lists_holders_and_the_queue_in_order(store: &Store) {
     let holder = store.holding("k", &["--note", "the note", "--ttl", "1h"], "echo ready; cat >/dev/null");
     let mut waiters = Vec::new();
@@ -46,6 +36,7 @@ fn status_json_lists_holders_and_the_queue_in_order(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn status_shows_only_held_keys_without_all(store: &Store) {
     store.run(&["run", "app/free", "--", "true"]).is(0, "", "");
     store.run(&["status"]).is(1, "", "");
@@ -64,6 +55,7 @@ fn status_shows_only_held_keys_without_all(store: &Store) {
     assert_eq!(shown(&["status", "app/free", "web/two"]), (Some(0), strings(&["app/free", "web/two"])));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn status_escapes_control_characters_in_notes(store: &Store) {
     let _holder = store.holding("k", &["--note", "\u{1b}]0;owned\u{7}\u{9b}2J\u{202e}"], "echo ready; cat >/dev/null");
     let shown = store.run(&["status"]).stdout;
@@ -77,6 +69,7 @@ fn status_escapes_control_characters_in_notes(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn status_distinguishes_slots_from_shared_holders(store: &Store) {
     let _reader = store.holding("s", &["-s"], "echo ready; cat >/dev/null");
     let _slot = store.holding("n", &["--slots", "3"], "echo ready; cat >/dev/null");
@@ -87,6 +80,7 @@ fn status_distinguishes_slots_from_shared_holders(store: &Store) {
     assert!(table.contains("shared") && table.contains("slot of 3"), "{table}");
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn status_and_fence_create_nothing_in_the_store(store: &Store) {
     store.run(&["status"]).is(1, "", "");
     store.run(&["fence", "k"]).is(0, "0\n", "");
@@ -103,6 +97,7 @@ fn names(object: &serde_json::Value) -> Vec<&str> {
     names
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn the_field_names_of_status_json_are_stable(store: &Store) {
     let _holder = store.holding("k", &["--slots", "1"], "echo ready; cat >/dev/null");
     let _waiter = store.waiting("k", &[], "true");
@@ -124,6 +119,7 @@ fn the_field_names_of_status_json_are_stable(store: &Store) {
     assert_eq!(status["store"], store.identity());
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn status_json_of_an_empty_store_is_an_empty_list(store: &Store) {
     for args in [&["status", "--json"][..], &["status", "--json", "--all"], &["status", "--json", "--prefix", "x"]] {
         let done = store.run(args);
@@ -137,6 +133,7 @@ fn status_json_of_an_empty_store_is_an_empty_list(store: &Store) {
     assert_eq!((&status["keys"][0]["held"], &status["keys"][0]["fence"]), (&false.into(), &0.into()));
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn the_fence_rises_at_each_acquire_and_release(store: &Store) {
     let fence = || store.run(&["fence", "k"]).stdout.trim().parse::<u64>().expect("a number");
     assert_eq!(fence(), 0);

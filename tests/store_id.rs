@@ -3,14 +3,7 @@
 use std::fs;
 
 use crate::doctor::read;
-use crate::support::{Done, Running, Store, finish, on_all_stores};
-
-on_all_stores![
-    a_store_keeps_its_first_id_and_shows_it_only_in_doctor,
-    each_verb_refuses_a_store_without_the_id_and_creates_nothing,
-    each_verb_refuses_another_id,
-    setups_at_the_same_time_agree,
-];
+use crate::support::{Done, Running, Store, finish};
 
 const LEASE: &str = "0123456789abcdef0123456789abcdef";
 
@@ -37,6 +30,7 @@ fn with_id(store: &Store, id: &str, args: &[&str]) -> Done {
     finish(store.dlock(args).env("DLOCK_STORE_ID", id))
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_store_keeps_its_first_id_and_shows_it_only_in_doctor(store: &Store) {
     let lists = || [&["status", "--all", "--json"][..], &["metrics"], &["overdue"]].map(|args| store.run(args).stdout);
     let before = lists();
@@ -50,6 +44,7 @@ fn a_store_keeps_its_first_id_and_shows_it_only_in_doctor(store: &Store) {
     with_id(store, id, VERBS[0]).is(0, "in\n", "");
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn each_verb_refuses_a_store_without_the_id_and_creates_nothing(store: &Store) {
     for args in VERBS {
         with_id(store, "prod", args).says(78, &["lacks the id 'prod' (DLOCK_STORE_ID)", "dlock setup"]);
@@ -60,6 +55,7 @@ fn each_verb_refuses_a_store_without_the_id_and_creates_nothing(store: &Store) {
     with_id(store, "prod", VERBS[0]).is(0, "in\n", "");
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn each_verb_refuses_another_id(store: &Store) {
     with_id(store, "prod", &["setup"]).is(0, "prod\n", "");
     let status: serde_json::Value = serde_json::from_str(&store.run(&["status", "--json"]).stdout).expect("JSON");
@@ -70,6 +66,7 @@ fn each_verb_refuses_another_id(store: &Store) {
     store.run(&["setup"]).is(0, "prod\n", "");
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn setups_at_the_same_time_agree(store: &Store) {
     // The first run on a ring installs its list of nodes, which one client at a time can do.
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -102,7 +99,7 @@ mod on_redis {
     use crate::support::redis::{Cluster, REDIS, Server, ServerList, Setup};
     use crate::support::{Running, Store, has};
 
-    #[test]
+    #[test(all(redis))]
     fn a_waiter_does_not_run_on_a_server_that_has_lost_its_data() {
         if !has(REDIS) {
             return;
@@ -118,7 +115,7 @@ mod on_redis {
         assert_eq!(store.status("k")["held"], false);
     }
 
-    #[test]
+    #[test(all(redis))]
     fn only_the_present_nodes_of_a_ring_have_its_id_and_only_together() {
         if !has(REDIS) {
             return;
@@ -133,7 +130,7 @@ mod on_redis {
         ring(&[2, 3]).run(&["setup"]).store_id();
     }
 
-    #[test]
+    #[test(all(redis))]
     fn each_master_of_a_cluster_has_the_id_for_its_own_keys() {
         if !has(REDIS) {
             return;
@@ -160,7 +157,7 @@ mod on_redis {
         with_id(&store, "test", &["overdue"]).is(0, "", "");
     }
 
-    #[test]
+    #[test(all(redis))]
     fn a_quorum_keeps_its_id_while_nodes_are_replaced_and_a_ring_notices_that() {
         if !has(REDIS) {
             return;

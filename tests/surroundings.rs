@@ -10,14 +10,10 @@ use nix::sys::signal::Signal;
 
 use crate::support::address::{PORT, new_host};
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Running, Store, command, finish, has, on_stores, wait_for};
+use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
 use crate::users::{ALICE, is_root};
 
-on_stores![
-    a_daemon_gets_the_key_once_the_run_that_started_it_is_over,
-    a_run_that_waits_for_its_own_command_is_recognised_without_variables,
-];
-
+#[test(quick(file, redis), ci(file, redis), all(each_kind))]
 fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
     let daemon =
         format!("until [ -e go ]; do sleep 0.02; done; exec {DLOCK} run -w 20 k -- sh -c 'echo $DLOCK_HELD >got'");
@@ -34,6 +30,7 @@ fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
     );
 }
 
+#[test(quick(file, redis), ci(file, redis), all(each_kind))]
 fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &Store) {
     let nested = ["-S", store.url(), "run", "k", "--", "echo", "in"];
     let run = |options: &[&str]| {
@@ -50,7 +47,7 @@ fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &
     assert!(said.starts_with("dlock: 'k' is held by the dlock run that started this job"), "{said}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_works_where_proc_shows_only_processes() {
     if !is_root() {
         return;
@@ -97,7 +94,7 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
     unshared
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     if !is_root() || !has("sudo") {
         return;
@@ -135,12 +132,12 @@ fn check_that_a_waiter_ends_with_its_streams(wrapper: &str) {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_waiter_ends_if_its_streams_have_lost_their_other_ends() {
     check_that_a_waiter_ends_with_its_streams("");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_waiter_ends_if_its_streams_lose_their_other_ends_while_it_joins_the_queue() {
     if Store::new().under_strace(&[], &["--version"]).is_some() {
         // A waiter starts a thread right after its first request.
@@ -148,7 +145,7 @@ fn a_waiter_ends_if_its_streams_lose_their_other_ends_while_it_joins_the_queue()
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_waiter_goes_on_if_its_output_may_still_be_read() {
     let store = Store::new();
     for redirection in ["2>/dev/null", "</dev/null", "2>&1"] {
@@ -166,7 +163,7 @@ fn a_waiter_goes_on_if_its_output_may_still_be_read() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_z_does_not_stop_a_waiter_that_no_shell_could_continue() {
     let store = Store::new();
     let holder = store.hold("k");
@@ -219,7 +216,7 @@ impl SshServer {
     }
 }
 
-#[test]
+#[test(all)]
 fn a_waiter_over_ssh_ends_with_its_client() {
     if !is_root() || !has("ssh") || !has("sshd") {
         return;
@@ -245,7 +242,7 @@ fn start_cron(store: &Store) -> Running {
     Running::start(command("unshare").args(["-m", "sh", "-c", script]).current_dir(store.dir.path()))
 }
 
-#[test]
+#[test(all)]
 fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
     if !is_root() || !has("cron") {
         return;
@@ -277,7 +274,7 @@ fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
     wait_for("the success", || store.status("nightly")["schedule"]["last_success"].is_object());
 }
 
-#[test]
+#[test(all)]
 fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
     if !is_root() || !has("cron") || !has("busybox") {
         return;

@@ -8,16 +8,7 @@ use nix::unistd::Pid;
 
 use crate::support::schema::assert_schema;
 use crate::support::strace::Injection;
-use crate::support::{
-    DLOCK, Done, Running, Store, await_number, child_of, command, is_alive, on_file_and_redis, wait_for,
-};
-
-on_file_and_redis![
-    no_command_starts_if_the_guardian_cannot_guard_it,
-    a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails,
-    a_guardian_without_dlock_reports_its_own_failure,
-    a_waiter_without_a_timer_warns_and_still_gives_up_in_time,
-];
+use crate::support::{DLOCK, Done, Running, Store, await_number, child_of, command, is_alive, wait_for};
 
 /// The names of poll(2). Some architectures only have the second one.
 const POLL: &str = "?poll,ppoll";
@@ -36,6 +27,7 @@ fn stubborn(store: &Store, key: &str, options: &[&str], first: &str) -> (Running
     (holder, guardian, job)
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn no_command_starts_if_the_guardian_cannot_guard_it(store: &Store) {
     let job = ["run", "k", "--", "echo", "ran"];
     let is_not_started = |done: Done, step: &str| {
@@ -57,6 +49,7 @@ fn no_command_starts_if_the_guardian_cannot_guard_it(store: &Store) {
     is_not_started(done, "start");
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails(store: &Store) {
     let cases = [
         ("timerfd_settime", "the guardian cannot set its timer"),
@@ -91,6 +84,7 @@ fn a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails(store: &Stor
     });
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_guardian_without_dlock_reports_its_own_failure(store: &Store) {
     let (holder, guardian, job) = stubborn(store, "k", &[], "");
     let Some(_injection) = Injection::start(guardian, "timerfd_settime", "EINVAL") else { return };
@@ -101,6 +95,7 @@ fn a_guardian_without_dlock_reports_its_own_failure(store: &Store) {
     assert_rule!(!is_alive(job));
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn a_waiter_without_a_timer_warns_and_still_gives_up_in_time(store: &Store) {
     let _holder = store.hold("k");
     let fault = ["-e", "inject=timerfd_settime:error=EINVAL"];
@@ -110,7 +105,7 @@ fn a_waiter_without_a_timer_warns_and_still_gives_up_in_time(store: &Store) {
     assert_eq!(done.status.code(), Some(75), "{done:#?}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_guardian_that_cannot_list_processes_kills_the_command_and_says_so() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "sleep 1000 >/dev/null 2>&1 &");
@@ -125,14 +120,14 @@ fn a_guardian_that_cannot_list_processes_kills_the_command_and_says_so() {
     assert_eq!(done.stdout, "asked\n");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_guardian_that_is_killed_before_its_first_report_is_reported() {
     let fault = ["-f", "-e", "inject=dup2,dup3:signal=KILL"];
     let Some(done) = Store::new().under_strace(&fault, &["run", "k", "--", "sleep", "60"]) else { return };
     assert_eq!(done.stderr, "dlock: 'k': the guardian was killed, and the command with it\n");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_guardian_that_cannot_read_its_signals_stops_the_command() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "");
@@ -144,7 +139,7 @@ fn a_guardian_that_cannot_read_its_signals_stops_the_command() {
     assert_rule!(!is_alive(job));
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_guardian_that_cannot_report_stops_the_processes_of_a_killed_command() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "sleep 1000 &");
@@ -155,7 +150,7 @@ fn a_guardian_that_cannot_report_stops_the_processes_of_a_killed_command() {
     assert!(done.stderr.starts_with("dlock: the guardian cannot send a message: out of memory;"), "{done:#?}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_process_that_a_security_module_protects_is_named() {
     let store = Store::new();
     // dlock names only one process, so the command has no others.
@@ -175,7 +170,7 @@ fn a_process_that_a_security_module_protects_is_named() {
 }
 
 /// dlock has a child from before its start, which it must not kill. So it needs `/proc` to know that the others have ended.
-#[test]
+#[test(quick, ci)]
 fn the_key_stays_taken_while_dlock_cannot_list_the_processes_of_a_killed_guardian() {
     let store = Store::new();
     let script = r#"cat <&3 >/dev/null 2>&1 & exec "$0" run k -- sh -c 'sleep 1000 & echo $! >left; echo ready; echo $PPID; wait'"#;
@@ -194,7 +189,7 @@ fn the_key_stays_taken_while_dlock_cannot_list_the_processes_of_a_killed_guardia
     assert_rule!(!is_alive(left));
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_run_that_cannot_hear_its_guardian_counts_as_started() {
     let store = Store::new();
     let run = ["run", "--min-hold", "1h", "k", "--", "sleep", "60"];
@@ -204,7 +199,7 @@ fn a_run_that_cannot_hear_its_guardian_counts_as_started() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis), ci(redis))]
 fn a_lease_that_is_over_before_the_start_is_no_fault_of_the_guardian() {
     crate::support::redis::on_the_usual_servers(|store| {
         let delay = ["-e", "inject=sendmsg:delay_enter=1500000:when=1"];

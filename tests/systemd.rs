@@ -6,9 +6,7 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 
-use crate::support::{
-    DLOCK, Done, Running, Store, child_of, command, finish, has, on_a_calm_machine, skipped, wait_for,
-};
+use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, wait_for};
 use crate::users::is_root;
 
 /// The path of a test's directory, and the dlock to run, for all services.
@@ -115,7 +113,7 @@ impl Systemd {
     }
 }
 
-#[test]
+#[test(all)]
 fn dlock_works_in_a_service_with_restricted_rights() {
     let Some(systemd) = Systemd::start() else { return };
     for settings in [
@@ -133,7 +131,7 @@ fn dlock_works_in_a_service_with_restricted_rights() {
     }
 }
 
-#[test]
+#[test(all)]
 fn doctor_notes_a_directory_that_only_its_service_sees() {
     let Some(systemd) = Systemd::start() else { return };
     let doctor = |settings: &str| {
@@ -146,7 +144,7 @@ fn doctor_notes_a_directory_that_only_its_service_sees() {
     assert!(!doctor("").contains("private-directory"));
 }
 
-#[test]
+#[test(all)]
 fn a_waiter_in_a_service_outlives_a_restart_of_the_journal() {
     let Some(systemd) = Systemd::start() else { return };
     let store = &systemd.store;
@@ -169,6 +167,7 @@ const JOB: &str = r#"$SIG{TERM} = sub { syswrite STDOUT, "TERM\n"; $over = 1 };
     select undef, undef, undef, 0.01 until $over;
     select undef, undef, undef, 0.05 for 1..2"#;
 
+#[test(all, alone)]
 fn the_stop_of_a_service_reaches_its_command_once() {
     let Some(systemd) = Systemd::start() else { return };
     fs::write(systemd.store.path("job.pl"), JOB).expect("a file");
@@ -182,5 +181,3 @@ fn the_stop_of_a_service_reaches_its_command_once() {
         systemd.systemctl(&["show", "-P", "Result", "job"]).is(0, "success\n", "");
     }
 }
-
-on_a_calm_machine![the_stop_of_a_service_reaches_its_command_once];

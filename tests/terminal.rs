@@ -12,7 +12,7 @@ use crate::support::{DLOCK, Store, command, finish};
 const LISTENER: &str =
     r#"$SIG{$_} = sub { syswrite STDOUT, "<$_[0]>" } for qw(INT USR1); syswrite STDOUT, "rea" . "dy"; sleep 1 while 1"#;
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_c_reaches_the_command_once() {
     let store = Store::new();
     let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "perl", "-e", LISTENER]));
@@ -32,7 +32,7 @@ fn ctrl_c_reaches_the_command_once() {
     assert_eq!(terminal.ends().signal(), Some(Signal::SIGTERM as i32));
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_c_ends_a_shell_loop_around_dlock() {
     let store = Store::new();
     let script = format!("while :; do {DLOCK} run k -- sh -c 'echo rea''dy; exec sleep 1000'; done");
@@ -43,7 +43,7 @@ fn ctrl_c_ends_a_shell_loop_around_dlock() {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_can_read_from_the_terminal_and_change_its_settings() {
     let store = Store::new();
     let script = "stty raw -echo; stty sane; echo rea''dy; read x; echo got-$x";
@@ -54,7 +54,7 @@ fn a_command_can_read_from_the_terminal_and_change_its_settings() {
     assert!(terminal.ends().success());
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_gets_one_signal_for_each_terminal_resize() {
     let store = Store::new();
     let listener = r#"$SIG{WINCH} = sub { print `stty size` }; $| = 1; print "rea" . "dy\n"; sleep 1 while 1"#;
@@ -69,7 +69,7 @@ fn a_command_gets_one_signal_for_each_terminal_resize() {
     assert_eq!(terminal.screen(), "ready\n10 40\n9 4");
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_z_stops_the_job_and_fg_and_bg_continue_it() {
     let store = Store::new();
     let mut shell = command("bash");
@@ -101,7 +101,7 @@ fn ctrl_z_stops_the_job_and_fg_and_bg_continue_it() {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn ctrl_z_stops_a_waiter_and_fg_continues_its_wait() {
     let store = Store::new();
     let holder = store.hold("k");
@@ -120,7 +120,7 @@ fn ctrl_z_stops_a_waiter_and_fg_continues_its_wait() {
     assert!(terminal.ends().success());
 }
 
-#[test]
+#[test(quick, ci)]
 fn dlock_ends_pipelines_like_its_command_does() {
     let store = Store::new();
     let sh = |script: &str| {
@@ -141,7 +141,7 @@ fn status(store: &Store, columns: u16, environment: &[(&str, &str)]) -> (Termina
     (terminal, screen)
 }
 
-#[test]
+#[test(quick, ci)]
 fn status_uses_bold_only_where_the_terminal_allows_it() {
     let store = Store::new();
     let key = "deploy/production/europe/".repeat(5);
@@ -164,7 +164,7 @@ fn status_uses_bold_only_where_the_terminal_allows_it() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_terminal_paused_with_ctrl_s_does_not_block_dlock() {
     let store = Store::new();
     let _holder = store.hold("k");

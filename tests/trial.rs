@@ -1,10 +1,9 @@
 //! The lock that `dlock doctor` tries, and the set-ups in which only that shows that no run works.
 
 use crate::doctor::read;
-use crate::support::{Running, Store, has, mysql, nats, on_all_stores, postgres, redis, wait_for};
+use crate::support::{Running, Store, has, mysql, nats, postgres, redis, wait_for};
 
-on_all_stores![trials_at_the_same_time_succeed_and_show_in_no_list];
-
+#[test(quick(file, redis), all(every_store))]
 fn trials_at_the_same_time_succeed_and_show_in_no_list(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let lists = || [&["status", "--all"][..], &["overdue"]].map(|args| store.run(args).stdout);
@@ -31,7 +30,7 @@ fn warns(url: &str, words: &[&str]) {
 
 const FAILS: &str = "runs would fail";
 
-#[test]
+#[test(quick(redis))]
 fn doctor_finds_a_redis_that_grants_no_key() {
     if !has(redis::REDIS) {
         return;
@@ -60,7 +59,7 @@ fn doctor_finds_a_redis_that_grants_no_key() {
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn doctor_finds_each_node_of_a_group_that_grants_no_key() {
     if !has(redis::REDIS) {
         return;
@@ -78,7 +77,7 @@ fn doctor_finds_each_node_of_a_group_that_grants_no_key() {
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn doctor_finds_nodes_of_two_clusters_of_redis() {
     if has(redis::REDIS) {
         let clusters = [(); 2].map(|()| redis::Cluster::start(redis::REDIS, &redis::Setup::default()));
@@ -87,7 +86,7 @@ fn doctor_finds_nodes_of_two_clusters_of_redis() {
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn a_trial_binds_no_quorum_to_its_list_and_leaves_a_silent_node_out() {
     if !has(redis::REDIS) {
         return;
@@ -103,7 +102,7 @@ fn a_trial_binds_no_quorum_to_its_list_and_leaves_a_silent_node_out() {
     assert!(findings.contains("silent-node") && !findings.contains(FAILS), "{findings}");
 }
 
-#[test]
+#[test(quick(redis))]
 fn a_replica_of_redis_tells_no_state_of_a_key() {
     redis::on_each(|program| {
         let store = Store::on(redis::Server::start(program, &[]));
@@ -119,7 +118,7 @@ fn a_replica_of_redis_tells_no_state_of_a_key() {
     });
 }
 
-#[test]
+#[test(all(postgres))]
 fn doctor_finds_a_postgres_that_grants_no_key() {
     if !postgres::has_pooler() {
         return;
@@ -148,7 +147,7 @@ fn finds_two_stores([one, other]: [(&Store, &str); 2], id: &str) {
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn doctor_finds_two_primaries_of_postgres() {
     if postgres::has_postgres() {
         let stores = [(); 2].map(|()| Store::on_own_postgres(postgres::Server::start(&[])));
@@ -156,7 +155,7 @@ fn doctor_finds_two_primaries_of_postgres() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn doctor_finds_two_primaries_of_mysql() {
     if mysql::has_mysql() {
         let stores = [(); 2].map(|()| Store::on_own_mysql(mysql::Server::start(&[])));
@@ -164,15 +163,15 @@ fn doctor_finds_two_primaries_of_mysql() {
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_finds_servers_of_nats_that_are_no_cluster() {
-    if has(nats::NATS) {
-        let stores = [(); 2].map(|()| Store::on_own_nats(nats::Server::start(nats::NATS, "")));
+    if has(nats::usual_nats()) {
+        let stores = [(); 2].map(|()| Store::on_own_nats(nats::Server::start(nats::usual_nats(), "")));
         finds_two_stores(stores.each_ref().map(|store| (store, &*store.nats().host)), "several-clusters");
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_finds_permissions_of_nats_that_are_too_narrow() {
     nats::on_both(|program| {
         let user =
@@ -193,7 +192,7 @@ fn doctor_finds_permissions_of_nats_that_are_too_narrow() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_finds_an_account_of_nats_that_is_almost_full() {
     nats::on_both(|program| {
         let files = Store::new();
@@ -209,12 +208,12 @@ fn doctor_finds_an_account_of_nats_that_is_almost_full() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_finds_a_bucket_of_nats_that_is_written_late() {
-    if !has(nats::NATS) {
+    if !has(nats::usual_nats()) {
         return;
     }
-    let server = nats::Server::start(nats::NATS, "");
+    let server = nats::Server::start(nats::usual_nats(), "");
     let script = Store::new().at_url(&server.url()).run(&["setup", "--print"]).stdout;
     let mut settings: serde_json::Value =
         serde_json::from_str(script.split("END").nth(1).and_then(|text| text.strip_prefix('\'')).expect("settings"))
@@ -224,16 +223,16 @@ fn doctor_finds_a_bucket_of_nats_that_is_written_late() {
     warns(&server.url(), &["late-sync", "persist_mode"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn runs_wait_on_nats_with_short_messages_and_a_short_duplicate_window() {
-    if !has(nats::NATS) {
+    if !has(nats::usual_nats()) {
         return;
     }
     let files = Store::new();
     let streams = files.path("streams").display().to_string();
     let settings =
         format!("max_payload: 32KB\njetstream {{ store_dir: \"{streams}\", limits {{ duplicate_window: 10s }} }}");
-    let store = Store::on_own_nats(nats::Server::start(nats::NATS, &settings));
+    let store = Store::on_own_nats(nats::Server::start(nats::usual_nats(), &settings));
     // The history of the key is full then.
     (0..20).for_each(|_| store.run(&["run", "k", "--", "true"]).is(0, "", ""));
     let holder = store.hold("k");

@@ -6,48 +6,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::{
-    Store, await_number, child_of, is_alive, on_all_ordered_stores, on_all_stores, on_stores_and_quorum,
-    through_a_pooler,
-};
-
-on_all_stores![
-    unlock_stops_the_holder_within_a_second_and_frees_the_key,
-    unlock_reaches_an_idle_holder_within_a_second,
-    unlock_frees_only_the_named_lease,
-];
-
-on_all_ordered_stores![unlock_stops_only_the_named_one_of_several_holders,];
-
-on_stores_and_quorum![
-    unlock_kills_the_tree_of_a_stubborn_command_before_the_next_one_starts,
-    unlock_with_force_frees_the_key_before_the_holder_has_stopped,
-    unlock_reports_a_holder_that_does_not_stop_in_time,
-    a_frozen_holder_keeps_the_key_until_unlock_with_force,
-    unlock_reports_a_free_key_and_creates_nothing,
-    unlock_requires_yes_without_a_terminal,
-    unlock_frees_a_cooling_key_at_once,
-    unlock_stops_a_command_despite_on_lost_continue,
-    on_lost_continue_lets_the_command_finish_and_exits_with_76,
-];
-
-through_a_pooler![
-    unlock_with_force_frees_the_key_before_the_holder_has_stopped,
-    unlock_stops_only_the_named_one_of_several_holders,
-];
+use crate::support::{Store, await_number, child_of, is_alive};
 
 // Behind a pooler, the holder polls, which takes most of the second.
-#[cfg(feature = "postgres")]
-mod on_a_calm_machine {
-    use super::{
-        unlock_reaches_an_idle_holder_within_a_second, unlock_stops_the_holder_within_a_second_and_frees_the_key,
-    };
-
-    crate::support::through_a_pooler![
-        unlock_stops_the_holder_within_a_second_and_frees_the_key,
-        unlock_reaches_an_idle_holder_within_a_second,
-    ];
-}
 
 /// A script that ignores SIGTERM, with a child in another session that ignores it, too.
 const STUBBORN: &str = "trap '' TERM; setsid sleep 1000 & echo $! >pid; echo ready; while :; do sleep 0.05; done";
@@ -55,6 +16,7 @@ const STUBBORN: &str = "trap '' TERM; setsid sleep 1000 & echo $! >pid; echo rea
 /// The time within which a holder must learn that it was unlocked.
 const SOON: Duration = Duration::from_secs(1);
 
+#[test(quick(file, redis), all(every_store, pooler), alone)]
 fn unlock_stops_the_holder_within_a_second_and_frees_the_key(store: &Store) {
     let holder = store.holding("k", &[], "echo ready; exec sleep 1000");
     let start = Instant::now();
@@ -66,6 +28,7 @@ fn unlock_stops_the_holder_within_a_second_and_frees_the_key(store: &Store) {
     holder.finish().says(76, &["'k' was unlocked by", &user, "; stopping the command"]);
 }
 
+#[test(quick(file, redis), all(every_store, pooler), alone)]
 fn unlock_reaches_an_idle_holder_within_a_second(store: &Store) {
     let holder = store.hold("k");
     store.await_listening(&holder);
@@ -75,6 +38,7 @@ fn unlock_reaches_an_idle_holder_within_a_second(store: &Store) {
     holder.finish().says(76, &["unlocked by"]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn unlock_kills_the_tree_of_a_stubborn_command_before_the_next_one_starts(store: &Store) {
     let mut command = store.dlock(&["run", "-k", "0.3s", "k", "--", "sh", "-c", STUBBORN]);
     let mut holder = crate::support::Running::start(command.current_dir(store.dir.path()));
@@ -88,6 +52,7 @@ fn unlock_kills_the_tree_of_a_stubborn_command_before_the_next_one_starts(store:
     holder.finish().says(76, &["unlocked by"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum, pooler))]
 fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) {
     let mut command = store.dlock(&["run", "-k", "5s", "k", "--", "sh", "-c", STUBBORN]);
     let mut holder = crate::support::Running::start(command.current_dir(store.dir.path()));
@@ -109,6 +74,7 @@ fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) 
     holder.finish().says(76, &["lost 'k'"]);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn unlock_frees_only_the_named_lease(store: &Store) {
     let holder = store.hold("k");
     let lease = store.status("k")["holders"][0]["lease"].as_str().expect("a lease").to_owned();
@@ -120,6 +86,7 @@ fn unlock_frees_only_the_named_lease(store: &Store) {
     holder.finish().says(76, &["unlocked by"]);
 }
 
+#[test(quick(file, redis), all(ordered_stores, pooler))]
 fn unlock_stops_only_the_named_one_of_several_holders(store: &Store) {
     let one = store.holding("k", &["-s"], "echo ready; cat >/dev/null");
     let two = store.holding("k", &["-s"], "echo ready; cat >/dev/null");
@@ -129,6 +96,7 @@ fn unlock_stops_only_the_named_one_of_several_holders(store: &Store) {
     one.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_reports_a_holder_that_does_not_stop_in_time(store: &Store) {
     let mut command = store.dlock(&["run", "-k", "5s", "k", "--", "sh", "-c", STUBBORN]);
     let mut holder = crate::support::Running::start(command.current_dir(store.dir.path()));
@@ -139,6 +107,7 @@ fn unlock_reports_a_holder_that_does_not_stop_in_time(store: &Store) {
     assert_eq!(store.status("k")["holders"][0]["revoked"], true);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_frozen_holder_keeps_the_key_until_unlock_with_force(store: &Store) {
     let holder = store.hold("k");
     holder.freeze();
@@ -149,11 +118,13 @@ fn a_frozen_holder_keeps_the_key_until_unlock_with_force(store: &Store) {
     holder.finish().status.code().map_or_else(|| panic!("it died"), |code| assert_eq!(code, 76));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_reports_a_free_key_and_creates_nothing(store: &Store) {
     store.run(&["unlock", "k", "--yes"]).says(1, &["'k' is free"]);
     assert!(store.is_untouched());
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_requires_yes_without_a_terminal(store: &Store) {
     let _holder = store.hold("k");
     store.run(&["unlock", "k"]).says(64, &["'--yes'"]);
@@ -162,6 +133,7 @@ fn unlock_requires_yes_without_a_terminal(store: &Store) {
     assert_eq!(store.status("k")["held"], true);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_frees_a_cooling_key_at_once(store: &Store) {
     store.run(&["run", "--min-hold", "1h", "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for"]);
@@ -169,12 +141,14 @@ fn unlock_frees_a_cooling_key_at_once(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_stops_a_command_despite_on_lost_continue(store: &Store) {
     let holder = store.holding("k", &["--on-lost", "continue"], "echo ready; exec sleep 1000");
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     holder.finish().says(76, &["; stopping"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn on_lost_continue_lets_the_command_finish_and_exits_with_76(store: &Store) {
     let holder = store.holding("k", &["--on-lost", "continue"], "echo ready; cat >/dev/null");
     let guardian = child_of(holder.pid().as_raw());

@@ -53,7 +53,7 @@ pub(crate) fn shared() -> Store {
     store
 }
 
-#[test]
+#[test(quick, ci)]
 fn an_unset_home_is_bad_configuration() {
     if !is_root() {
         return;
@@ -75,7 +75,7 @@ fn an_unset_home_is_bad_configuration() {
     assert!(store.path("home/.local/state/dlock/k.lock").exists());
 }
 
-#[test]
+#[test(quick, ci)]
 fn an_unreadable_default_config_file_matters_only_if_no_store_is_named() {
     if !is_root() {
         return;
@@ -93,7 +93,7 @@ fn an_unreadable_default_config_file_matters_only_if_no_store_is_named() {
     run(|dlock| dlock.env("DLOCK_STORE", "prod")).says(78, &["cannot read the config file"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn an_inherited_default_directory_is_ignored_after_a_change_of_the_user() {
     if !is_root() {
         return;
@@ -117,7 +117,7 @@ fn an_inherited_default_directory_is_ignored_after_a_change_of_the_user() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick, ci)]
 fn a_guard_inside_a_run_on_a_server_uses_the_default_directory() {
     if !is_root() {
         return;
@@ -136,7 +136,7 @@ fn a_guard_inside_a_run_on_a_server_uses_the_default_directory() {
     assert!(home.join(".local/state/dlock/db.guard").exists());
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_group_shares_its_guard_files_even_after_root_used_them() {
     if !is_root() {
         return;
@@ -153,7 +153,7 @@ fn a_group_shares_its_guard_files_even_after_root_used_them() {
     as_user(&store, BOB, TEAM, &guard("5")).says(76, &["'db' has already accepted 6"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_directory_of_another_user_is_refused() {
     if !is_root() {
         return;
@@ -164,7 +164,7 @@ fn a_directory_of_another_user_is_refused() {
     as_user(&store, ALICE, ALICE, &RUN).says(73, &["it belongs to uid 0", "dlock runs as uid 41001"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_read_only_directory_is_refused() {
     if !is_root() {
         return;
@@ -178,7 +178,7 @@ fn a_read_only_directory_is_refused() {
     as_user(&store, ALICE, ALICE, &["run", "fresh", "--", "true"]).says(73, &["cannot create", "permission denied"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn root_does_not_lock_users_out_of_their_own_directory() {
     if !is_root() {
         return;
@@ -195,7 +195,7 @@ fn root_does_not_lock_users_out_of_their_own_directory() {
     store.run(&["run", "-n", "mine", "--", "true"]).says(75, &["(uid 41001)"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_group_shares_a_setgid_directory_and_others_do_not() {
     if !is_root() {
         return;
@@ -215,7 +215,7 @@ fn a_group_shares_a_setgid_directory_and_others_do_not() {
     as_user(&store, BOB, BOB, &["run", "-n", "a", "--", "true"]).says(73, &["permission denied"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn two_group_members_can_create_a_key_at_the_same_time() {
     /// If other users could find a new file before it is shared, one round in five would fail.
     const ROUNDS: u32 = 40;
@@ -233,7 +233,7 @@ fn two_group_members_can_create_a_key_at_the_same_time() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn group_members_wait_for_and_unlock_each_other() {
     if !is_root() {
         return;
@@ -255,7 +255,7 @@ fn group_members_wait_for_and_unlock_each_other() {
     holder.finish().says(76, &["'k' was unlocked"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_key_file_of_a_user_outside_the_group_is_refused_and_not_changed() {
     if !is_root() {
         return;

@@ -2,11 +2,7 @@
 
 use nix::sys::signal::Signal;
 
-use crate::support::{DLOCK, Running, Store, on_all_stores, on_stores_and_quorum};
-
-on_all_stores![it_returns_when_the_holder_ends_and_leaves_no_trace];
-
-on_stores_and_quorum![it_returns_when_a_holder_dies_or_a_pause_ends];
+use crate::support::{DLOCK, Running, Store};
 
 /// Starts a `dlock wait` for the key 'k', and returns once it has found the key taken.
 fn waiting(store: &Store) -> Running {
@@ -15,6 +11,7 @@ fn waiting(store: &Store) -> Running {
     waiter
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
     store.run(&["wait", "k"]).is(0, "", "");
     assert!(store.is_untouched());
@@ -30,6 +27,7 @@ fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
     waiter.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn it_returns_when_a_holder_dies_or_a_pause_ends(store: &Store) {
     // No run has used the key, so only the list of pauses knows this one.
     store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
@@ -62,7 +60,7 @@ fn leaves_connections(store: &Store) {
 }
 
 #[cfg(feature = "postgres")]
-#[test]
+#[test(all(postgres))]
 fn it_leaves_the_connections_of_postgres_to_others() {
     use crate::support::postgres::{Server, has_postgres};
     if has_postgres() {
@@ -71,7 +69,7 @@ fn it_leaves_the_connections_of_postgres_to_others() {
 }
 
 #[cfg(feature = "postgres")]
-#[test]
+#[test(all(postgres))]
 fn it_listens_for_changes_while_postgres_has_room() {
     use crate::support::postgres::{Server, has_postgres};
     if has_postgres() {
@@ -83,7 +81,7 @@ fn it_listens_for_changes_while_postgres_has_room() {
 }
 
 #[cfg(feature = "mysql")]
-#[test]
+#[test(all(mysql))]
 fn it_leaves_the_connections_of_mysql_to_others() {
     use crate::support::mysql::{Server, has_mysql};
     if has_mysql() {

@@ -9,45 +9,7 @@ use nix::unistd::Pid;
 
 use crate::support::activity::{Activity, at_rest, open_files};
 use crate::support::journal::{Journal, assert_order};
-use crate::support::{
-    Running, Store, child_of, is_alive, on_all_stores, on_stores, on_stores_and_quorum, through_a_pooler, wait_for,
-};
-
-on_all_stores![
-    a_killed_waiter_is_skipped,
-    a_signal_during_the_handover_loses_neither_the_signal_nor_the_key,
-    a_frozen_waiter_is_skipped_after_a_second_and_queues_again,
-];
-
-on_stores_and_quorum![
-    a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue,
-    a_signal_before_the_grant_keeps_the_command_from_starting,
-    a_waiter_leaves_the_queue_after_its_timeout,
-    a_waiter_keeps_its_place_beyond_its_ttl,
-];
-
-on_stores![
-    fifty_waiters_get_the_key_in_order_of_arrival,
-    a_waiting_writer_goes_before_later_readers,
-    frozen_waiters_at_the_head_of_the_queue_delay_the_others_for_a_limited_time,
-];
-
-/// An overloaded server ends the leases of waiters that renew late, and they lose their places.
-mod on_a_calm_machine {
-    use super::three_hundred_waiters_get_the_key_at_a_constant_cost_each;
-
-    crate::support::on_stores![three_hundred_waiters_get_the_key_at_a_constant_cost_each];
-}
-
-through_a_pooler![
-    a_killed_waiter_is_skipped,
-    a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue,
-    a_signal_during_the_handover_loses_neither_the_signal_nor_the_key,
-    a_frozen_waiter_is_skipped_after_a_second_and_queues_again,
-    a_waiter_leaves_the_queue_after_its_timeout,
-    fifty_waiters_get_the_key_in_order_of_arrival,
-    a_waiting_writer_goes_before_later_readers,
-];
+use crate::support::{Running, Store, child_of, is_alive, wait_for};
 
 /// How long a waiter can leave an offered key untaken.
 ///
@@ -74,6 +36,7 @@ fn queue_up(store: &Store, journal: &Journal, names: &[String]) -> Vec<Running> 
     names.iter().map(|name| store.waiting("k", &[], &journal.stay(name))).collect()
 }
 
+#[test(quick(file, redis), ci(each_kind, pooler))]
 fn fifty_waiters_get_the_key_in_order_of_arrival(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -87,6 +50,9 @@ fn fifty_waiters_get_the_key_in_order_of_arrival(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
+// An overloaded server ends the leases of waiters that renew late, and they lose their places.
+// On S3 and Kubernetes all waiters are in one record, so the cost of a waiter is not constant.
+#[test(ci(file, redis), all(postgres, mysql, nats, etcd), alone)]
 fn three_hundred_waiters_get_the_key_at_a_constant_cost_each(store: &Store) {
     const WAITERS: usize = 300;
     let journal = Journal::new(store);
@@ -117,7 +83,7 @@ fn three_hundred_waiters_get_the_key_at_a_constant_cost_each(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_handover_wakes_at_most_two_waiters() {
     const WAITERS: usize = 24;
     const HAND_OVERS: usize = 5;
@@ -152,7 +118,7 @@ fn a_handover_wakes_at_most_two_waiters() {
 }
 
 /// The kernel searches the locks of all waiters whenever a descriptor of the file is closed.
-#[test]
+#[test(quick, ci)]
 fn a_waiter_has_the_file_of_its_key_open_once() {
     let store = Store::new();
     let _holder = store.hold("k");
@@ -168,7 +134,7 @@ fn woken(before: &[Activity], after: &[Activity]) -> Vec<usize> {
     (0..before.len()).filter(|at| before[*at] != after[*at]).collect()
 }
 
-#[test]
+#[test(quick, ci)]
 fn idle_holders_and_waiters_use_no_cpu_time() {
     let store = Store::new();
     let inside = "echo ready; cat >/dev/null";
@@ -200,6 +166,7 @@ fn idle_holders_and_waiters_use_no_cpu_time() {
     assert_eq!(before, after);
 }
 
+#[test(quick(file, redis), ci(each_kind, pooler))]
 fn a_waiting_writer_goes_before_later_readers(store: &Store) {
     let journal = Journal::new(store);
     let first = store.holding("k", &["-s"], "echo ready; cat >/dev/null");
@@ -222,6 +189,7 @@ fn a_waiting_writer_goes_before_later_readers(store: &Store) {
     assert_eq!(journal.most_at_once(), 4);
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn a_killed_waiter_is_skipped(store: &Store) {
     // Some stores notice the death at once. On the others, the dead waiter is offered the key, and the next one waits
     // until the offer ends.
@@ -252,6 +220,7 @@ fn a_killed_waiter_is_skipped(store: &Store) {
     journal.assert_order(&[&names[dead], &names[dead + 2]]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum, pooler))]
 fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -273,6 +242,7 @@ fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {
     assert_eq!(journal.entered(), [""; 0]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_signal_before_the_grant_keeps_the_command_from_starting(store: &Store) {
     /// The signal and the grant arrive almost together, so a few attempts show whether the order matters.
     const TRIES: usize = 30;
@@ -295,6 +265,7 @@ fn a_signal_before_the_grant_keeps_the_command_from_starting(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn a_signal_during_the_handover_loses_neither_the_signal_nor_the_key(store: &Store) {
     const TRIES: u32 = 30;
     for attempt in 0..TRIES {
@@ -312,6 +283,7 @@ fn a_signal_during_the_handover_loses_neither_the_signal_nor_the_key(store: &Sto
     }
 }
 
+#[test(quick(file, redis), ci(every_store, pooler))]
 fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -335,6 +307,7 @@ fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum, pooler))]
 fn a_waiter_leaves_the_queue_after_its_timeout(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -357,6 +330,7 @@ fn a_waiter_leaves_the_queue_after_its_timeout(store: &Store) {
     journal.assert_order(&["w1", "w2"]);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_waiter_keeps_its_place_beyond_its_ttl(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.holding("k", &SHORT, "echo ready; cat >/dev/null");
@@ -372,7 +346,7 @@ fn a_waiter_keeps_its_place_beyond_its_ttl(store: &Store) {
     journal.assert_order(&["w1", "w2"]);
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_frozen_holder_keeps_the_key_and_continues_when_thawed() {
     let store = Store::new();
     let journal = Journal::new(&store);
@@ -402,6 +376,7 @@ fn a_frozen_holder_keeps_the_key_and_continues_when_thawed() {
     other.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn frozen_waiters_at_the_head_of_the_queue_delay_the_others_for_a_limited_time(store: &Store) {
     let holder = store.hold("k");
     let mut frozen = Vec::new();

@@ -6,12 +6,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, keepers, script};
-use crate::support::{Running, Store, await_number, is_alive, on_file_and_redis, state, wait_for};
-
-on_file_and_redis![
-    the_key_stays_taken_until_the_command_of_a_killed_script_has_ended,
-    unlock_stops_the_command_of_a_killed_script,
-];
+use crate::support::{Running, Store, await_number, is_alive, state, wait_for};
 
 const RELEASE: &str = r#""$DLOCK" release k"#;
 
@@ -39,6 +34,7 @@ fn assert_taken_until_the_end(store: &Store, line: &str) {
     wait_for("the end of the keeper", || keepers(store).is_empty());
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &Store) {
     for (line, signal) in [
         ("sh work", Signal::SIGTERM),
@@ -150,7 +146,7 @@ fn a_job_that_looks_like_a_command_only_delays_a_release_and_is_not_stopped() {
     }
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_counts_that_a_killed_program_has_only_polled() {
     let store = Store::new();
     install_work(&store);
@@ -206,6 +202,7 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
     }
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn unlock_stops_the_command_of_a_killed_script(store: &Store) {
     install_work(store);
     let mut script = script(store, &format!("{ACQUIRE}; echo ready; sh work; :"));
@@ -216,7 +213,7 @@ fn unlock_stops_the_command_of_a_killed_script(store: &Store) {
     assert!(!is_alive(work));
 }
 
-#[test]
+#[test(quick, ci)]
 fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_release() {
     let store = Store::new();
     install_work(&store);
@@ -233,10 +230,7 @@ fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_rel
     assert_rule!(!is_alive(work));
 }
 
-mod the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease {
-    crate::support::on_this_store![redis: the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease];
-}
-
+#[test(quick(redis), ci(redis))]
 #[cfg(feature = "redis")]
 fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease(store: &Store) {
     install_work(store);
@@ -250,7 +244,7 @@ fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_leas
     assert_rule!(!is_alive(work));
 }
 
-#[test]
+#[test(quick, ci)]
 fn background_work_of_a_killed_script_holds_no_key() {
     let store = Store::new();
     let line = "sh work | cat & while :; do :; done";

@@ -6,15 +6,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, acquire_for, keepers, process, script};
-use crate::support::{DLOCK, Running, Store, command, finish, on_file_and_redis, on_stores_and_quorum, wait_for};
+use crate::support::{DLOCK, Running, Store, command, finish, wait_for};
 use crate::users::{ALICE, is_root, shared};
-
-on_stores_and_quorum![
-    only_its_own_script_can_share_or_release_the_lease_by_the_name_of_the_owner,
-    a_release_from_another_container_spares_the_script_of_a_busy_key,
-];
-
-on_file_and_redis![a_script_in_the_next_container_gets_a_keeper_of_its_own];
 
 /// Returns a container whose process 1 is a shell with this script.
 fn container(store: &Store, lines: &str) -> Command {
@@ -24,6 +17,7 @@ fn container(store: &Store, lines: &str) -> Command {
     container
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn only_its_own_script_can_share_or_release_the_lease_by_the_name_of_the_owner(store: &Store) {
     let lines = "export DLOCK_OWNER=pr; \"$DLOCK\" acquire k --while $$ >/dev/null || exit; echo ready; read -r
         \"$DLOCK\" acquire -n k >/dev/null && \"$DLOCK\" release k; exit";
@@ -34,6 +28,7 @@ fn only_its_own_script_can_share_or_release_the_lease_by_the_name_of_the_owner(s
     script.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Store) {
     let process = process();
     let id = finish(&mut acquire_for(store, &process, &["--ttl", "5m"])).stdout;
@@ -53,6 +48,7 @@ fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Stor
     process.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_script_in_the_next_container_gets_a_keeper_of_its_own(store: &Store) {
     if !is_root() {
         return;

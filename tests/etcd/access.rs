@@ -5,7 +5,7 @@ use std::fs;
 
 use crate::support::address::{PORT, new_host};
 use crate::support::etcd::client::metric;
-use crate::support::etcd::{ETCD, Server, certify_since_yesterday, on_both};
+use crate::support::etcd::{ETCD_3_5, Server, certify_since_yesterday, on_both};
 use crate::support::{Done, Store, command, finish, has, wait_for};
 
 /// Enables the roles that `dlock setup --print` lists, and creates users with different permissions.
@@ -33,7 +33,7 @@ fn store_as(server: &Server, login: &str) -> Store {
     Store::new().at_url(&server.url().replace("//", &format!("//{login}@")))
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_user_with_the_printed_permissions_can_use_all_commands() {
     on_both(|program| {
         let server = Server::start(program, &[]);
@@ -54,7 +54,7 @@ fn a_user_with_the_printed_permissions_can_use_all_commands() {
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_user_without_permission_gets_an_error_and_no_command_starts() {
     on_both(|program| {
         let server = Server::start(program, &[]);
@@ -81,7 +81,7 @@ fn a_user_without_permission_gets_an_error_and_no_command_starts() {
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_login_is_ignored_by_a_server_without_authentication() {
     on_both(|program| {
         let server = Server::start(program, &[]);
@@ -93,7 +93,7 @@ fn a_login_is_ignored_by_a_server_without_authentication() {
 ///
 /// Version 3.4 supports that for signed tokens only.
 fn with_short_tokens(program: &'static str, seconds: u32, store: &Store) -> Server {
-    if program == ETCD {
+    if program == ETCD_3_5 {
         return Server::start(program, &["--auth-token-ttl", &seconds.to_string()]);
     }
     with_signed_tokens(program, seconds, store)
@@ -110,7 +110,7 @@ fn with_signed_tokens(program: &'static str, seconds: u32, store: &Store) -> Ser
     Server::start(program, &["--auth-token", &token])
 }
 
-#[test]
+#[test(all(etcd))]
 fn clients_with_an_expired_token_log_in_again_and_keep_their_locks_and_places() {
     if !has("openssl") {
         return;
@@ -135,7 +135,7 @@ fn clients_with_an_expired_token_log_in_again_and_keep_their_locks_and_places() 
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn changes_to_users_cost_no_holder_its_lock() {
     if !has("openssl") {
         return;
@@ -206,7 +206,7 @@ impl Certificates {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn the_name_in_a_client_certificate_is_a_login_if_the_server_demands_certificates() {
     if !has("openssl") {
         return;
@@ -228,7 +228,7 @@ fn the_name_in_a_client_certificate_is_a_login_if_the_server_demands_certificate
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn tls_checks_the_server_and_shows_a_client_certificate_on_request() {
     if !has("openssl") {
         return;

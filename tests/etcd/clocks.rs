@@ -7,7 +7,7 @@ use crate::doctor::read;
 use crate::support::address::{PORT, new_host};
 use crate::support::etcd::client::{all_under, ask};
 use crate::support::etcd::front::Front;
-use crate::support::etcd::{ETCD, Server, on_both};
+use crate::support::etcd::{Server, on_both, usual_etcd};
 use crate::support::wall_clock::WallClock;
 use crate::support::{Done, Store, finish, has};
 
@@ -26,7 +26,7 @@ fn check_wrong_clocks(store: &Store) {
     }
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_host_with_a_wrong_clock_goes_by_the_date_of_a_member_with_tls() {
     if !has("openssl") {
         return;
@@ -38,7 +38,7 @@ fn a_host_with_a_wrong_clock_goes_by_the_date_of_a_member_with_tls() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_host_with_a_wrong_clock_goes_by_the_date_of_a_grpc_proxy_with_tls() {
     if !has("openssl") {
         return;
@@ -50,14 +50,14 @@ fn a_host_with_a_wrong_clock_goes_by_the_date_of_a_grpc_proxy_with_tls() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_host_with_tls_whose_clock_is_ahead_leaves_the_key_to_the_holder_of_a_revoked_lease() {
-    if !has(ETCD) || !has("openssl") {
+    if !has(usual_etcd()) || !has("openssl") {
         return;
     }
     let (certificates, plain) = (Certificates::new(), new_host());
     let both = format!("https://{}:{PORT},http://{plain}:{PORT}", certificates.host);
-    let server = certificates.start(ETCD, false, &["--listen-client-urls", &both]);
+    let server = certificates.start(usual_etcd(), false, &["--listen-client-urls", &both]);
     let store = Store::new().at_url(&format!("etcds://{}:{PORT}?ca={}", server.host, certificates.file("ca.pem")));
     assert!(store.run(&["acquire", "k", "--ttl", "10m"]).status.success());
     for entry in all_under(&plain, "dlock/key/k/").iter().filter(|entry| entry.lease != 0) {
@@ -67,13 +67,13 @@ fn a_host_with_tls_whose_clock_is_ahead_leaves_the_key_to_the_holder_of_a_revoke
     finish(WallClock::new(&store).shift(&mut newcomer, 7200)).says(75, &["'k' is held by"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_says_that_the_clock_of_a_port_without_dates_is_unknown() {
-    if !has(ETCD) || !has("haproxy") {
+    if !has(usual_etcd()) || !has("haproxy") {
         return;
     }
     // This proxy passes all requests on to the part of the member that only serves gRPC.
-    let near = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let near = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let front = Front::haproxy(near.etcd().host(), &["mode http", "server one ETCD proto h2"]);
     let store = front.store(&near);
     let text = store.run(&["doctor"]).stdout;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::support::address::PORT;
 use crate::support::etcd::client::{all_under, metric};
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{ETCD, Server};
+use crate::support::etcd::{Server, usual_etcd};
 use crate::support::journal::Journal;
 use crate::support::{Running, Store, command, has, wait_for};
 use crate::waiting::hand_over;
@@ -15,11 +15,12 @@ fn request_count(host: &str) -> f64 {
     metric(host, PORT, "grpc_server_started_total")
 }
 
+#[test(all(etcd), alone)]
 fn holders_and_waiters_send_no_requests_while_nothing_changes() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let holder = store.holding("k", &["--ttl", "60"], "echo ready; cat >/dev/null");
     let waiters: Vec<Running> = (0..4).map(|_| store.waiting("k", &[], ":")).collect();
     for waiter in &waiters {
@@ -37,12 +38,12 @@ fn holders_and_waiters_send_no_requests_while_nothing_changes() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn clients_reconnect_after_a_cut_with_few_requests() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let near = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let near = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let host = near.etcd().host().to_owned();
     let proxy = Proxy::to(&host);
     let far = Store::new().at_url(&proxy.url(near.url()));
@@ -57,21 +58,23 @@ fn clients_reconnect_after_a_cut_with_few_requests() {
     waiter.finish().is(0, "in\n", "");
 }
 
+#[test(all(etcd), alone)]
 #[expect(clippy::print_stderr, reason = "the user wants to see the times")]
 fn a_release_notifies_the_next_waiter_without_polling() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let elapsed = hand_over(&Store::on_etcd(ETCD), 20);
+    let elapsed = hand_over(&Store::on_etcd(usual_etcd()), 20);
     eprintln!("mean time of a hand-over: {elapsed:?}");
     assert_shorter!(elapsed, Duration::from_millis(100));
 }
 
+#[test(all(etcd), alone)]
 fn a_hand_over_costs_two_writes_and_two_leases() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let holder = store.hold("k");
     let waiters: Vec<Running> = (0..7).map(|_| store.waiting("k", &["-w", "60"], ":")).collect();
     for waiter in &waiters {
@@ -88,12 +91,13 @@ fn a_hand_over_costs_two_writes_and_two_leases() {
     assert!(each < 5.2, "{each} requests per hand-over");
 }
 
+#[test(all(etcd), alone)]
 fn clients_that_queue_at_once_rarely_write_in_vain() {
     const CLIENTS: u8 = 150;
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let holder = store.hold("k");
     let writes = || {
         let of =
@@ -112,12 +116,13 @@ fn clients_that_queue_at_once_rarely_write_in_vain() {
     holder.finish().is(0, "", "");
 }
 
+#[test(all(etcd), alone)]
 fn readers_that_may_take_a_key_at_once_leave_each_other_time() {
     const READERS: u8 = 40;
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let holder = store.hold("k");
     let readers: Vec<Running> = (0..READERS).map(|_| store.waiting("k", &["--shared"], ":")).collect();
     let writes = || metric(store.etcd().host(), PORT, "grpc_server_started_total{grpc_method=\"Txn\"");
@@ -161,13 +166,13 @@ fn hand_over_with_etcdctl(store: &Store, waiting: usize) -> Duration {
 }
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
-#[test]
+#[test(all(etcd))]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_twice_as_long_as_with_etcdctl_lock() {
     let mut ratios = Vec::new();
     for _ in 0..9 {
-        let store = Store::on_etcd(ETCD);
+        let store = Store::on_etcd(usual_etcd());
         let (ours, theirs) = (hand_over(&store, 20), hand_over_with_etcdctl(&store, 20));
         eprintln!("mean time of a hand-over: dlock {ours:?}, etcdctl lock {theirs:?}");
         ratios.push(ours.as_secs_f64() / theirs.as_secs_f64());
@@ -176,11 +181,3 @@ fn a_hand_over_takes_at_most_twice_as_long_as_with_etcdctl_lock() {
     eprintln!("the median of {ratios:.2?}");
     assert!(ratios[ratios.len() / 2] <= 2.0);
 }
-
-crate::support::on_a_calm_machine![
-    clients_that_queue_at_once_rarely_write_in_vain,
-    a_hand_over_costs_two_writes_and_two_leases,
-    a_release_notifies_the_next_waiter_without_polling,
-    holders_and_waiters_send_no_requests_while_nothing_changes,
-    readers_that_may_take_a_key_at_once_leave_each_other_time
-];

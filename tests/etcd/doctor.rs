@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::doctor::read;
 use crate::support::etcd::client::{ask, put_often};
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{Cluster, ETCD, Server, on_both, shared_cluster};
+use crate::support::etcd::{Cluster, ETCD_3_5, Server, on_both, shared_cluster, usual_etcd};
 use crate::support::{Store, has, wait_for};
 
 /// Returns all findings as one text, and the facts.
@@ -14,18 +14,18 @@ fn doctor(store: &Store) -> (String, serde_json::Value) {
     (report["findings"].to_string(), report["facts"].clone())
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_reports_the_version_and_the_members() {
     on_both(|program| {
         let (findings, facts) = doctor(&Store::on_etcd(program));
-        let version = if program == ETCD { "3.5." } else { "3.4." };
+        let version = if program == ETCD_3_5 { "3.5." } else { "3.4." };
         assert!(
             facts["version"].as_str().is_some_and(|found| found.starts_with(&format!("etcd {version}"))),
             "{facts}"
         );
         assert_eq!((&facts["alarms"], &facts["members"]), (&"none".into(), &facts["leader"]));
         let has_faults = findings.contains("has faults with leases") && findings.contains("etcd 3.4.38");
-        assert_eq!(has_faults, program != ETCD, "{findings}");
+        assert_eq!(has_faults, program != ETCD_3_5, "{findings}");
         assert!(findings.contains("the cluster has one member"), "{findings}");
         let three = Store::on_etcd_cluster(shared_cluster(program));
         let (findings, facts) = doctor(&three);
@@ -36,12 +36,12 @@ fn doctor_reports_the_version_and_the_members() {
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_finds_members_that_are_down_or_missing_in_the_url() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let mut store = Store::on_own_etcd_cluster(Cluster::start(ETCD));
+    let mut store = Store::on_own_etcd_cluster(Cluster::start(usual_etcd()));
     let leader = store.etcd().leader();
     let one = Store::new().at_url(&format!("etcd://{leader}:6390"));
     let (findings, _) = doctor(&one);
@@ -54,12 +54,12 @@ fn doctor_finds_members_that_are_down_or_missing_in_the_url() {
     assert!(findings.contains("1 of 3 hosts in the URL do not answer") && findings.contains(&away), "{findings}");
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_finds_a_full_database_and_an_unused_login() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let server = Server::start(ETCD, &["--quota-backend-bytes", "1000000"]);
+    let server = Server::start(usual_etcd(), &["--quota-backend-bytes", "1000000"]);
     let filling = "x".repeat(100_000);
     wait_for("the database to be full", || !server.etcdctl(&["put", "filling", &filling]).status.success());
     let store = Store::new().at_url(&server.url().replace("//", "//locks:t0p@"));
@@ -71,7 +71,7 @@ fn doctor_finds_a_full_database_and_an_unused_login() {
     assert!(!findings.contains("t0p"), "{findings}");
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_learns_the_same_through_the_json_gateway() {
     on_both(|program| {
         let server = Server::start(program, &["--quota-backend-bytes", "1000000"]);
@@ -90,11 +90,12 @@ fn doctor_learns_the_same_through_the_json_gateway() {
     });
 }
 
+#[test(ci(etcd), alone)]
 fn hosts_of_two_clusters_are_rejected_as_a_store() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let [one, other] = [Server::start(ETCD, &[]), Server::start(ETCD, &[])];
+    let [one, other] = [Server::start(usual_etcd(), &[]), Server::start(usual_etcd(), &[])];
     let both = format!("{},{}", one.url(), other.url().trim_start_matches("etcd://"));
     let store = Store::new().at_url(&both);
     let (findings, _) = doctor(&store);
@@ -105,13 +106,13 @@ fn hosts_of_two_clusters_are_rejected_as_a_store() {
     holder.finish().says(76, &["different clusters", "stopping the command"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn doctor_finds_a_long_history_that_was_never_compacted() {
     const WORDS: &str = "the database was never compacted";
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let server = Server::start(ETCD, &["--unsafe-no-fsync"]);
+    let server = Server::start(usual_etcd(), &["--unsafe-no-fsync"]);
     let store = Store::new().at_url(&server.url());
     assert!(!doctor(&store).0.contains(WORDS));
     put_often(&server.host, 10_000);
@@ -120,5 +121,3 @@ fn doctor_finds_a_long_history_that_was_never_compacted() {
     ask(&server.host, "kv/compaction", &json!({ "revision": 9_000 }));
     assert!(!doctor(&store).0.contains(WORDS));
 }
-
-crate::support::on_a_calm_machine![hosts_of_two_clusters_are_rejected_as_a_store];

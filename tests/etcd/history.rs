@@ -15,7 +15,7 @@ fn shown_events(store: &Store) -> String {
     names.join(" ")
 }
 
-#[test]
+#[test(all(etcd))]
 fn events_that_are_too_old_to_be_shown_are_deleted() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -29,7 +29,7 @@ fn events_that_are_too_old_to_be_shown_are_deleted() {
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_deleted_record_starts_a_new_history() {
     on_both(|program| {
         let store = Store::on_etcd(program);

@@ -10,14 +10,14 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL};
 
 use super::BOUNDED;
-use crate::support::etcd::{ETCD, Server, on_both};
+use crate::support::etcd::{Server, on_both, usual_etcd};
 use crate::support::journal::Journal;
 use crate::support::{Running, Store, command, has, wait_for};
 
 /// Options for a command that ends soon after it has lost its lease.
 const SHORT: [&str; 4] = ["--ttl", "9", "-k", "0.5"];
 
-#[test]
+#[test(ci(etcd))]
 fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -37,7 +37,7 @@ fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn waiters_let_a_command_end_if_its_lease_is_revoked_after_a_renewal_or_a_hand_over() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -65,7 +65,7 @@ fn waiters_let_a_command_end_if_its_lease_is_revoked_after_a_renewal_or_a_hand_o
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -86,7 +86,7 @@ fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_script_learns_that_its_lease_was_revoked_before_others_get_the_key() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -102,7 +102,7 @@ fn a_script_learns_that_its_lease_was_revoked_before_others_get_the_key() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_starts() {
     on_both(|program| {
         const KEYS: usize = 4;
@@ -134,7 +134,7 @@ fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_st
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -155,7 +155,7 @@ fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_distu
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -182,12 +182,12 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
 }
 
 /// Shows the behaviour that dlock is compared with: a second command runs while the first `etcdctl lock` is frozen.
-#[test]
+#[test(all(etcd))]
 fn etcdctl_lock_runs_two_commands_at_once_if_the_first_client_is_frozen() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let script = store.path("script");
     // The commands of `etcdctl lock` have no stdin.
     let body = format!("#!/bin/sh\n{}; echo ready; until [ -e over ]; do sleep 0.01; done\n", store.alone());
@@ -213,7 +213,7 @@ fn etcdctl_lock_runs_two_commands_at_once_if_the_first_client_is_frozen() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn unlock_revokes_more_leases_than_fit_in_one_transaction() {
     on_both(|program| {
         let store = Store::on_etcd(program);

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::BOUNDED;
 use crate::support::etcd::client::{ask, encoded};
 use crate::support::etcd::proxy::{Fault, Proxy};
-use crate::support::etcd::{ETCD, Server, on_both, shared_cluster};
+use crate::support::etcd::{Server, on_both, shared_cluster, usual_etcd};
 use crate::support::{Running, Store, has, wait_for};
 
 /// What each request that writes contains.
@@ -53,15 +53,15 @@ fn check_writes_with_fault(near: &Store, far: &Store, proxy: &Proxy, (write, fau
     assert_eq!(near.leftovers(), [""; 0]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn the_json_gateway_serves_clients_behind_a_proxy_without_http_2() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
     std::thread::scope(|scope| {
         for fault in [Fault::Mute, Fault::Cut] {
             scope.spawn(move || {
-                let near = Store::on_etcd(ETCD);
+                let near = Store::on_etcd(usual_etcd());
                 let (proxy, far) = behind(&near);
                 proxy.refuse_http_2();
                 check_writes_with_fault(&near, &far, &proxy, (GATEWAY_WRITE, fault));
@@ -76,17 +76,17 @@ fn the_json_gateway_serves_clients_behind_a_proxy_without_http_2() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| check_with_fault(program, Fault::Mute));
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_connection_cut_before_the_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| check_with_fault(program, Fault::Cut));
 }
 
-#[test]
+#[test(all(etcd))]
 fn late_replies_cost_no_holder_its_key() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -102,6 +102,7 @@ fn late_replies_cost_no_holder_its_key() {
 }
 
 /// Half a second without an answer is no reason to leave a waiter in the queue, where it delays the others.
+#[test(all(etcd), alone)]
 fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -118,12 +119,7 @@ fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     });
 }
 
-crate::support::on_a_calm_machine![
-    a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up,
-    clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unlock,
-];
-
-#[test]
+#[test(all(etcd))]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -153,6 +149,7 @@ fn compact(store: &Store) {
     store.etcd().etcdctl(&["compact", &revision]);
 }
 
+#[test(all(etcd), alone)]
 fn clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unlock() {
     on_both(|program| {
         let near = Store::on_own_etcd(Server::start(program, &[]));
@@ -176,13 +173,13 @@ fn clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unl
     });
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_waiter_learns_of_a_change_on_any_member_at_once() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let hosts = shared_cluster(ETCD).hosts();
-    let store = Store::on_etcd_cluster(shared_cluster(ETCD));
+    let hosts = shared_cluster(usual_etcd()).hosts();
+    let store = Store::on_etcd_cluster(shared_cluster(usual_etcd()));
     let store_at = |host: &str| {
         let (_, query) = store.url().split_once('?').expect("it has a prefix");
         Store::new().at_url(&format!("etcd://{host}:6390?{query}"))
@@ -209,13 +206,13 @@ fn crowd(store: &Store) {
 
 /// etcd 3.5 before 3.5.5 and 3.4 before 3.4.20 crash if a client disconnects during a read-only transaction (etcd,
 /// issue 14110).
-#[test]
+#[test(all(etcd))]
 fn clients_that_disconnect_during_a_request_do_not_crash_the_server() {
     const CLIENTS: u64 = 50;
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_own_etcd(Server::start(ETCD, &[]));
+    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
     let _holder = store.hold("k");
     crowd(&store);
     for number in 0..CLIENTS {

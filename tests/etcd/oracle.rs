@@ -8,7 +8,7 @@ use crate::lock_rules::differential::agree;
 use crate::lock_rules::long_queue::{self, Clients};
 use crate::support::etcd::client::{ask, encoded};
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{ETCD, ETCD_3_4, shared_cluster};
+use crate::support::etcd::{ETCD_3_4, shared_cluster, usual_etcd};
 use crate::support::{Store, has};
 
 fn etcd_agrees_with_the_model(store: &Store, cases: u32) {
@@ -25,32 +25,32 @@ fn forget(store: &Store) {
     ask(store.etcd().host(), "kv/deleterange", &json!({ "key": encoded(&all), "range_end": encoded(&end) }));
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_long_queue_in_etcd_agrees_with_the_model() {
-    if has(ETCD) {
-        let store = Store::on_etcd(ETCD);
+    if has(usual_etcd()) {
+        let store = Store::on_etcd(usual_etcd());
         long_queue::agree(&|| ledger(store.url()), EtcdBackend::set_clock, Clients::Separate, &|| forget(&store));
     }
 }
 
-#[test]
+#[test(ci(etcd))]
 fn etcd_agrees_with_the_model_on_one_server() {
-    if has(ETCD) {
-        etcd_agrees_with_the_model(&Store::on_etcd(ETCD), 20);
+    if has(usual_etcd()) {
+        etcd_agrees_with_the_model(&Store::on_etcd(usual_etcd()), 20);
     }
 }
 
-#[test]
+#[test(ci(etcd))]
 fn etcd_agrees_with_the_model_through_its_json_gateway() {
-    if has(ETCD) {
-        let store = Store::on_etcd(ETCD);
+    if has(usual_etcd()) {
+        let store = Store::on_etcd(usual_etcd());
         let proxy = Proxy::to(store.etcd().host());
         proxy.refuse_http_2();
         etcd_agrees_at(&proxy.url(store.url()), &store, 5);
     }
 }
 
-#[test]
+#[test(ci(etcd))]
 fn etcd_agrees_with_the_model_on_three_old_servers() {
     if has(ETCD_3_4) {
         etcd_agrees_with_the_model(&Store::on_etcd_cluster(shared_cluster(ETCD_3_4)), 5);

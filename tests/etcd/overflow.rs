@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::released::version_0_1_0;
-use crate::support::etcd::ETCD;
 use crate::support::etcd::client::all_under;
+use crate::support::etcd::usual_etcd;
 use crate::support::{DLOCK, Running, Store, has, wait_for};
 
 /// The number of waiters that a record has room for, and the least that it has if more come at once.
@@ -34,12 +34,12 @@ fn fill_record(store: &Store) -> Vec<Running> {
     (1..=ROOM).map(start).collect()
 }
 
-#[test]
+#[test(all(etcd))]
 fn waiters_that_do_not_fit_in_the_record_move_up_and_leave_no_entries() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
     let waiters = wait(&store, DLOCK, 60);
     store.await_waiting("k", 60);
@@ -55,13 +55,12 @@ fn waiters_that_do_not_fit_in_the_record_move_up_and_leave_no_entries() {
     assert_eq!(overflow(&store), 0);
 }
 
-crate::support::on_a_calm_machine![a_waiter_can_leave_the_overflow_queue];
-
+#[test(all(etcd), alone)]
 fn a_waiter_can_leave_the_overflow_queue() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
     let waiters = fill_record(&store);
     let stopped = wait(&store, DLOCK, 1).remove(0);
@@ -77,12 +76,12 @@ fn a_waiter_can_leave_the_overflow_queue() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_waiter_in_the_overflow_queue_gets_the_key_after_all_others_have_died() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     // The leases of the dead waiters last as long as this.
     let tree = store.holding_tree(&["--ttl", "20"]);
     let dead = fill_record(&store);
@@ -94,13 +93,13 @@ fn a_waiter_in_the_overflow_queue_gets_the_key_after_all_others_have_died() {
     survivor.finish().is(0, "in\n", "");
 }
 
-#[test]
+#[test(all(etcd))]
 fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
     const READERS: usize = 40;
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
     let start =
         || Running::start(&mut store.dlock(&["run", "--shared", "k", "--", "sh", "-c", "echo in; read line || :"]));
@@ -118,14 +117,14 @@ fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 #[ignore = "it needs version 0.1.0"]
 fn waiters_move_up_although_0_1_0_does_not_move_them() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
     let old = version_0_1_0();
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
     let mut waiters = Vec::new();
     // If more of them start at once on a slow machine, version 0.1.0 gives up.

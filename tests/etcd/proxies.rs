@@ -7,7 +7,7 @@ use super::{BOUNDED, ledger};
 use crate::support::address::{PORT, new_host};
 use crate::support::etcd::client::metric;
 use crate::support::etcd::front::Front;
-use crate::support::etcd::{ETCD, Server, on_both};
+use crate::support::etcd::{Server, on_both, usual_etcd};
 use crate::support::race::{WITHIN, ask};
 use crate::support::{Running, Store, has, wait_for};
 
@@ -20,7 +20,7 @@ const GATEWAY: &str = "location / { proxy_pass http://ETCD; proxy_http_version 1
 /// Checks that clients behind a proxy hold a key, wait for it, learn of an unlock, and list many keys.
 fn check_behind(start: impl FnOnce(&str) -> Front) {
     const KEYS: usize = 30;
-    let near = Store::on_etcd(ETCD);
+    let near = Store::on_etcd(usual_etcd());
     let front = start(near.etcd().host());
     let far = front.store(&near);
     let holder = far.holding("k", &["--ttl", "9"], "echo ready; cat >/dev/null");
@@ -45,38 +45,38 @@ fn check_behind(start: impl FnOnce(&str) -> Front) {
 }
 
 fn check_behind_nginx(listen: &str, settings: &[&str]) {
-    if has(ETCD) && has("nginx") && has("openssl") {
+    if has(usual_etcd()) && has("nginx") && has("openssl") {
         check_behind(|server| Front::nginx(server, listen, &settings.join(" ")));
     }
 }
 
 /// With a small buffer, nginx refuses the requests that come before the client has acknowledged its settings.
-#[test]
+#[test(all(etcd))]
 fn requests_that_nginx_refuses_are_sent_again() {
     check_behind_nginx("http2", &["http2_body_preread_size 16k;", GRPC]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn one_request_at_a_time_is_enough() {
     check_behind_nginx("ssl http2", &["http2_max_concurrent_streams 1;", GRPC]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn requests_continue_on_a_new_connection_after_a_goaway() {
     for limit in ["keepalive_requests 7;", "keepalive_requests 1;"] {
         check_behind_nginx("http2", &[limit, GRPC]);
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn requests_to_the_gateway_continue_on_a_new_connection() {
     check_behind_nginx("", &["keepalive_requests 1;", GATEWAY]);
     check_behind_nginx("ssl http2", &["keepalive_requests 7;", GATEWAY]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn haproxy_serves_clients_in_each_of_its_modes() {
-    if !has(ETCD) || !has("haproxy") {
+    if !has(usual_etcd()) || !has("haproxy") {
         return;
     }
     for settings in
@@ -86,12 +86,12 @@ fn haproxy_serves_clients_in_each_of_its_modes() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn the_status_of_a_proxy_is_named() {
-    if !has(ETCD) || !has("nginx") || !has("haproxy") || !has("openssl") {
+    if !has(usual_etcd()) || !has("nginx") || !has("haproxy") || !has("openssl") {
         return;
     }
-    let near = Store::on_etcd(ETCD);
+    let near = Store::on_etcd(usual_etcd());
     let (server, absent) = (near.etcd().host(), new_host());
     let only_reads = format!("location /etcdserverpb.KV/Txn {{ deny all; }} {GRPC}");
     for (front, code, words) in [
@@ -111,7 +111,7 @@ fn the_status_of_a_proxy_is_named() {
     }
 }
 
-#[test]
+#[test(all(etcd))]
 fn waiters_behind_a_grpc_proxy_renew_their_leases_and_wait() {
     const WAITERS: u8 = 11;
     on_both(|program| {

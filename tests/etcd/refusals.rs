@@ -3,16 +3,16 @@
 use serde_json::json;
 
 use crate::support::etcd::client::encoded;
-use crate::support::etcd::{ETCD, Server, on_both};
+use crate::support::etcd::{Server, on_both, usual_etcd};
 use crate::support::fake::Fake;
 use crate::support::{Store, has};
 
-#[test]
+#[test(all(etcd))]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let run = |url: &str| {
         let args = ["-S", url, "--store-timeout", "300ms", "run", "k", "--", "echo", "started"];
         let done = store.run(&args);
@@ -37,7 +37,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     run(&format!("{}&ca=/nowhere", url.replace("etcd:", "etcds:"))).says(78, &["/nowhere"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_server_that_is_not_etcd_is_reported() {
     let store = Store::new();
     for (answer, words) in [
@@ -60,28 +60,28 @@ fn a_server_that_is_not_etcd_is_reported() {
     store.run(&["-S", &url, "--store-timeout", "2", "run", "k", "--", "true"]).says(69, &["etcd at"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_learner_in_the_url_is_passed_over() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
     // etcd 3.6 answers a client of a learner with this code (its `rpctypes/error.go`). Earlier versions use another one.
     let body = r#"{"code":9,"message":"etcdserver: rpc not supported for learner"}"#;
     let answer = format!("HTTP/1.1 400 Bad Request\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let learner = Fake::answering(answer.as_bytes());
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let url = store.url().replace("//", &format!("//{},", learner.address()));
     store.run(&["-S", &url, "run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     let alone = format!("etcd://{}", learner.address());
     store.run(&["-S", &alone, "--store-timeout", "2s", "run", "k", "--", "true"]).says(69, &["it is a learner"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn an_invalid_record_is_reported_and_hides_no_other_key() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let store = Store::on_etcd(ETCD);
+    let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("good");
     for (key, text) in [("bad", "{}"), ("new", r#"{"layout":99}"#)] {
         store.etcd().put(key, text);
@@ -95,7 +95,7 @@ fn an_invalid_record_is_reported_and_hides_no_other_key() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_holder_loses_a_deleted_key_and_its_fence_rises() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -111,7 +111,7 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_full_database_starts_no_commands_and_ends_none() {
     on_both(|program| {
         let store = Store::on_own_etcd(Server::start(program, &["--quota-backend-bytes", "2000000"]));

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal::SIGCONT;
 use crate::support::Store;
 use crate::support::etcd::{Server, on_both};
 
-#[test]
+#[test(ci(etcd))]
 fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise() {
     on_both(|program| {
         let mut store = Store::on_own_etcd(Server::start(program, &[]));
@@ -49,17 +49,17 @@ fn check_restore_with_password(program: &'static str, settings: &[&str], sees_ou
     holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_holder_logs_in_again_at_a_restored_cluster() {
     on_both(|program| check_restore_with_password(program, &[], true));
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_holder_that_has_missed_the_restore_logs_in_again_after_a_timeout() {
     on_both(|program| check_restore_with_password(program, &[], false));
 }
 
-#[test]
+#[test(all(etcd))]
 fn a_holder_accepts_the_new_id_of_a_restored_cluster() {
     on_both(|program| check_restore_with_password(program, &["--initial-cluster-token", "restored"], true));
 }

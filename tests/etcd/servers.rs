@@ -5,11 +5,12 @@ use std::time::{Duration, Instant, SystemTime};
 use super::BOUNDED;
 use crate::support::etcd::client::try_all_under;
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{self, Cluster, ETCD, Server, on_both};
+use crate::support::etcd::{self, Cluster, ETCD_3_5, Server, on_both, usual_etcd};
 use crate::support::journal::Journal;
 use crate::support::load::counts_exactly;
 use crate::support::{Store, has, wait_for};
 
+#[test(ci(etcd), alone)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     on_both(|program| {
         let mut store = Store::on_own_etcd(Server::start(program, &[]));
@@ -36,6 +37,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     });
 }
 
+#[test(ci(etcd), alone)]
 fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     on_both(|program| {
         let store = Store::on_own_etcd(Server::start(program, &[]));
@@ -68,7 +70,7 @@ fn await_successor(store: &mut Store, of: usize) {
     wait_for("a new leader", || others.iter().any(|host| etcd::leader(host).is_some_and(|new| new != old)));
 }
 
-#[test]
+#[test(ci(etcd))]
 fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     on_both(|program| {
         let store = Store::on_own_etcd_cluster(Cluster::start(program));
@@ -79,7 +81,7 @@ fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     });
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
     on_both(|program| {
         let store = Store::on_own_etcd_cluster(Cluster::start(program));
@@ -92,6 +94,7 @@ fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
     });
 }
 
+#[test(ci(etcd), alone)]
 fn an_isolated_leader_grants_no_key_that_its_successor_has_granted() {
     on_both(|program| {
         let (cluster, proxies) = Cluster::start_apart(program);
@@ -112,6 +115,7 @@ fn store_at(host: &str) -> Store {
     Store::new().at_url(&format!("etcd://{host}:6390"))
 }
 
+#[test(ci(etcd), alone)]
 fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
     on_both(|program| {
         let (cluster, proxies) = Cluster::start_apart(program);
@@ -119,7 +123,7 @@ fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
         let leader = leader(&mut store);
         // On one version the leader is cut off, which does not know of its successor for a while. On the other a
         // follower is.
-        let isolated = if program == ETCD { leader } else { (leader + 1) % 3 };
+        let isolated = if program == ETCD_3_5 { leader } else { (leader + 1) % 3 };
         let [host, other] = [isolated, (leader + 2) % 3].map(|index| store.etcd_servers()[index].host.clone());
         let near = store_at(&host);
         let tree = near.holding_tree(&["--ttl", "4", "-k", "0.5"]);
@@ -135,9 +139,10 @@ fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
     });
 }
 
+#[test(all(etcd), alone)]
 fn a_holder_that_can_reach_another_member_keeps_its_key() {
-    if has(ETCD) {
-        let (cluster, proxies) = Cluster::start_apart(ETCD);
+    if has(usual_etcd()) {
+        let (cluster, proxies) = Cluster::start_apart(usual_etcd());
         let mut store = Store::on_own_etcd_cluster(cluster);
         let leader = leader(&mut store);
         // The client tries the members in this order.
@@ -164,12 +169,12 @@ fn a_holder_that_can_reach_another_member_keeps_its_key() {
     }
 }
 
-#[test]
+#[test(ci(etcd))]
 fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
-    if !has(ETCD) {
+    if !has(usual_etcd()) {
         return;
     }
-    let near = Store::on_etcd(ETCD);
+    let near = Store::on_etcd(usual_etcd());
     let proxy = Proxy::to(near.etcd().host());
     let far = Store::new().at_url(&proxy.url(near.url()));
     let tree = far.holding_tree(&["--ttl", "3", "-k", "0.5"]);
@@ -182,11 +187,3 @@ fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
     tree.is_gone();
     tree.dlock.finish().says(76, &["lost 'k'", "did not answer"]);
 }
-
-crate::support::on_a_calm_machine![
-    a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease,
-    an_isolated_leader_grants_no_key_that_its_successor_has_granted,
-    a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts,
-    a_holder_that_can_reach_another_member_keeps_its_key,
-    a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise
-];

@@ -30,7 +30,6 @@ static RUNNING: Mutex<BTreeMap<String, Arc<Attempt>>> = Mutex::new(BTreeMap::new
 pub(crate) struct Attempt {
     pub(crate) thread_name: String,
     pub(crate) started: Instant,
-    pub(crate) is_repeat: bool,
     notes: Mutex<Notes>,
 }
 
@@ -48,16 +47,30 @@ pub(crate) struct Notes {
     pub(crate) urls: BTreeSet<String>,
     /// The logs of the test's own servers, each with the address of the server.
     pub(crate) logs: BTreeMap<PathBuf, String>,
+    pub(crate) remarks: Remarks,
+    /// The seed, if the test has asked for it.
+    pub(crate) seed: Option<u64>,
+    /// The messages of the first and the last panic.
+    messages: Vec<String>,
     /// When and where the first thread panicked.
     panic: Option<(Instant, String)>,
 }
 
+/// What the caller has to know about a test that has passed.
+#[derive(Debug, Default)]
+pub struct Remarks {
+    /// Why the test, or a part of it, could not run.
+    pub skipped: BTreeSet<String>,
+    /// The shortest lease or time limit of the test.
+    pub shortest_limit: Option<Duration>,
+}
+
 /// How an attempt has ended.
 pub(crate) enum End {
-    Passed,
+    Passed(Remarks),
     Failed(Failure),
-    /// It has not ended within its limit.
-    Hung,
+    /// It has not ended within its limit. The text shows its processes.
+    Hung(String),
 }
 
 /// An attempt that failed.
@@ -67,13 +80,14 @@ pub(crate) struct Failure {
     pub(crate) at: Instant,
     /// Where it failed, and the beginning of the message.
     pub(crate) description: String,
+    /// The whole messages.
+    pub(crate) report: String,
     pub(crate) evidence: Evidence,
 }
 
 /// Runs a test until it ends or `limit` is over.
-#[expect(clippy::print_stderr, reason = "a failed test shows this with its other output")]
-pub(crate) fn run(name: &str, body: fn(), limit: Duration, is_repeat: bool) -> End {
-    let attempt = Attempt::register(is_repeat);
+pub(crate) fn run(name: &str, body: impl FnOnce() + Send + 'static, limit: Duration) -> End {
+    let attempt = Attempt::register();
     // The channel is closed when the body has returned or panicked.
     let (alive, end) = mpsc::channel::<()>();
     let thread_name = CString::new(&*attempt.thread_name).expect("it has no zero byte");
@@ -91,38 +105,48 @@ pub(crate) fn run(name: &str, body: fn(), limit: Duration, is_repeat: bool) -> E
     }
     attempt.check_guardians();
     let end = if waited >= limit {
-        eprintln!(
-            "{name} has not ended after {}\n{}",
-            humantime::format_duration(limit),
-            diagnosis::describe(&attempt)
-        );
+        let limit = humantime::format_duration(limit);
+        let processes = diagnosis::describe(&attempt);
+        let report = format!("{}\n{name} has not ended after {limit}\n{processes}", attempt.notes().report());
         diagnosis::kill_processes(&attempt);
         // A thread cannot be killed. If it still hangs after this, it ends with the process.
         let _ = end.recv_timeout(CLEAN_UP);
-        End::Hung
+        End::Hung(report)
     } else if test.join().is_ok() {
-        End::Passed
+        End::Passed(mem::take(&mut attempt.notes().remarks))
     } else {
-        let Notes { panic, evidence, .. } = &*attempt.notes();
-        let (at, description) = panic.clone().unwrap_or((Instant::now(), "an unknown place".into()));
-        End::Failed(Failure { started: attempt.started, at, description, evidence: evidence.clone() })
+        let notes = attempt.notes();
+        let (at, description) = notes.panic.clone().unwrap_or((Instant::now(), "an unknown place".into()));
+        let evidence = notes.evidence.clone();
+        End::Failed(Failure { started: attempt.started, at, description, report: notes.report(), evidence })
     };
     lock(&RUNNING).remove(&attempt.thread_name);
     end
 }
 
+impl Notes {
+    /// Returns the messages of a failed attempt, and its seed.
+    fn report(&self) -> String {
+        let mut lines = self.messages.clone();
+        lines.extend(self.seed.map(|seed| format!("DLOCK_TEST_SEED={seed} repeats the cases of this test")));
+        lines.join("\n")
+    }
+}
+
+impl Remarks {
+    pub(crate) fn add_limit(&mut self, limit: Duration) {
+        self.shortest_limit = Some(limit.min(self.shortest_limit.unwrap_or(limit)));
+    }
+}
+
 impl Attempt {
-    fn register(is_repeat: bool) -> Arc<Self> {
+    fn register() -> Arc<Self> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         static HOOK: Once = Once::new();
         HOOK.call_once(note_panics);
         let thread_name = format!("attempt-{}", COUNT.fetch_add(1, Ordering::Relaxed));
-        let attempt = Arc::new(Self {
-            thread_name: thread_name.clone(),
-            started: Instant::now(),
-            is_repeat,
-            notes: Mutex::default(),
-        });
+        let attempt =
+            Arc::new(Self { thread_name: thread_name.clone(), started: Instant::now(), notes: Mutex::default() });
         lock(&RUNNING).insert(thread_name, Arc::clone(&attempt));
         attempt
     }
@@ -162,7 +186,11 @@ fn note_panics() {
             let message = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref().copied());
             let beginning: String = message.unwrap_or_default().chars().take_while(|c| *c != '\n').take(80).collect();
             let description = format!("{}:{}: {beginning}", place.file(), place.line());
-            attempt.notes().panic.get_or_insert((Instant::now(), description));
+            let mut notes = attempt.notes();
+            notes.panic.get_or_insert((Instant::now(), description));
+            // A property test panics for each case that it tries, and names the smallest case last.
+            notes.messages.truncate(1);
+            notes.messages.push(panic.to_string());
         }
         print(panic);
     }));

@@ -1,7 +1,7 @@
 //! Runs each test with a time limit, and repeats a test if a stall of the machine can explain its failure.
 //!
-//! `#[macro_use] extern crate harness;` replaces the attribute `#[test]` in a whole crate, so a test needs no code for
-//! this. The helpers of the tests report to [`observe`] what they start and see.
+//! `#[macro_use] extern crate harness;` replaces the attribute `#[test]` in a whole crate, so a unit test needs no code
+//! for this. The helpers of the tests report to [`observe`] what they start and see.
 
 mod attempt;
 mod diagnosis;
@@ -18,10 +18,11 @@ mod verdict;
 extern crate self as harness;
 
 use std::time::{Duration, Instant};
-use std::{env, panic, thread};
+use std::{env, thread};
 
-pub use dlock_harness_attribute::test;
+pub use dlock_harness_attribute::unit_test as test;
 
+pub use self::attempt::Remarks;
 use self::attempt::{Attempt, End};
 pub use self::diagnosis::{describe_test, mark, timer_of};
 pub use self::seed::seed;
@@ -42,44 +43,50 @@ pub fn finish_round() {
     }
 }
 
-/// Runs the body of a test. The attribute [`macro@test`] calls this.
+/// Runs the body of a unit test. The attribute [`macro@test`] calls this.
 ///
 /// # Panics
 /// If the last attempt fails or hangs.
-#[expect(clippy::print_stderr, reason = "a failed test shows this with its other output")]
-pub fn run(body: fn()) {
-    let meter = stall::meter();
-    let name = thread::current().name().unwrap_or("a test").to_owned();
-    let limit = env::var("DLOCK_TEST_LIMIT")
-        .map_or(LIMIT, |text| humantime::parse_duration(&text).expect("DLOCK_TEST_LIMIT is a time, such as 10m"));
-    for repeats in 0.. {
-        let failure = match attempt::run(&name, body, limit, repeats > 0) {
-            End::Passed => return,
-            End::Failed(failure) => failure,
-            // Some stall falls into any long time. A repeat would hide a rare deadlock.
-            End::Hung => break,
-        };
-        let stalls = meter.between(failure.started, failure.at);
-        match verdict::judge(&failure.evidence, &stalls) {
-            Verdict::Repeat(stall) if repeats < MAX_REPEATS => {
-                if repeats::take(&format!("{name} failed after a stall of {stall:.1?} at {}", failure.description)) {
-                    continue;
-                }
-                eprintln!("not repeated: this run has had its {} repeats", repeats::MAX_PER_RUN);
-            }
-            Verdict::Repeat(_) => eprintln!("not repeated: it failed {} times", MAX_REPEATS + 1),
-            Verdict::NoStall => eprintln!("not repeated: the machine did not stall"),
-            Verdict::Violation(what) => eprintln!("not repeated: {what}, which no stall explains"),
-        }
-        break;
+pub fn run_unit_test(body: fn()) {
+    if let Err(report) = run(thread::current().name().unwrap_or("a test"), body) {
+        panic!("{report}");
     }
-    panic::resume_unwind(Box::new(()));
 }
 
-/// Returns whether the calling test is being repeated.
-#[must_use]
-pub fn is_repeat() -> bool {
-    Attempt::current().is_some_and(|attempt| attempt.is_repeat)
+/// Runs the body of a test.
+///
+/// # Errors
+/// Returns a report if the last attempt fails or hangs.
+///
+/// # Panics
+/// If `DLOCK_TEST_LIMIT` is not a time.
+pub fn run(name: &str, body: impl Fn() + Copy + Send + 'static) -> Result<Remarks, String> {
+    let meter = stall::meter();
+    let limit = env::var("DLOCK_TEST_LIMIT")
+        .map_or(LIMIT, |text| humantime::parse_duration(&text).expect("DLOCK_TEST_LIMIT is a time, such as 10m"));
+    let mut repeats = 0;
+    loop {
+        let failure = match attempt::run(name, body, limit) {
+            End::Passed(remarks) => return Ok(remarks),
+            End::Failed(failure) => failure,
+            // Some stall falls into any long time. A repeat would hide a rare deadlock.
+            End::Hung(report) => return Err(report),
+        };
+        let stalls = meter.between(failure.started, failure.at);
+        let reason = match verdict::judge(&failure.evidence, &stalls) {
+            Verdict::Repeat(stall) if repeats < MAX_REPEATS => {
+                if repeats::take(&format!("{name} failed after a stall of {stall:.1?} at {}", failure.description)) {
+                    repeats += 1;
+                    continue;
+                }
+                format!("this run has had its {} repeats", repeats::MAX_PER_RUN)
+            }
+            Verdict::Repeat(_) => format!("it failed {} times", MAX_REPEATS + 1),
+            Verdict::NoStall => "the machine did not stall".into(),
+            Verdict::Violation(what) => format!("{what}, which no stall explains"),
+        };
+        return Err(format!("{}\nnot repeated: {reason}", failure.report));
+    }
 }
 
 /// Returns whether the machine has stalled since the calling test started.

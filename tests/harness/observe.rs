@@ -24,7 +24,7 @@ pub fn command(url: &str, arguments: &[&str]) {
     let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.split([' ', '='])).collect();
     let is_of_script = words.contains(&"acquire") || words.contains(&"renew");
     let now = Instant::now();
-    note(|Notes { urls, evidence, shares_keys, .. }| {
+    note(|Notes { urls, evidence, shares_keys, remarks, .. }| {
         *shares_keys |= words.iter().any(|word| ["-s", "--shared", "--slots"].contains(word));
         urls.insert(url.into());
         for pair in words.windows(2).filter(|pair| SPANS.contains(&pair[0])) {
@@ -33,6 +33,7 @@ pub fn command(url: &str, arguments: &[&str]) {
             // In a directory, the lease of `dlock run` has no deadline.
             if is_ttl && (is_of_script || !url.starts_with("file:")) {
                 evidence.leases.entry(span).or_insert(now);
+                remarks.add_limit(span);
             }
             if is_of_script || !is_ttl {
                 evidence.busy_times.extend(now.checked_add(span).map(|end| now..end));
@@ -112,6 +113,14 @@ pub fn disorder() {
     add_violation("a waiter did not get the key in its turn", Kind::Order);
 }
 
+/// Notes that the test, or a part of it, cannot run on this machine.
+///
+/// # Panics
+/// If the calling thread belongs to no test.
+pub fn skipped(reason: &str) {
+    Attempt::current().expect("only a test can be skipped").notes().remarks.skipped.insert(reason.into());
+}
+
 /// Notes that the test has given up waiting for a condition.
 pub fn hang() {
     add_violation("the test waited in vain", Kind::Hang);
@@ -125,6 +134,7 @@ pub fn hang() {
 /// If the limit is exceeded.
 #[track_caller]
 pub fn duration(start: Option<Instant>, took: Duration, limit: Duration, message: fmt::Arguments<'_>) {
+    note(|notes| notes.remarks.add_limit(limit));
     let Some(by) = took.checked_sub(limit) else { return };
     if let Some(attempt) = Attempt::current() {
         add_violation("a step took too long", Kind::Delay { start: start.unwrap_or(attempt.started), by });

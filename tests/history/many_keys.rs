@@ -6,9 +6,7 @@ use serde_json::Value;
 
 use super::json;
 use crate::support::wall_clock::WallClock;
-use crate::support::{Store, finish, on_all_stores};
-
-on_all_stores![the_runs_of_several_keys_are_listed_in_the_order_of_time];
+use crate::support::{Store, finish};
 
 /// Returns the key and the outcome of each row.
 #[track_caller]
@@ -28,6 +26,7 @@ fn keys_in_json(store: &Store, arguments: &[&str]) -> Vec<Value> {
     report["keys"].as_array().expect("a list").clone()
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn the_runs_of_several_keys_are_listed_in_the_order_of_time(store: &Store) {
     for (key, code) in [("job/b", 1), ("other", 2), ("job/a", 3), ("job/b", 4)] {
         store.run(&["run", key, "-c", &format!("exit {code}")]).is(code, "", "");

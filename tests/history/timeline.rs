@@ -9,9 +9,7 @@ use nix::sys::signal::Signal;
 use crate::manual::{blocks_in, page};
 use crate::support::terminal::Terminal;
 use crate::support::wall_clock::WallClock;
-use crate::support::{Done, Running, Store, finish, on_all_stores, wait_for};
-
-on_all_stores![a_timeline_shows_how_runs_have_ended];
+use crate::support::{Done, Running, Store, finish, wait_for};
 
 /// A file store whose hosts have a common clock, which the test sets.
 struct Night {
@@ -273,6 +271,7 @@ fn keys_and_hosts_stay_text_at_any_width_and_for_any_time() {
     }
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_timeline_shows_how_runs_have_ended(store: &Store) {
     store.run(&["run", "a", "--", "true"]).is(0, "", "");
     store.run(&["run", "b", "--", "false"]).is(1, "", "");

@@ -3,20 +3,11 @@
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use super::{note, on_both, take_turns};
+use super::{note, take_turns};
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::{Running, Store};
 
-on_both![
-    an_uncontended_run_takes_at_most_five_requests,
-    #[ignore = "it takes all processors"]
-    a_hundred_runs_at_once_all_run,
-    #[ignore = "it needs an idle machine"]
-    the_time_of_a_hand_over_with_ten_waiting,
-    #[ignore = "it takes two minutes"]
-    the_requests_of_a_holder_and_a_waiter,
-];
-
+#[test(all(kubernetes, s3))]
 fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
     let proxy = Proxy::before(store, |_| Fate::Forward);
     let count = |key| {
@@ -33,12 +24,16 @@ fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
     assert_eq!(of_known_key.zip(of_new_key), Some(expected));
 }
 
+#[test(all(kubernetes, s3))]
+#[ignore = "it takes all processors"]
 fn a_hundred_runs_at_once_all_run(store: &Store) {
     let start = Instant::now();
     take_turns(store, store.url(), 100, &[], ":");
     note(store, &format!("100 runs took {:?}", start.elapsed()));
 }
 
+#[test(all(kubernetes, s3))]
+#[ignore = "it needs an idle machine"]
 fn the_time_of_a_hand_over_with_ten_waiting(store: &Store) {
     let times = store.path("times");
     let script = format!("date +%s%N >>'{0}'; sleep 0.1; date +%s%N >>'{0}'", times.display());
@@ -54,6 +49,8 @@ fn the_time_of_a_hand_over_with_ten_waiting(store: &Store) {
     note(store, &format!("the median hand-over took {} ms, the longest {} ms", gaps[54], gaps[108]));
 }
 
+#[test(all(kubernetes, s3))]
+#[ignore = "it takes two minutes"]
 fn the_requests_of_a_holder_and_a_waiter(store: &Store) {
     let proxies = [(); 3].map(|()| Proxy::before(store, |_| Fate::Forward));
     let start = |proxy: &Proxy, queued| {

@@ -2,23 +2,18 @@
 
 use nix::sys::signal::Signal;
 
-use super::{on_both, start_runs};
+use super::start_runs;
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::journal::Journal;
 use crate::support::{Store, wait_for};
 
-on_both![
-    a_holder_stops_before_a_waiter_starts,
-    a_holder_that_comes_back_leaves_the_new_holder_alone,
-    fences_rise_across_deletions_within_a_second,
-];
-
+#[test(ci(kubernetes, s3))]
 fn a_holder_stops_before_a_waiter_starts(store: &Store) {
     delete_under_a_waiter(store, Fate::Forward);
 }
 
 #[cfg(feature = "kubernetes")]
-#[test]
+#[test(ci(kubernetes))]
 fn a_waiter_on_kubernetes_whose_watch_is_silent_creates_the_lease_again() {
     crate::support::kubernetes::on_a_share(|store| {
         delete_under_a_waiter(store, Fate::Delay(std::time::Duration::from_secs(30)));
@@ -57,6 +52,7 @@ fn delete_under_a_waiter(store: &Store, watch: Fate) {
     assert!(journal.fences().is_sorted_by(|earlier, later| earlier < later));
 }
 
+#[test(ci(kubernetes, s3))]
 fn a_holder_that_comes_back_leaves_the_new_holder_alone(store: &Store) {
     let mut old = store.holding("k", &["--ttl", "10m"], "echo ready; exec cat");
     old.freeze();
@@ -69,6 +65,7 @@ fn a_holder_that_comes_back_leaves_the_new_holder_alone(store: &Store) {
     new.finish().is(0, "", "");
 }
 
+#[test(ci(kubernetes, s3))]
 fn fences_rise_across_deletions_within_a_second(store: &Store) {
     let journal = Journal::new(store);
     for _ in 0..8 {

@@ -16,7 +16,7 @@ mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
     use crate::support::Store;
 
     #[cfg(feature = "kubernetes")]
-    #[test]
+    #[test(all(kubernetes))]
     #[ignore = "it takes ten minutes"]
     fn kubernetes() {
         use crate::support::kubernetes::{Server, is_installed};
@@ -28,7 +28,7 @@ mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
     }
 
     #[cfg(feature = "s3")]
-    #[test]
+    #[test(all(s3))]
     #[ignore = "it takes ten minutes"]
     fn s3() {
         use crate::support::s3::{MINIO, Server};

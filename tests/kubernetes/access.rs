@@ -45,7 +45,7 @@ fn runs_of_plugin(store: &Store) -> usize {
     fs::read_to_string(store.path("runs")).unwrap_or_default().lines().count()
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates() {
     on_a_share(|store| {
         if !crate::users::is_root() {
@@ -83,7 +83,7 @@ fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates(
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn the_files_of_kubeconfig_are_merged_and_a_nested_run_keeps_the_context() {
     on_a_share(|store| {
         let (place, encoded) = (store.kubernetes(), |path| BASE64_STANDARD.encode(fs::read(path).expect("a file")));
@@ -119,7 +119,7 @@ fn the_files_of_kubeconfig_are_merged_and_a_nested_run_keeps_the_context() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn the_certificate_of_the_server_is_checked_as_the_kubeconfig_says() {
     on_a_share(|store| {
         let place = store.kubernetes();
@@ -137,7 +137,7 @@ fn the_certificate_of_the_server_is_checked_as_the_kubeconfig_says() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn refusals_name_their_cause_and_no_token() {
     on_a_share(|store| {
         let namespace = &store.kubernetes().namespace;
@@ -163,7 +163,7 @@ fn refusals_name_their_cause_and_no_token() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_plugin_runs_again_when_the_server_refuses_its_token() {
     on_a_share(|store| {
         let script = r#"[ -e used ] && status="\"token\": \"$GOOD\"" || status='"token": "old"'; touch used"#;
@@ -182,7 +182,7 @@ fn a_plugin_runs_again_when_the_server_refuses_its_token() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_plugin_may_print_a_client_certificate() {
     on_a_share(|store| {
         let read = |name| fs::read_to_string(store.kubernetes().api.dir.join(name)).expect("a file");
@@ -192,7 +192,7 @@ fn a_plugin_may_print_a_client_certificate() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_plugin_works_if_the_caller_ignores_sigchld() {
     on_a_share(|store| {
         let url = url_with_plugin(store, r#"status="\"token\": \"$GOOD\"""#);
@@ -201,7 +201,7 @@ fn a_plugin_works_if_the_caller_ignores_sigchld() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
     on_a_share(|store| {
         let script = r#"[ ! -e used ] || exec sleep 50; touch used
@@ -214,7 +214,7 @@ fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_plugin_gets_more_time_than_the_store_and_its_children_end_with_it() {
     on_a_share(|store| {
         let slow = url_with_plugin(store, r#"sleep 3; status="\"token\": \"$GOOD\"""#);
@@ -234,7 +234,7 @@ fn a_plugin_gets_more_time_than_the_store_and_its_children_end_with_it() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_nested_run_stays_in_its_cluster_and_namespace_or_refuses() {
     on_a_share(|store| {
         let place = store.kubernetes();
@@ -254,7 +254,7 @@ fn a_nested_run_stays_in_its_cluster_and_namespace_or_refuses() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn the_doctor_names_the_origins_of_the_server_the_namespace_and_the_login() {
     on_a_share(|store| {
         let url =

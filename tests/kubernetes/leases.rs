@@ -8,7 +8,7 @@ use super::{await_renewal, hold_at};
 use crate::support::kubernetes::on_a_share;
 use crate::support::{Running, finish, host_name};
 
-#[test]
+#[test(all(kubernetes))]
 fn kubectl_shows_the_holder_and_its_last_renewal() {
     on_a_share(|store| {
         let holder = hold_at(store, store.url());
@@ -21,7 +21,7 @@ fn kubectl_shows_the_holder_and_its_last_renewal() {
     });
 }
 
-#[test]
+#[test(ci(kubernetes))]
 fn keys_that_differ_in_case_or_punctuation_are_different_locks() {
     on_a_share(|store| {
         let long = ["a".repeat(200), "A".repeat(200), "A".repeat(199) + "a"];
@@ -38,7 +38,7 @@ fn keys_that_differ_in_case_or_punctuation_are_different_locks() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn the_lease_of_another_program_is_left_alone() {
     on_a_share(|store| {
         let place = store.kubernetes();
@@ -49,7 +49,7 @@ fn the_lease_of_another_program_is_left_alone() {
     });
 }
 
-#[test]
+#[test(ci(kubernetes))]
 fn a_late_write_does_not_bring_a_deleted_lease_back() {
     use dlock::model::{Key, Record};
     use dlock::store::{KubernetesAddress, KubernetesBackend, RecordBackend as _};
@@ -73,7 +73,7 @@ fn a_late_write_does_not_bring_a_deleted_lease_back() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn holders_leave_room_for_a_pause() {
     on_a_share(|store| {
         let note = "x".repeat(1000);
@@ -84,7 +84,7 @@ fn holders_leave_room_for_a_pause() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn all_keys_take_one_list() {
     on_a_share(|store| {
         (0..10).for_each(|key| store.run(&["run", &key.to_string(), "--", "true"]).is(0, "", ""));

@@ -34,7 +34,7 @@ fn runs_of(store: &Store, container: &Value, count: usize) -> usize {
     fs::read_to_string(store.path("runs")).expect("it has run").lines().count()
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn three_replicas_migrate_once_and_all_start() {
     on_a_share(|store| {
         let spec = &accepted(store, "Deployment")["spec"];
@@ -43,7 +43,7 @@ fn three_replicas_migrate_once_and_all_start() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_cron_job_in_two_clusters_runs_once() {
     on_a_share(|store| {
         let pod = &accepted(store, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"];

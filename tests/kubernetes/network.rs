@@ -7,7 +7,7 @@ use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::kubernetes::{Server, is_installed, on_a_share};
 use crate::support::{Running, Store, wait_for};
 
-#[test]
+#[test(all(kubernetes))]
 fn a_waiter_watches_the_lease() {
     on_a_share(|store| {
         let (holder, proxy) = (store.hold("k"), Proxy::before(store, |_| Fate::Forward));
@@ -18,7 +18,7 @@ fn a_waiter_watches_the_lease() {
     });
 }
 
-#[test]
+#[test(ci(kubernetes))]
 fn a_missing_page_of_a_proxy_is_not_taken_for_a_free_key() {
     on_a_share(|store| {
         let proxy = Proxy::before(store, |_| Fate::Refuse(404));
@@ -26,7 +26,7 @@ fn a_missing_page_of_a_proxy_is_not_taken_for_a_free_key() {
     });
 }
 
-#[test]
+#[test(all(kubernetes))]
 #[ignore = "it takes long"]
 fn a_run_survives_a_restart_of_the_server_and_ends_in_time_without_one() {
     if !is_installed() {
@@ -48,7 +48,7 @@ fn a_run_survives_a_restart_of_the_server_and_ends_in_time_without_one() {
     tree.dlock.finish().says(76, &["lost 'k'"]);
 }
 
-#[test]
+#[test(all(kubernetes))]
 fn a_host_with_a_wrong_clock_runs_and_still_reads_while_writes_fail() {
     on_a_share(|store| {
         let clock = crate::support::wall_clock::WallClock::new(store);

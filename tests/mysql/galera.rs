@@ -19,7 +19,7 @@ fn through(first: &Store, second: &Store) -> Store {
     Store::new().at_url(&second.url().replace(second_host.as_str(), &format!("{first_host}:6390,{second_host}")))
 }
 
-#[test]
+#[test(ci(mysql))]
 fn exactly_one_of_two_runs_at_different_nodes_gets_the_key() {
     let Some(nodes) = nodes() else { return };
     for race in 0..RACES {
@@ -35,7 +35,7 @@ fn exactly_one_of_two_runs_at_different_nodes_gets_the_key() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn waiters_at_both_nodes_take_turns_and_no_release_is_lost() {
     let Some(nodes) = nodes() else { return };
     let journal = Journal::new(&nodes[0]);
@@ -57,7 +57,7 @@ fn waiters_at_both_nodes_take_turns_and_no_release_is_lost() {
     assert_eq!(findings(&through(&nodes[0], &nodes[1])), [""; 0]);
 }
 
-#[test]
+#[test(all(mysql))]
 fn an_unlock_at_one_node_reaches_the_holder_at_the_other_before_its_heartbeat() {
     let Some([first, second]) = nodes() else { return };
     let mut holder = first.holding("k", &["--ttl", "1h"], "echo ready; cat >/dev/null");
@@ -68,7 +68,7 @@ fn an_unlock_at_one_node_reaches_the_holder_at_the_other_before_its_heartbeat() 
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_lagging_node_does_not_confirm_a_lease_that_was_taken_away() {
     let Some([first, second]) = nodes() else { return };
     let lease = first.run(&["acquire", "--ttl", "1h", "k"]).stdout.trim().to_owned();
@@ -85,7 +85,7 @@ fn a_lagging_node_does_not_confirm_a_lease_that_was_taken_away() {
     assert_eq!(check().status.code(), Some(76));
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_node_without_the_majority_is_passed_over_and_answers_no_question() {
     let Some([first, second]) = nodes() else { return };
     first.mysql_sql("SET GLOBAL wsrep_provider_options = 'pc.weight=2'");

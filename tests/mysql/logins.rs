@@ -12,7 +12,7 @@ fn as_user(store: &Store, login: &str, parameters: &str) -> Store {
     Store::new().at_url(&format!("{}?{parameters}", store.url().replace("dlock:pass%20word", login)))
 }
 
-#[test]
+#[test(all(mysql))]
 fn each_method_of_a_login_works_with_and_without_tls() {
     if !has_mysql() {
         return;
@@ -40,7 +40,7 @@ fn each_method_of_a_login_works_with_and_without_tls() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_holder_without_tls_logs_in_again_after_a_restart() {
     if !has_mysql() {
         return;
@@ -56,7 +56,7 @@ fn a_holder_without_tls_logs_in_again_after_a_restart() {
     holder.finish().is(7, "", "");
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_password_in_clear_text_goes_only_to_a_verified_server() {
     if !has_mysql() || !is_mariadb() || !has("openssl") {
         return;
@@ -79,7 +79,7 @@ fn a_password_in_clear_text_goes_only_to_a_verified_server() {
     run(&file("ca", "ca.pem")).says(77, &["Access denied for user 'u'"]);
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_login_that_the_server_refuses_is_not_repeated_quickly() {
     if !has_mysql() {
         return;

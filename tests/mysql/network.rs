@@ -27,17 +27,16 @@ fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
     assert_eq!(near.status("k")["held"], false, "{case}");
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
     check_each_fault("15");
 }
 
 /// After a timeout, about a fifth of the ttl is left to connect again and renew.
+#[test(all(mysql), alone)]
 fn a_short_lease_survives_a_lost_or_unanswered_commit() {
     check_each_fault("4");
 }
-
-crate::support::on_a_calm_machine![a_short_lease_survives_a_lost_or_unanswered_commit];
 
 fn check_each_fault(ttl: &str) {
     if !has_mysql() {
@@ -52,14 +51,14 @@ fn check_each_fault(ttl: &str) {
     });
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_proxy_that_shares_sessions_breaks_nothing() {
     if has_mysql() {
         check_behind(&Pooler::before(shared_server(), None));
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_server_that_refuses_named_locks_is_polled() {
     if has_mysql() {
         // The errors of Percona XtraDB Cluster, and of MariaDB 10.6.13 with Galera.

@@ -57,7 +57,7 @@ impl Home {
 
 const LOGIN: &str = "[client]\nuser=dlock\npassword='pass word'\n[mysql]\ndatabase=locks\n";
 
-#[test]
+#[test(all(mysql))]
 fn dlock_uses_the_same_server_as_the_client() {
     if !has_mysql() {
         return;
@@ -97,7 +97,7 @@ fn dlock_uses_the_same_server_as_the_client() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn protocol_tcp_takes_the_place_of_the_socket() {
     let home = Home::new();
     for lines in ["protocol=tcp", "host=localhost\nloose-protocol = TCP"] {
@@ -109,7 +109,7 @@ fn protocol_tcp_takes_the_place_of_the_socket() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_file_that_cannot_be_followed_is_refused_and_a_skipped_one_is_reported() {
     if !has_mysql() {
         return;
@@ -144,7 +144,7 @@ fn a_file_that_cannot_be_followed_is_refused_and_a_skipped_one_is_reported() {
     home.run(&format!("{}?prefix=faults", server.url())).says(0, &["all users may write to it"]);
 }
 
-#[test]
+#[test(all(mysql))]
 fn every_demand_for_tls_is_followed_or_refused() {
     if !has_mysql() || !has("openssl") {
         return;
@@ -221,7 +221,7 @@ fn every_demand_for_tls_is_followed_or_refused() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_certificate_without_an_authority_is_its_own_and_its_version_does_not_matter() {
     if !has_mysql() || !has("openssl") {
         return;
@@ -245,7 +245,7 @@ fn a_certificate_without_an_authority_is_its_own_and_its_version_does_not_matter
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn the_authority_that_mysql_generates_can_be_named() {
     // MariaDB generates none.
     if has_mysql() && !is_mariadb() {

@@ -5,7 +5,7 @@ use std::thread;
 use crate::support::Store;
 use crate::support::mysql::{Server, has_mysql};
 
-#[test]
+#[test(all(mysql))]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has_mysql() {
         return;
@@ -20,7 +20,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     assert!([Some(77), Some(78)].contains(&done.status.code()), "{done:#?}");
 }
 
-#[test]
+#[test(all(mysql))]
 fn an_invalid_or_newer_record_is_reported_and_not_changed() {
     if !has_mysql() {
         return;
@@ -34,7 +34,7 @@ fn an_invalid_or_newer_record_is_reported_and_not_changed() {
     }
 }
 
-#[test]
+#[test(all(mysql))]
 fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     if !has_mysql() {
         return;
@@ -58,7 +58,7 @@ fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_read_only_server_grants_no_locks() {
     if !has_mysql() {
         return;
@@ -75,7 +75,7 @@ fn a_read_only_server_grants_no_locks() {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_table_grants_keys_only_while_their_names_are_unique() {
     if !has_mysql() {
         return;
@@ -92,7 +92,7 @@ fn a_table_grants_keys_only_while_their_names_are_unique() {
     store.run(&["run", "-n", "held", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(ci(mysql))]
 fn concurrent_first_runs_create_the_tables_once() {
     if !has_mysql() {
         return;

@@ -5,7 +5,7 @@ use crate::support::journal::Journal;
 use crate::support::mysql::{Server, has_mysql, is_mariadb};
 use crate::support::{Running, Store};
 
-#[test]
+#[test(ci(mysql))]
 fn no_default_of_a_session_changes_a_result() {
     if !has_mysql() {
         return;
@@ -43,7 +43,7 @@ fn no_default_of_a_session_changes_a_result() {
     }
 }
 
-#[test]
+#[test(ci(mysql))]
 fn a_table_without_transactions_is_reported_and_still_has_one_holder() {
     if !has_mysql() {
         return;

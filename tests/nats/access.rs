@@ -8,7 +8,7 @@ use crate::doctor::{finds, read};
 use crate::support::address::new_host;
 use crate::support::certificates::certify;
 use crate::support::nats::operator::Operator;
-use crate::support::nats::{NATS, Server, on_both};
+use crate::support::nats::{NATS_2_15, Server, on_both, usual_nats};
 use crate::support::{Store, has};
 
 /// Returns the permissions that `dlock setup --print` lists, in the format of the server's configuration.
@@ -18,7 +18,7 @@ fn printed(store: &Store) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-#[test]
+#[test(all(nats))]
 fn a_user_with_the_printed_permissions_can_use_all_commands_but_create_no_bucket() {
     let page = include_str!("../../man/store-nats.md");
     for line in printed(&Store::new().at_url("nats://h")).lines() {
@@ -61,19 +61,19 @@ fn a_user_with_the_printed_permissions_can_use_all_commands_but_create_no_bucket
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_token_and_an_nkey_are_accepted_as_logins() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let token = Server::start(NATS, "authorization { token: t0ken }");
+    let token = Server::start(usual_nats(), "authorization { token: t0ken }");
     let store_as =
         |server: &Server, login: &str| Store::new().at_url(&server.url().replace("//", &format!("//{login}")));
     store_as(&token, "t0ken@").run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     store_as(&token, "").run(&["run", "k", "--", "echo", "in"]).says(77, &["Authorization Violation"]);
     // This key pair is the example in the documentation of nkeys.
     let public = "UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4";
-    let nkey = Server::start(NATS, &format!("authorization {{ users: [ {{ nkey: {public} }} ] }}"));
+    let nkey = Server::start(usual_nats(), &format!("authorization {{ users: [ {{ nkey: {public} }} ] }}"));
     let store = Store::new();
     fs::write(store.path("seed"), "SUACSSL3UAHUDXKFSNVUZRF5UHPMWZ6BFDTJ7M6USDXIEDNPPQYYYCU3VY\n").expect("a file");
     let url = format!("{}?nkey={}", nkey.url(), store.path("seed").display());
@@ -92,7 +92,7 @@ fn a_token_and_an_nkey_are_accepted_as_logins() {
     store.run(&["-S", &piped, "run", "k", "--", "echo", "in"]).says(78, &["it is not a regular file"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
     on_both(|program| {
         let store = Store::new();
@@ -117,7 +117,7 @@ fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
         // The old version reports a missing certificate as a bad one.
         done.says(
             77,
-            &[if program == NATS {
+            &[if program == NATS_2_15 {
                 "it requires a client certificate"
             } else {
                 "refuses the client certificate, or requires one"
@@ -127,9 +127,9 @@ fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn tls_can_start_before_the_greeting_of_the_server() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
     let store = Store::new();
@@ -138,7 +138,7 @@ fn tls_can_start_before_the_greeting_of_the_server() {
     let file = |name: &str| store.path(name).display().to_string();
     let server = |host: &str, more: &str| {
         let files = format!("cert_file: \"{}\", key_file: \"{}\"", file("server.pem"), file("server.key"));
-        Server::start_at(NATS, host, &format!("tls {{ {files}, timeout: 1, {more} }}"))
+        Server::start_at(usual_nats(), host, &format!("tls {{ {files}, timeout: 1, {more} }}"))
     };
     let run = |server: &Server, more: &str| {
         let url = format!("{}?ca={}{more}", server.url().replace("nats:", "nats+tls:"), file("ca.pem"));
@@ -153,7 +153,7 @@ fn tls_can_start_before_the_greeting_of_the_server() {
     run(&second, "&tls_first=true").says(78, &["it does not begin with TLS", "'?tls_first=true'"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn a_credentials_file_of_nsc_is_accepted_in_operator_mode() {
     on_both(|program| {
         let operator = Operator::new();
@@ -195,7 +195,7 @@ fn a_credentials_file_of_nsc_is_accepted_in_operator_mode() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn the_domain_selects_the_jetstream_behind_a_leaf_node() {
     on_both(|program| {
         let (host, dir) = (new_host(), Store::new());

@@ -1,7 +1,7 @@
 //! The findings of `dlock doctor` for NATS. Each test sets up servers that have the problem.
 
 use crate::doctor::{finds, read};
-use crate::support::nats::{Cluster, NATS, NATS_2_9, Server, on_both, shared_cluster};
+use crate::support::nats::{Cluster, NATS_2_9, Server, on_both, shared_cluster, usual_nats};
 use crate::support::{Done, Store, has, wait_for};
 
 fn doctor(store: &Store, query: &str) -> Done {
@@ -10,27 +10,27 @@ fn doctor(store: &Store, query: &str) -> Done {
     store.run(&["-S", &url, "doctor", "--json"])
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_finds_a_server_that_does_not_sync_every_write() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
     let always = |dir: &str, interval: &str| format!("jetstream {{ store_dir: \"{dir}\", sync_interval: {interval} }}");
     let store = Store::new();
     let dir = store.path("js").display().to_string();
-    let sound = Store::on_own_nats(Server::start(NATS, &always(&dir, "always")));
+    let sound = Store::on_own_nats(Server::start(usual_nats(), &always(&dir, "always")));
     let done = doctor(&sound, "");
     assert_eq!(read(&done)["facts"]["sync_interval"], "always");
     assert!(sound.run(&["doctor"]).stdout.ends_with("\nsound\n"));
     let dir = store.path("js2").display().to_string();
-    let late = Store::on_own_nats(Server::start(NATS, &always(&dir, "30s")));
+    let late = Store::on_own_nats(Server::start(usual_nats(), &always(&dir, "30s")));
     finds(&doctor(&late, ""), "warning", &["syncs its writes to the disk only every 30s"]);
-    let memory = Store::on_nats(NATS);
+    let memory = Store::on_nats(usual_nats());
     let findings = read(&doctor(&memory, "&storage=memory"))["findings"].to_string();
     assert!(findings.contains("the bucket is in memory"), "{findings}");
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_warns_before_the_bucket_or_the_server_is_full() {
     on_both(|program| {
         let store = Store::new();
@@ -48,7 +48,7 @@ fn doctor_warns_before_the_bucket_or_the_server_is_full() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_bucket_gets_the_size_that_an_account_demands() {
     on_both(|program| {
         let store = Store::new();
@@ -63,12 +63,12 @@ fn a_bucket_gets_the_size_that_an_account_demands() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn doctor_counts_replicas_and_names_those_that_are_down() {
-    if !has(NATS) || !has(NATS_2_9) {
+    if !has(usual_nats()) || !has(NATS_2_9) {
         return;
     }
-    let single = Store::on_nats_cluster(shared_cluster(NATS));
+    let single = Store::on_nats_cluster(shared_cluster(usual_nats()));
     let url = single.url().replace("&replicas=3", "");
     single.run(&["-S", &url, "setup"]).store_id();
     let findings = read(&single.run(&["-S", &url, "doctor", "--json"]))["findings"].to_string();
@@ -76,7 +76,7 @@ fn doctor_counts_replicas_and_names_those_that_are_down() {
     let old = Store::on_nats_cluster(shared_cluster(NATS_2_9));
     let findings = read(&doctor(&old, ""))["findings"].to_string();
     assert!(findings.contains("several replicas on servers before 2.10"), "{findings}");
-    let mut store = Store::on_own_nats_cluster(Cluster::start(NATS));
+    let mut store = Store::on_own_nats_cluster(Cluster::start(usual_nats()));
     let report = read(&doctor(&store, ""));
     assert_eq!(
         (&report["facts"]["copies"], &report["facts"]["cluster"]),

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{BOUNDED, lease_end};
 use crate::support::nats::proxy::Proxy;
-use crate::support::nats::{NATS, Server, on_both, shared_server};
+use crate::support::nats::{Server, on_both, shared_server, usual_nats};
 use crate::support::{Store, has, wait_for};
 
 /// A header that each write of a record contains.
 const WRITE: &str = "Nats-Expected-Last-Subject-Sequence";
 
-#[test]
+#[test(ci(nats))]
 fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| {
         let near = Store::on_nats(program);
@@ -40,14 +40,14 @@ fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let near = Store::on_nats(NATS);
+    let near = Store::on_nats(usual_nats());
     near.run(&["setup"]).store_id();
-    let server = shared_server(NATS);
+    let server = shared_server(usual_nats());
     let proxy = Proxy::to(&server.host);
     let far = Store::new().at_url(&proxy.url(near.url()).replace('?', &format!(",{}:6390?", server.host)));
     for args in [&["fence", "k"][..], &["unlock", "k", "--yes"]] {
@@ -57,14 +57,14 @@ fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let near = Store::on_nats(NATS);
+    let near = Store::on_nats(usual_nats());
     near.run(&["setup"]).store_id();
-    let proxy = Proxy::to(&shared_server(NATS).host);
+    let proxy = Proxy::to(&shared_server(usual_nats()).host);
     let far = Store::new().at_url(&proxy.url(near.url()));
     let holder = far.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
     let waiters = ["a", "b"].map(|name| far.waiting("k", &BOUNDED, &format!("echo {name}")));
@@ -81,12 +81,12 @@ fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     second.finish().is(0, "b\n", "");
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_request_that_the_client_gave_up_is_not_executed_when_the_server_resumes() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_own_nats(Server::start(NATS, ""));
+    let store = Store::on_own_nats(Server::start(usual_nats(), ""));
     store.run(&["setup"]).store_id();
     store.nats().freeze();
     store.run(&["run", "--store-timeout", "0.3", "k", "--", "true"]).says(69, &["did not answer in time"]);
@@ -96,12 +96,12 @@ fn a_request_that_the_client_gave_up_is_not_executed_when_the_server_resumes() {
     store.run(&["fence", "k"]).is(0, "0\n", "");
 }
 
-#[test]
+#[test(all(nats))]
 fn a_waiter_learns_of_a_change_on_any_server_at_once() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let cluster = crate::support::nats::shared_cluster(NATS);
+    let cluster = crate::support::nats::shared_cluster(usual_nats());
     let store = Store::on_nats_cluster(cluster);
     let hosts = cluster.hosts();
     let store_at = |host: &str| {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::ledger;
 use crate::lock_rules::differential::agree;
 use crate::lock_rules::long_queue::{self, Clients};
-use crate::support::nats::{NATS, NATS_2_9, shared_cluster};
+use crate::support::nats::{NATS_2_9, shared_cluster, usual_nats};
 use crate::support::{Store, has, wait_for};
 
 fn a_bucket_agrees_with_the_model(store: &Store, cases: u32) {
@@ -20,23 +20,23 @@ fn forget(store: &Store) {
     wait_for("the bucket to be empty", || store.bucket().client().api(&purge, &json!({}))["success"] == true);
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_long_queue_in_a_bucket_agrees_with_the_model() {
-    if has(NATS) {
-        let store = Store::on_nats(NATS);
+    if has(usual_nats()) {
+        let store = Store::on_nats(usual_nats());
         store.run(&["setup"]).store_id();
         long_queue::agree(&|| ledger(store.url()), NatsBackend::set_clock, Clients::Separate, &|| forget(&store));
     }
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_bucket_agrees_with_the_model_on_one_server() {
-    if has(NATS) {
-        a_bucket_agrees_with_the_model(&Store::on_nats(NATS), 30);
+    if has(usual_nats()) {
+        a_bucket_agrees_with_the_model(&Store::on_nats(usual_nats()), 30);
     }
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_bucket_agrees_with_the_model_on_three_old_servers() {
     if has(NATS_2_9) {
         a_bucket_agrees_with_the_model(&Store::on_nats_cluster(shared_cluster(NATS_2_9)), 5);

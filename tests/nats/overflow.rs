@@ -4,7 +4,7 @@ use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 
 use crate::released::version_0_1_0;
-use crate::support::nats::{NATS, Server};
+use crate::support::nats::{Server, usual_nats};
 use crate::support::terminal::Terminal;
 use crate::support::{Running, Store, has, wait_for};
 
@@ -12,7 +12,7 @@ use crate::support::{Running, Store, has, wait_for};
 const RECORD: usize = 16;
 
 fn store(settings: &str) -> Option<Store> {
-    has(NATS).then(|| Store::on_own_nats(Server::start(NATS, settings)))
+    has(usual_nats()).then(|| Store::on_own_nats(Server::start(usual_nats(), settings)))
 }
 
 /// Starts a holder and `count` waiters.
@@ -29,13 +29,13 @@ fn finish(runs: Vec<Running>) {
     }
 }
 
-#[test]
+#[test(all(nats))]
 fn waiters_move_up_although_the_history_fills_the_record() {
     let Some(store) = store("max_payload: 64KB") else { return };
     finish(queue(&store, 40, &["--note", &"n".repeat(900)]));
 }
 
-#[test]
+#[test(all(nats))]
 fn a_waiter_does_not_read_the_entries_of_the_others() {
     let Some(store) = store("") else { return };
     let runs = queue(&store, RECORD + 1, &[]);
@@ -51,6 +51,8 @@ fn a_waiter_does_not_read_the_entries_of_the_others() {
     assert!(terminal.ends().success());
 }
 
+// After a signal, a waiter has less than half a second to leave.
+#[test(all(nats), alone)]
 fn observers_see_waiters_join_and_leave() {
     let Some(store) = store("") else { return };
     let runs = queue(&store, RECORD + 1, &[]);
@@ -64,7 +66,7 @@ fn observers_see_waiters_join_and_leave() {
     finish(runs);
 }
 
-#[test]
+#[test(all(nats))]
 fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries() {
     let Some(store) = store("") else { return };
     store.run(&["run", "other", "--", "true"]).is(0, "", "");
@@ -82,7 +84,7 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
     }
 }
 
-#[test]
+#[test(all(nats))]
 #[ignore = "it needs version 0.1.0"]
 fn clients_of_0_1_0_do_not_pass_a_waiter_for_ever() {
     let (Some(store), old) = (store(""), version_0_1_0()) else { return };
@@ -97,6 +99,3 @@ fn clients_of_0_1_0_do_not_pass_a_waiter_for_ever() {
     wait_for("the waiter to join the record", || store.bucket().waiters_in_record("k") == RECORD + 2);
     finish(runs);
 }
-
-// After a signal, a waiter has less than half a second to leave.
-crate::support::on_a_calm_machine![observers_see_waiters_join_and_leave];

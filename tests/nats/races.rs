@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::ledger;
-use crate::support::nats::{Cluster, NATS, NATS_2_9, Place, Server, on_both, shared_cluster};
+use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, shared_cluster, usual_nats};
 use crate::support::race::{race, rounds};
 use crate::support::{Running, Store, has, wait_for};
 
-#[test]
+#[test(ci(nats))]
 fn one_of_eight_racing_clients_gets_the_key() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
@@ -20,7 +20,7 @@ fn one_of_eight_racing_clients_gets_the_key() {
     });
 }
 
-#[test]
+#[test(ci(nats))]
 fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
@@ -29,12 +29,13 @@ fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
     });
 }
 
+#[test(all(nats), alone)]
 fn readers_that_may_take_a_key_at_once_leave_each_other_time() {
     const READERS: u8 = 40;
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_own_nats(Server::start(NATS, ""));
+    let store = Store::on_own_nats(Server::start(usual_nats(), ""));
     let holder = store.hold("k");
     let readers: Vec<Running> = (0..READERS).map(|_| store.waiting("k", &["--shared"], ":")).collect();
     let before = store.nats().messages();
@@ -46,8 +47,6 @@ fn readers_that_may_take_a_key_at_once_leave_each_other_time() {
     let each = (store.nats().messages() - before) / f64::from(READERS);
     assert!(each < 70.0, "{each} messages for each reader");
 }
-
-crate::support::on_a_calm_machine![readers_that_may_take_a_key_at_once_leave_each_other_time];
 
 /// Makes another server than `name` the leader.
 #[track_caller]
@@ -68,9 +67,9 @@ pub(super) fn replace_leader(bucket: &Place, name: &str) {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn one_of_eight_racing_clients_gets_the_key_during_an_upgrade() {
-    if !has(NATS) || !has(NATS_2_9) {
+    if !has(usual_nats()) || !has(NATS_2_9) {
         return;
     }
     let mut store = Store::on_own_nats_cluster(Cluster::start(NATS_2_9));
@@ -83,7 +82,7 @@ fn one_of_eight_racing_clients_gets_the_key_during_an_upgrade() {
     let upgrade = |store: &mut Store, number: usize| {
         let server = &mut store.nats_mut()[number % 3];
         server.kill();
-        server.start_again_as(NATS);
+        server.start_again_as(NATS_2_15);
         store.bucket().await_copies();
     };
     // Upgrade the followers first. So an old server leads at first, and later a new server leads an old follower.

@@ -12,16 +12,16 @@ use serde_json::json;
 
 use crate::support::address::{PORT, new_host};
 use crate::support::ask::ask;
-use crate::support::nats::{NATS, Server, on_both};
+use crate::support::nats::{Server, on_both, usual_nats};
 use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Store, has, wait_for};
 
-#[test]
+#[test(all(nats))]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_nats(NATS);
+    let store = Store::on_nats(usual_nats());
     let run_within = |timeout: &str, url: &str| {
         let done = store.run(&["-S", url, "--store-timeout", timeout, "run", "k", "--", "echo", "started"]);
         assert_eq!(done.stdout, "");
@@ -52,12 +52,12 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_distant_server_is_reported_with_its_error_although_the_last_attempt_is_cut_short() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let server = Server::start(NATS, "");
+    let server = Server::start(usual_nats(), "");
     let distant = Relay::before(&server.host, PORT, Connections::default(), |Pair { client, server }| {
         pump((&client, &server), |_| Verdict::Forward);
         pump((&server, &client), |_| {
@@ -70,13 +70,13 @@ fn a_distant_server_is_reported_with_its_error_although_the_last_attempt_is_cut_
     done.says(69, &["JetStream domain 'nowhere' does not answer"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
     // This leaves no room for a waiter.
-    let store = Store::on_own_nats(Server::start(NATS, "max_payload: 32KB"));
+    let store = Store::on_own_nats(Server::start(usual_nats(), "max_payload: 32KB"));
     let mut holder = Some(store.hold("k"));
     let minute = Duration::from_secs(60);
     let backend = NatsBackend::new(&NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL"), true, minute);
@@ -91,7 +91,7 @@ fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
     assert!(matches!(result, Ok(AcquireResult::Granted(_))), "{result:?}");
 }
 
-#[test]
+#[test(all(nats))]
 fn data_that_arrives_before_the_tls_handshake_is_not_trusted() {
     let server = TcpListener::bind((&*new_host(), 6390)).expect("an address");
     let url = format!("nats+tls://{}", server.local_addr().expect("it has one"));
@@ -108,7 +108,7 @@ fn data_that_arrives_before_the_tls_handshake_is_not_trusted() {
     assert_eq!(receiver.recv(), Ok(0), "the client disconnects without sending anything");
 }
 
-#[test]
+#[test(all(nats))]
 fn a_server_without_jetstream_is_reported() {
     on_both(|program| {
         let store = Store::on_own_nats(Server::start(program, "# no jetstream"));
@@ -118,7 +118,7 @@ fn a_server_without_jetstream_is_reported() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn an_account_that_has_lost_jetstream_may_get_it_back() {
     on_both(|program| {
         // The server reads the names of settings without regard to case. The other spelling would replace the usual settings.
@@ -137,7 +137,7 @@ fn an_account_that_has_lost_jetstream_may_get_it_back() {
     });
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_bucket_that_would_lose_locks_is_refused() {
     on_both(|program| {
         for (change, words) in [
@@ -161,24 +161,24 @@ fn a_bucket_that_would_lose_locks_is_refused() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_bucket_in_memory_is_accepted_on_request() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_nats(NATS);
+    let store = Store::on_nats(usual_nats());
     let url = format!("{}&storage=memory", store.url());
     store.run(&["-S", &url, "run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     assert_eq!(store.run(&["-S", &url, "fence", "k"]).status.code(), Some(0));
     store.run(&["run", "k", "--", "true"]).says(78, &["it is in memory"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn an_invalid_record_is_reported_and_hides_no_other_key() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_nats(NATS);
+    let store = Store::on_nats(usual_nats());
     let holder = store.hold("good");
     let bucket = store.bucket();
     let prefix = bucket.stream().trim_start_matches("KV_").to_owned();
@@ -192,7 +192,7 @@ fn an_invalid_record_is_reported_and_hides_no_other_key() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
     on_both(|program| {
         let store = Store::on_nats(program);
@@ -212,12 +212,12 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_waiter_that_does_not_fit_into_the_record_is_refused_and_the_holder_continues() {
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_own_nats(Server::start(NATS, "max_payload: 16KB"));
+    let store = Store::on_own_nats(Server::start(usual_nats(), "max_payload: 16KB"));
     let holder = store.holding("k", &["--ttl", "10"], "echo ready; cat >/dev/null; exit 7");
     let note = "n".repeat(900);
     let mut waiters = Vec::new();
@@ -245,7 +245,7 @@ fn a_waiter_that_does_not_fit_into_the_record_is_refused_and_the_holder_continue
     }
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_full_server_starts_no_commands_and_ends_running_ones_in_time() {
     on_both(|program| {
         let store = Store::new();

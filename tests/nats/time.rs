@@ -9,7 +9,7 @@ use dlock::store::Store as _;
 use super::ledger;
 use super::races::replace_leader;
 use crate::support::nats::proxy::Proxy;
-use crate::support::nats::{Cluster, NATS, Server, on_both, shared_cluster, shared_server};
+use crate::support::nats::{Cluster, Server, on_both, shared_cluster, shared_server, usual_nats};
 use crate::support::race::{WITHIN, ask, key};
 use crate::support::{Store, has, wait_for};
 
@@ -18,7 +18,7 @@ fn now() -> Timestamp {
     Timestamp::default().after(SystemTime::now().duration_since(UNIX_EPOCH).expect("the time is after 1970"))
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
     on_both(|program| {
         const DELAY: Duration = Duration::from_millis(300);
@@ -53,20 +53,20 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
     });
 }
 
-#[test]
+#[test(ci(nats))]
 fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
     const TTL: Duration = Duration::from_millis(800);
-    if !has(NATS) {
+    if !has(usual_nats()) {
         return;
     }
-    let store = Store::on_nats_cluster(shared_cluster(NATS));
+    let store = Store::on_nats_cluster(shared_cluster(usual_nats()));
     store.run(&["setup"]).store_id();
     let year = &humantime::format_rfc3339_seconds(SystemTime::now()).to_string()[..4];
     let year: u32 = year.parse().expect("a year");
     let mut fence = None;
     for other in [year + 1, year - 1] {
         // The proxy simulates a new leader whose clock is a year off.
-        let proxy = Proxy::to(&shared_cluster(NATS).hosts()[0]);
+        let proxy = Proxy::to(&shared_cluster(usual_nats()).hosts()[0]);
         proxy.rewrite(&format!("\"ts\":\"{year}-"), &format!("\"ts\":\"{other}-"));
         proxy.rewrite("\"leader\":\"n-", "\"leader\":\"x-");
         let url = format!("{}&replicas=3", proxy.url(store.url()).replace("&replicas=3", ""));
@@ -121,7 +121,7 @@ fn check_recorded_ends(mut store: Store, disturb: fn(&mut Store)) {
     run("long").says(75, &["paused"]);
 }
 
-#[test]
+#[test(all(nats))]
 fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
     on_both(|program| {
         check_recorded_ends(Store::on_own_nats(Server::start(program, "")), |store| {
@@ -131,7 +131,7 @@ fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
     });
 }
 
-#[test]
+#[test(all(nats))]
 fn a_pause_and_a_minimum_hold_keep_their_ends_under_a_new_leader() {
     on_both(|program| {
         check_recorded_ends(Store::on_own_nats_cluster(Cluster::start(program)), |store| {

@@ -2,17 +2,12 @@
 
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::{Journal, assert_order};
-use crate::support::{Running, Store, on_stores};
-
-mod on_a_calm_machine {
-    use super::{all_options_work_behind_a_hundred_waiters, on_stores};
-
-    on_stores![all_options_work_behind_a_hundred_waiters];
-}
+use crate::support::{Running, Store};
 
 /// The number of waiters that come at the same time.
 const CROWD: usize = 110;
 
+#[test(ci(file, redis), all(each_kind), alone)]
 fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");

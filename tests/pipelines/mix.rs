@@ -6,10 +6,8 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use crate::support::{DLOCK, Running, Store, command, on_file_and_redis, wait_for};
+use crate::support::{DLOCK, Running, Store, command, wait_for};
 use crate::users::is_root;
-
-on_file_and_redis![no_two_commands_overlap];
 
 /// Writes its name to the log until a while after the disturbance. It is slow to stop.
 const WORK: &str = r#"trap '' TERM; tick() { echo "$1" >>"$KEY.log"; sleep 0.02; }
@@ -91,6 +89,7 @@ impl Round {
     }
 }
 
+#[test(quick(file, redis), ci(file, redis))]
 fn no_two_commands_overlap(store: &Store) {
     fs::write(store.path("work"), WORK).expect("a file");
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));

@@ -5,24 +5,9 @@ use nix::sys::signal::Signal;
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Running, Store, on_all_ordered_stores, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum,
-};
+use crate::support::{DLOCK, Running, Store};
 
-on_all_ordered_stores![urgent_runs_go_first_in_their_own_order, each_holder_of_a_slot_has_its_own_number];
-
-on_all_stores![only_the_run_that_ignores_a_pause_passes_it, a_removed_waiter_says_who_removed_it];
-
-on_stores_and_quorum![
-    a_waiter_passes_a_pause_that_begins_during_its_wait,
-    a_run_passes_the_pause_of_a_key_that_was_never_held,
-    a_waiter_that_was_removed_while_it_was_frozen_does_not_run,
-];
-
-on_stores![a_pause_keeps_out_an_urgent_run];
-
-on_file_and_redis![a_nested_run_has_the_slot_of_its_lease];
-
+#[test(quick(file, redis), all(ordered_stores))]
 fn urgent_runs_go_first_in_their_own_order(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -35,7 +20,7 @@ fn urgent_runs_go_first_in_their_own_order(store: &Store) {
     assert_eq!(history["events"][2]["first"], true);
 }
 
-#[test]
+#[test(quick(redis))]
 #[cfg(feature = "redis")]
 fn a_quorum_refuses_to_let_a_run_go_first() {
     crate::support::redis::on_a_share(Store::on_quorum, |store| {
@@ -44,6 +29,7 @@ fn a_quorum_refuses_to_let_a_run_go_first() {
     });
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn only_the_run_that_ignores_a_pause_passes_it(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -61,6 +47,7 @@ fn only_the_run_that_ignores_a_pause_passes_it(store: &Store) {
     all_succeed(others);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_waiter_passes_a_pause_that_begins_during_its_wait(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -73,12 +60,14 @@ fn a_waiter_passes_a_pause_that_begins_during_its_wait(store: &Store) {
     all_succeed(others);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_run_passes_the_pause_of_a_key_that_was_never_held(store: &Store) {
     store.run(&["pause", "-q", "*", "--for", "1h"]).is(0, "", "");
     store.run(&["run", "k", "-n", "--ignore-pause", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "-n", "--", "true"]).says(75, &["'k' is paused"]);
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_pause_keeps_out_an_urgent_run(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -92,6 +81,7 @@ fn a_pause_keeps_out_an_urgent_run(store: &Store) {
     all_succeed([urgent]);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_removed_waiter_says_who_removed_it(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -105,6 +95,7 @@ fn a_removed_waiter_says_who_removed_it(store: &Store) {
     assert!(store.run(&["history", "k"]).stdout.contains("refused: removed from the queue by"));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_waiter_that_was_removed_while_it_was_frozen_does_not_run(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -117,6 +108,7 @@ fn a_waiter_that_was_removed_while_it_was_frozen_does_not_run(store: &Store) {
     waiter.finish().says(75, &["removed from the queue"]);
 }
 
+#[test(quick(file, redis), all(ordered_stores))]
 fn each_holder_of_a_slot_has_its_own_number(store: &Store) {
     let take = |expected: &str| {
         let args = ["run", "k", "--slots", "3", "--", "sh", "-c", "echo $DLOCK_SLOT; cat >/dev/null"];
@@ -130,6 +122,7 @@ fn each_holder_of_a_slot_has_its_own_number(store: &Store) {
     all_succeed([one, two, three]);
 }
 
+#[test(quick(file, redis))]
 fn a_nested_run_has_the_slot_of_its_lease(store: &Store) {
     let inner = [DLOCK, "run", "k", "--slots", "2", "--", "sh", "-c", "echo $DLOCK_SLOT"];
     store.run(&[&["run", "k", "--"], &inner[..]].concat()).is(0, "1\n", "");

@@ -7,32 +7,7 @@ use nix::sys::signal::Signal;
 use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{
-    DLOCK, Done, Running, Store, command, finish, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum,
-    wait_for,
-};
-
-on_all_stores![all_steps_of_an_owner_use_one_lease];
-
-on_stores_and_quorum![
-    a_run_keeps_the_lease_of_its_owner_alive,
-    runs_of_one_owner_enter_one_at_a_time,
-    a_release_lets_the_run_inside_finish,
-    an_unlock_stops_the_run_inside_and_then_ends_the_lease,
-    a_killed_run_leaves_the_lease_to_its_owner,
-    waiters_of_an_owner_join_its_lease_when_it_begins,
-    acquire_never_joins_the_lease_of_a_run,
-    a_keeper_holds_the_lease_of_an_owner_until_its_process_ends,
-];
-
-on_stores![shared_runs_of_one_owner_exclude_each_other];
-
-on_file_and_redis![
-    only_a_lease_with_an_owner_is_renewed_by_its_own_ttl,
-    a_run_enters_in_the_mode_of_the_lease,
-    a_run_takes_the_key_of_a_pool_that_its_owner_has,
-    the_variable_names_the_owner_also_for_nested_runs,
-];
+use crate::support::{DLOCK, Done, Running, Store, command, finish, wait_for};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
@@ -53,6 +28,7 @@ fn seconds_left(done: &Done) -> u64 {
     done.stdout.trim().parse().expect("check prints a number")
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     let journal = Journal::new(store);
     let lease = acquire(store, "1h");
@@ -78,6 +54,7 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     assert_ne!(acquire(store, "1h"), lease);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
     let ttl = store.least_ttl().max(Duration::from_secs(3));
     let lease = acquire(store, &format!("{}s", ttl.as_secs()));
@@ -85,6 +62,7 @@ fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
     assert_eq!(acquire(store, "1h"), lease);
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn runs_of_one_owner_enter_one_at_a_time(store: &Store) {
     let journal = Journal::new(store);
     acquire(store, "1h");
@@ -101,6 +79,7 @@ fn runs_of_one_owner_enter_one_at_a_time(store: &Store) {
     assert_eq!(store.status("k")["holders"][0]["attended"], false);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_release_lets_the_run_inside_finish(store: &Store) {
     acquire(store, "1h");
     let inside = store.holding("k", &["--owner", "pr"], STAY);
@@ -113,6 +92,7 @@ fn a_release_lets_the_run_inside_finish(store: &Store) {
     store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
     let journal = Journal::new(store);
     acquire(store, "1h");
@@ -126,6 +106,7 @@ fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
     assert_eq!((journal.entered(), journal.most_at_once()), (vec!["stopping".into(), "next".into()], 1));
 }
 
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_killed_run_leaves_the_lease_to_its_owner(store: &Store) {
     let lease = acquire(store, "1h");
     let inside = store.holding("k", &["--owner", "pr", "--ttl", "2s"], STAY);
@@ -135,6 +116,7 @@ fn a_killed_run_leaves_the_lease_to_its_owner(store: &Store) {
     assert_eq!(store.status("k")["held"], false);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn waiters_of_an_owner_join_its_lease_when_it_begins(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -151,6 +133,7 @@ fn waiters_of_an_owner_join_its_lease_when_it_begins(store: &Store) {
     assert_eq!(lease.len(), 33);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     let run = store.holding("k", &["--owner", "pr"], STAY);
     as_owner(store, "acquire", &["-n"]).says(75, &["'k' is held by"]);
@@ -161,6 +144,7 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     all_succeed([run]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
     let start = |script: &str| {
         let mut shell = command("sh");
@@ -181,6 +165,7 @@ fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
     start(&format!("{keep}; exit $?")).finish().says(64, &["has a lease without '--while' already"]);
 }
 
+#[test(quick(file, redis))]
 fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
     let take = |options: &[&str]| {
         store.run(&[&["run", "j", "--or", "k", "-n"], options, &["--", "sh", "-c", "echo $DLOCK_KEY"]].concat())
@@ -197,6 +182,7 @@ fn a_run_takes_the_key_of_a_pool_that_its_owner_has(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn shared_runs_of_one_owner_exclude_each_other(store: &Store) {
     let journal = Journal::new(store);
     let other = store.holding("k", &["-s", "--owner", "another"], STAY);
@@ -205,6 +191,7 @@ fn shared_runs_of_one_owner_exclude_each_other(store: &Store) {
     all_succeed([first, second, other]);
 }
 
+#[test(quick(file, redis))]
 fn only_a_lease_with_an_owner_is_renewed_by_its_own_ttl(store: &Store) {
     let plain = store.run(&["acquire", "plain", "--ttl", "20s"]).stdout;
     store.run(&["renew", "plain", plain.trim()]).is(0, "", "");
@@ -217,6 +204,7 @@ fn only_a_lease_with_an_owner_is_renewed_by_its_own_ttl(store: &Store) {
     assert!(seconds_left(&as_owner(store, "check", &[])) > 3000);
 }
 
+#[test(quick(file, redis))]
 fn a_run_enters_in_the_mode_of_the_lease(store: &Store) {
     let _other = store.holding("k", &["--slots", "2"], STAY);
     assert_eq!(as_owner(store, "acquire", &["--slots", "2"]).status.code(), Some(0));
@@ -225,6 +213,7 @@ fn a_run_enters_in_the_mode_of_the_lease(store: &Store) {
     as_owner(store, "acquire", &[]).says(75, &["holds it as slot of 2, not as exclusive"]);
 }
 
+#[test(quick(file, redis))]
 fn the_variable_names_the_owner_also_for_nested_runs(store: &Store) {
     let run = |args: &[&str]| finish(store.dlock(args).env("DLOCK_OWNER", "pr"));
     let lease = run(&["acquire", "k"]).stdout;

@@ -10,9 +10,7 @@ use serde_json::Value;
 use crate::manual::{blocks_in, page};
 use crate::support::redis::{REDIS, Server};
 use crate::support::schema::python;
-use crate::support::{DLOCK, Running, Store, command, finish, has, on_stores, wait_for};
-
-on_stores![each_recipe_deploys_only_the_newest_build, a_cancelled_job_does_not_deploy];
+use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
 
 /// The signals of a cancel on GitHub, each with the time until the next one.
 const CANCEL: [(Signal, Duration); 3] = [
@@ -124,6 +122,7 @@ fn cancel(mut step: Running) -> String {
     done.stdout
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn each_recipe_deploys_only_the_newest_build(store: &Store) {
     let Some(recipes) = recipes("deploy/prod") else { return };
     assert_eq!(recipes.len(), 3);
@@ -146,6 +145,7 @@ fn each_recipe_deploys_only_the_newest_build(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_cancelled_job_does_not_deploy(store: &Store) {
     let (Some(deployments), Some(tests)) = (recipes("deploy/prod"), recipes("smoke-test")) else { return };
     for (recipes, key) in [(&deployments, "deploy/prod"), (&tests, "staging")] {
@@ -167,7 +167,7 @@ fn a_cancelled_job_does_not_deploy(store: &Store) {
     store.run(&["run", "-n", "deploy/prod", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(quick(redis))]
 fn no_other_pipeline_comes_between_the_steps() {
     let Some(recipes) = recipes("smoke-test") else { return };
     assert_eq!(recipes.len(), 2);
@@ -183,7 +183,7 @@ fn no_other_pipeline_comes_between_the_steps() {
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn a_pull_request_keeps_its_system_over_many_pushes() {
     let Some(recipes) = recipes("pull_request") else { return };
     let store = Store::on(Server::start(REDIS, &[]));
@@ -206,7 +206,7 @@ fn a_pull_request_keeps_its_system_over_many_pushes() {
     assert_eq!((close(2, 8), push(1, 9)), (0, deploys(9)));
 }
 
-#[test]
+#[test(quick(redis))]
 fn the_legs_of_a_matrix_do_not_share_a_lease() {
     let Some(recipes) = recipes("github.run_id") else { return };
     let (store, steps) = (Store::on(Server::start(REDIS, &[])), &recipes[0]);
@@ -219,7 +219,7 @@ fn the_legs_of_a_matrix_do_not_share_a_lease() {
     assert_rule_eq!(store.status("staging")["held"], true);
 }
 
-#[test]
+#[test(quick(redis))]
 fn gitlab_deploys_only_the_default_branch_and_never_without_its_store() {
     let Some(recipes) = recipes("CI_PIPELINE_IID") else { return };
     let (store, step) = (Store::on(Server::start(REDIS, &[])), &recipes[0][0]);
@@ -281,7 +281,7 @@ fn actionlint_accepts_the_workflows() {
     }
 }
 
-#[test]
+#[test(quick(redis))]
 fn a_standby_outlives_an_outage_of_the_store() {
     let unit = blocks_in(&page("ci"), "ini").remove(0);
     let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/dlock ")).expect("a command");

@@ -9,36 +9,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{DLOCK, Running, Store, command, finish, on_all_ordered_stores, on_file_and_redis, on_stores};
-
-on_all_ordered_stores![
-    a_run_starts_when_the_command_that_it_replaces_has_ended,
-    a_build_stops_only_older_builds,
-    of_several_waiters_only_the_last_one_runs,
-];
-
-on_stores![
-    a_paused_run_stops_the_holder_only_after_the_pause,
-    all_holders_of_slots_are_replaced,
-    a_replaced_waiter_for_a_further_key_does_not_come_back,
-    the_number_of_a_step_counts_for_its_lease
-];
-
-on_file_and_redis![
-    a_run_whose_job_is_done_stops_no_holder,
-    a_nested_run_stops_no_holder,
-    a_nested_run_supersedes_no_waiter,
-    a_run_says_that_it_does_not_replace_its_own_owner,
-    a_run_that_a_further_key_keeps_out_stops_no_holder,
-    a_build_spares_an_owner_that_would_keep_a_further_key,
-    acquire_replaces_the_process_of_a_keeper,
-];
-
-mod on_a_calm_machine {
-    use super::{on_stores, the_highest_of_shuffled_builds_finishes_and_none_overlap};
-
-    on_stores![the_highest_of_shuffled_builds_finishes_and_none_overlap];
-}
+use crate::support::{DLOCK, Running, Store, command, finish};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
@@ -58,6 +29,7 @@ fn assert_not_stopped(store: &Store) {
     assert_rule!(!history.contains("replaced"), "{history}");
 }
 
+#[test(quick(file, redis), ci(ordered_stores))]
 fn a_run_starts_when_the_command_that_it_replaces_has_ended(store: &Store) {
     let (journal, mut holder) = (Journal::new(store), slow_holder(store, &[]));
     let earlier = [join(store, &journal, "plain", &[]), join(store, &journal, "urgent", &["--first"])];
@@ -80,6 +52,7 @@ fn a_run_starts_when_the_command_that_it_replaces_has_ended(store: &Store) {
     assert_schema("history", &store.run(&["history", "k", "--json"]).stdout);
 }
 
+#[test(quick(file, redis), ci(ordered_stores))]
 fn a_build_stops_only_older_builds(store: &Store) {
     let (journal, mut holder) = (Journal::new(store), slow_holder(store, &["--sequence", "5"]));
     start(store, &journal, "4", &["--replace", "--sequence", "4"]).finish().says(75, &["superseded by build 5"]);
@@ -96,6 +69,7 @@ fn a_build_stops_only_older_builds(store: &Store) {
     journal.assert_order(&["6", "7"]);
 }
 
+#[test(quick(file, redis), ci(ordered_stores))]
 fn of_several_waiters_only_the_last_one_runs(store: &Store) {
     let (journal, holder) = (Journal::new(store), slow_holder(store, &[]));
     let [first, second, last] = ["1", "2", "3"].map(|name| join(store, &journal, name, &["--replace", "-E", "9"]));
@@ -107,6 +81,7 @@ fn of_several_waiters_only_the_last_one_runs(store: &Store) {
     journal.assert_order(&["3"]);
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_replaced_waiter_for_a_further_key_does_not_come_back(store: &Store) {
     let (journal, holder) = (Journal::new(store), slow_holder(store, &[]));
     let [first, last] = ["1", "2"].map(|name| join(store, &journal, name, &["--replace", "--also", "a"]));
@@ -116,6 +91,7 @@ fn a_replaced_waiter_for_a_further_key_does_not_come_back(store: &Store) {
     journal.assert_order(&["2"]);
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn the_number_of_a_step_counts_for_its_lease(store: &Store) {
     for (lease, own, higher) in [(&["--sequence", "1"][..], "5", "6"), (&[], "7", "8")] {
         assert!(store.run(&[&["acquire", "k", "--owner", "pr"], lease].concat()).status.success());
@@ -130,6 +106,7 @@ fn the_number_of_a_step_counts_for_its_lease(store: &Store) {
     }
 }
 
+#[test(quick(file, redis))]
 fn a_run_says_that_it_does_not_replace_its_own_owner(store: &Store) {
     assert!(store.run(&["acquire", "k", "--owner", "pr"]).status.success());
     let step = store.holding("k", &["--owner", "pr"], STAY);
@@ -139,6 +116,7 @@ fn a_run_says_that_it_does_not_replace_its_own_owner(store: &Store) {
     assert!(next.finish().status.success());
 }
 
+#[test(quick(file, redis), all(each_kind))]
 fn a_paused_run_stops_the_holder_only_after_the_pause(store: &Store) {
     for (paused, also) in [("*", &[][..]), ("*", &["--also", "z"]), ("k", &["--also", "a"])] {
         let mut holder = slow_holder(store, &[]);
@@ -152,6 +130,7 @@ fn a_paused_run_stops_the_holder_only_after_the_pause(store: &Store) {
     }
 }
 
+#[test(quick(file, redis), ci(each_kind))]
 fn all_holders_of_slots_are_replaced(store: &Store) {
     let journal = Journal::new(store);
     let holders = [(); 2].map(|()| slow_holder(store, &["--slots", "3"]));
@@ -164,6 +143,7 @@ fn all_holders_of_slots_are_replaced(store: &Store) {
     all_succeed([newer]);
 }
 
+#[test(quick(file, redis))]
 fn a_run_whose_job_is_done_stops_no_holder(store: &Store) {
     let yearly = crate::schedule::yearly();
     let again = |option: &str| store.run(&["run", "k", "--replace", "-w", "1s", option, "-c", STAY]);
@@ -177,6 +157,7 @@ fn a_run_whose_job_is_done_stops_no_holder(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_nested_run_stops_no_holder(store: &Store) {
     let inner = [DLOCK, "run", "k", "--replace", "--", "echo", "inside"];
     store.run(&[&["run", "k", "--replace", "--"], &inner[..]].concat()).is(0, "inside\n", "");
@@ -185,6 +166,7 @@ fn a_nested_run_stops_no_holder(store: &Store) {
     assert_not_stopped(store);
 }
 
+#[test(quick(file, redis))]
 fn a_nested_run_supersedes_no_waiter(store: &Store) {
     let script = format!("trap '' TERM; {STAY}; env -u DLOCK_HELD '{DLOCK}' run -q k --replace -- true");
     let holder = store.holding("k", &["--ttl", "2m", "-k", "1m"], &script);
@@ -193,6 +175,7 @@ fn a_nested_run_supersedes_no_waiter(store: &Store) {
     newer.finish().is(0, "newer\n", "");
 }
 
+#[test(quick(file, redis))]
 fn a_run_that_a_further_key_keeps_out_stops_no_holder(store: &Store) {
     let holder = store.hold("k");
     store.run(&["run", "z", "--sequence", "5", "--", "true"]).is(0, "", "");
@@ -204,6 +187,7 @@ fn a_run_that_a_further_key_keeps_out_stops_no_holder(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_build_spares_an_owner_that_would_keep_a_further_key(store: &Store) {
     for key in ["k", "z"] {
         assert!(store.run(&["acquire", key, "--owner", "pr"]).status.success());
@@ -214,6 +198,7 @@ fn a_build_spares_an_owner_that_would_keep_a_further_key(store: &Store) {
     all_succeed([step]);
 }
 
+#[test(quick(file, redis))]
 fn acquire_replaces_the_process_of_a_keeper(store: &Store) {
     let [old, new] = [(); 2].map(|()| Running::start(&mut command("cat")));
     for process in [&old, &new] {
@@ -236,13 +221,14 @@ fn a_run_that_cannot_wait_or_shares_its_key_cannot_replace() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis))]
 fn a_quorum_refuses_it() {
     if crate::support::has(crate::support::redis::REDIS) {
         Store::on_quorum().run(&["run", "k", "--replace", "--", "true"]).says(78, &["'--replace'"]);
     }
 }
 
+#[test(ci(each_kind), alone)]
 fn the_highest_of_shuffled_builds_finishes_and_none_overlap(store: &Store) {
     const BUILDS: usize = 100;
     let journal = Journal::new(store);

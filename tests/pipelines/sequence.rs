@@ -7,38 +7,13 @@ use nix::sys::signal::Signal;
 use super::{all_succeed, join, start};
 use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
-use crate::support::{DLOCK, Done, Running, Store, on_all_stores, on_file_and_redis, on_stores_and_quorum, wait_for};
-
-on_all_stores![of_the_builds_that_wait_only_the_newest_runs, a_number_counts_until_the_key_is_forgotten];
-
-on_stores_and_quorum![
-    a_build_that_never_got_the_key_does_not_count_after_it_has_left,
-    a_build_that_a_pause_keeps_from_a_new_key_does_not_count,
-    a_build_inside_its_lease_finishes_although_a_newer_one_waits,
-    a_paused_build_does_not_supersede_one_that_passes_the_pause,
-    a_paused_build_does_not_supersede_a_hotfix_at_a_further_key,
-    a_build_that_gives_up_on_a_further_key_does_not_count,
-    a_build_counts_only_once_it_has_all_its_keys,
-];
-
-on_file_and_redis![
-    a_superseded_build_is_in_the_report_and_the_history,
-    a_build_number_concerns_the_first_key,
-    a_build_with_a_further_key_does_not_count_if_its_job_is_done,
-    a_build_with_a_slot_does_not_start_after_a_newer_one,
-    only_the_newest_build_runs_that_waits_for_a_further_key
-];
-
-mod on_a_calm_machine {
-    use super::{on_stores_and_quorum, the_numbers_of_shuffled_builds_never_fall};
-
-    on_stores_and_quorum![the_numbers_of_shuffled_builds_never_fall];
-}
+use crate::support::{DLOCK, Done, Running, Store, wait_for};
 
 fn build(store: &Store, number: &str) -> Done {
     store.run(&["run", "k", "-n", "--sequence", number, "--", "true"])
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn of_the_builds_that_wait_only_the_newest_runs(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.holding("k", &["--sequence", "1"], "echo ready; cat >/dev/null");
@@ -55,6 +30,7 @@ fn of_the_builds_that_wait_only_the_newest_runs(store: &Store) {
     assert_eq!(journal.entered().iter().filter(|name| *name == "4").count(), 2);
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_number_counts_until_the_key_is_forgotten(store: &Store) {
     // These numbers are the same as floating-point numbers.
     let [low, high] = ["18446744073709551614", "18446744073709551615"];
@@ -71,6 +47,7 @@ fn a_number_counts_until_the_key_is_forgotten(store: &Store) {
     build(store, "0").is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_build_that_never_got_the_key_does_not_count_after_it_has_left(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -83,6 +60,7 @@ fn a_build_that_never_got_the_key_does_not_count_after_it_has_left(store: &Store
     assert_eq!(journal.entered(), ["5"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_build_that_a_pause_keeps_from_a_new_key_does_not_count(store: &Store) {
     store.run(&["pause", "-q", "*", "--for", "1h"]).is(0, "", "");
     build(store, "8").says(75, &["paused"]);
@@ -90,6 +68,7 @@ fn a_build_that_a_pause_keeps_from_a_new_key_does_not_count(store: &Store) {
     build(store, "7").is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_build_inside_its_lease_finishes_although_a_newer_one_waits(store: &Store) {
     let journal = Journal::new(store);
     let step = |verb: &[&str], number| {
@@ -105,6 +84,7 @@ fn a_build_inside_its_lease_finishes_although_a_newer_one_waits(store: &Store) {
     all_succeed([newer]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_paused_build_does_not_supersede_one_that_passes_the_pause(store: &Store) {
     let journal = Journal::new(store);
     store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
@@ -115,6 +95,7 @@ fn a_paused_build_does_not_supersede_one_that_passes_the_pause(store: &Store) {
     journal.assert_order(&["10", "11"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
     build(store, "4").is(0, "", "");
     let holder = store.hold("z");
@@ -124,6 +105,7 @@ fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
     build(store, "5").is(0, "", "");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
     let holder = store.hold("z");
     let newest = |script| ["run", "-q", "k", "--also", "z", "--ttl", "4s", "--sequence", "9", "-c", script];
@@ -144,6 +126,7 @@ fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
     build(store, "8").says(75, &["superseded by build 9"]);
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_paused_build_does_not_supersede_a_hotfix_at_a_further_key(store: &Store) {
     let journal = Journal::new(store);
     store.run(&["pause", "a", "k", "--for", "1h"]).is(0, "", "");
@@ -155,6 +138,7 @@ fn a_paused_build_does_not_supersede_a_hotfix_at_a_further_key(store: &Store) {
     journal.assert_order(&["10", "11"]);
 }
 
+#[test(quick(file, redis))]
 fn a_superseded_build_is_in_the_report_and_the_history(store: &Store) {
     build(store, "2").is(0, "", "");
     let file = store.path("report");
@@ -170,6 +154,7 @@ fn a_superseded_build_is_in_the_report_and_the_history(store: &Store) {
     );
 }
 
+#[test(quick(file, redis))]
 fn a_build_with_a_further_key_does_not_count_if_its_job_is_done(store: &Store) {
     let holder = store.hold("k");
     let done = store.waiting("k", &["--also", "z", "--once-per", "1h", "--sequence", "9"], "echo again");
@@ -178,6 +163,7 @@ fn a_build_with_a_further_key_does_not_count_if_its_job_is_done(store: &Store) {
     build(store, "6").is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_build_with_a_slot_does_not_start_after_a_newer_one(store: &Store) {
     let (journal, holder) = (Journal::new(store), store.hold("z"));
     let older = start(store, &journal, "8", &["--also", "z", "--slots", "2", "--sequence", "8"]);
@@ -186,12 +172,14 @@ fn a_build_with_a_slot_does_not_start_after_a_newer_one(store: &Store) {
     older.finish().says(75, &["superseded by build 9"]);
 }
 
+#[test(quick(file, redis))]
 fn a_build_number_concerns_the_first_key(store: &Store) {
     store.run(&["run", "a", "--also", "k", "--sequence", "5", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "--sequence", "1", "--", "true"]).is(0, "", "");
     store.run(&["run", "a", "--sequence", "1", "--", "true"]).says(75, &["superseded by build 5"]);
 }
 
+#[test(quick(file, redis))]
 fn only_the_newest_build_runs_that_waits_for_a_further_key(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("a");
@@ -226,6 +214,7 @@ fn a_build_number_is_a_whole_number() {
     assert!(store.is_untouched());
 }
 
+#[test(ci(file, redis, postgres, mysql, nats, etcd, quorum), all(kubernetes, s3), alone)]
 fn the_numbers_of_shuffled_builds_never_fall(store: &Store) {
     const BUILDS: u32 = 300;
     let journal = Journal::new(store);

@@ -2,16 +2,7 @@
 
 use super::start;
 use crate::support::journal::Journal;
-use crate::support::{DLOCK, Done, Running, Store, finish, on_all_stores, on_file_and_redis, on_stores_and_quorum};
-
-on_all_stores![the_fence_rises_with_each_run_of_an_owner];
-
-on_stores_and_quorum![
-    a_run_that_waits_to_enter_fails_if_the_lease_ends,
-    what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one,
-];
-
-on_file_and_redis![a_nested_run_without_its_variable_does_not_wait_for_itself];
+use crate::support::{DLOCK, Done, Running, Store, finish};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
@@ -24,6 +15,7 @@ fn step(store: &Store, rest: &[&str]) -> Done {
     store.run(&[&["run", "k", "--owner", "pr"], rest].concat())
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn the_fence_rises_with_each_run_of_an_owner(store: &Store) {
     let journal = Journal::new(store);
     acquire(store);
@@ -43,6 +35,7 @@ fn the_fence_rises_with_each_run_of_an_owner(store: &Store) {
     assert_rule!(next.trim().parse::<u64>().ok() > outer.parse().ok(), "{next} after {outer}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
     acquire(store);
     let inside = store.holding("k", &["--owner", "pr"], STAY);
@@ -55,6 +48,7 @@ fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
     assert!(done.stderr.contains("the lease of the owner 'pr' on 'k' has ended"), "{done:#?}");
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one(store: &Store) {
     acquire(store);
     let held = step(store, &["--", "printenv", "DLOCK_HELD"]).stdout;
@@ -65,6 +59,7 @@ fn what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one(store:
     next.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_nested_run_without_its_variable_does_not_wait_for_itself(store: &Store) {
     acquire(store);
     for owner in ["DLOCK_OWNER=pr", "DLOCK_OWNER="] {
@@ -74,7 +69,7 @@ fn a_nested_run_without_its_variable_does_not_wait_for_itself(store: &Store) {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(quick(redis), ci(redis))]
 fn nodes_of_a_quorum_that_have_just_restarted_let_no_second_run_in() {
     use crate::support::redis::{REDIS, ServerList};
     use crate::support::{has, wait_for};

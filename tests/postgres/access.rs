@@ -44,7 +44,7 @@ pub(super) fn strict() -> Server {
     server
 }
 
-#[test]
+#[test(all(postgres))]
 fn dlock_supports_all_authentication_methods_of_the_server() {
     if !has_postgres() {
         return;
@@ -112,7 +112,7 @@ fn dlock_supports_all_authentication_methods_of_the_server() {
     finish(from_variable.env("DLOCK_STORE", &url).env("PGPASSWORD", SECRET)).is(0, "in\n", "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_pooler_in_session_mode_delivers_notifications() {
     if !has_postgres() || !has_pooler() {
         return;
@@ -127,7 +127,7 @@ fn a_pooler_in_session_mode_delivers_notifications() {
     assert!(!told(&Store::on_pooler()));
 }
 
-#[test]
+#[test(all(postgres))]
 fn no_session_of_a_pooler_keeps_a_channel_of_dlock() {
     if !has_postgres() || !has_pooler() {
         return;
@@ -154,7 +154,7 @@ fn no_session_of_a_pooler_keeps_a_channel_of_dlock() {
     assert_eq!(channels(), "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn the_table_can_be_in_another_schema() {
     if !has_postgres() {
         return;

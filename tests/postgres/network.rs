@@ -47,12 +47,13 @@ fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
     assert_eq!(near.status("k")["held"], false, "{case}");
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
     check_each_fault("15");
 }
 
 /// After a timeout, about a fifth of the ttl is left to connect again and renew.
+#[test(all(postgres), alone)]
 fn a_short_lease_survives_a_lost_or_unanswered_commit() {
     check_each_fault("4");
 }
@@ -70,6 +71,7 @@ fn check_each_fault(ttl: &str) {
     });
 }
 
+#[test(all(postgres), alone)]
 fn a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second() {
     if !has_postgres() {
         return;
@@ -86,12 +88,7 @@ fn a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second() {
     late.finish().is(0, "", "");
 }
 
-crate::support::on_a_calm_machine![
-    a_short_lease_survives_a_lost_or_unanswered_commit,
-    a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second
-];
-
-#[test]
+#[test(all(postgres))]
 fn a_holder_connects_again_after_one_timeout_if_all_its_connections_have_fallen_silent() {
     if !has_postgres() {
         return;
@@ -111,7 +108,7 @@ fn a_holder_connects_again_after_one_timeout_if_all_its_connections_have_fallen_
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_grant_to_a_client_that_gave_up_is_taken_back() {
     if !has_postgres() {
         return;
@@ -146,7 +143,7 @@ fn a_grant_to_a_client_that_gave_up_is_taken_back() {
     assert!(matches!(far.acquire(&key, &ask, Duration::from_secs(5)), Ok(AcquireResult::Granted(_))));
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     if !has_postgres() {
         return;
@@ -162,7 +159,7 @@ fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     tree.dlock.finish().says(76, &["lost 'k'", "was not renewed for", "postgres at", "stopping the command"]);
 }
 
-#[test]
+#[test(all(postgres))]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     if !has_postgres() {
         return;

@@ -10,7 +10,7 @@ use crate::support::postgres::{Server, has_postgres};
 use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Running, Store, wait_for};
 
-#[test]
+#[test(all(postgres))]
 fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began() {
     if !has_postgres() {
         return;
@@ -31,7 +31,7 @@ fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began()
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     if !has_postgres() {
         return;
@@ -57,7 +57,7 @@ fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     holder.finish().is(7, "", "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn holders_keep_their_connections_while_an_application_takes_all_others() {
     if !has_postgres() {
         return;
@@ -110,7 +110,7 @@ fn all_succeed(count: usize, run: impl Fn(&Store, usize) -> Running) {
 }
 
 /// Run this and the next test by hand, on the release build: `tests/run overload:: --ignored --test-threads 1`.
-#[test]
+#[test(all(postgres))]
 #[ignore = "the load needs an idle machine"]
 fn two_hundred_holders_keep_short_leases() {
     all_succeed(200, |store, number| {
@@ -118,7 +118,7 @@ fn two_hundred_holders_keep_short_leases() {
     });
 }
 
-#[test]
+#[test(all(postgres))]
 #[ignore = "the load needs an idle machine"]
 fn none_of_nine_hundred_runs_at_once_is_lost() {
     all_succeed(900, |store, _| Running::start(&mut store.dlock(&["run", "k", "--", "true"])));

@@ -16,7 +16,7 @@ fn as_user(store: &Store, user: &str) -> Store {
     Store::new().at_url(&store.url().replace(&format!("//{ADMIN}@"), &format!("//{user}@")))
 }
 
-#[test]
+#[test(all(postgres))]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has_postgres() {
         return;
@@ -52,7 +52,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     });
 }
 
-#[test]
+#[test(all(postgres))]
 fn dlock_retries_if_the_server_has_no_free_connection() {
     if !has_postgres() {
         return;
@@ -74,7 +74,7 @@ fn dlock_retries_if_the_server_has_no_free_connection() {
     assert_eq!(run.finish().stdout, "in\n");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     if !has_postgres() {
         return;
@@ -105,7 +105,7 @@ fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     store.sql(&format!("DROP OWNED BY {user}; DROP ROLE {user}"));
 }
 
-#[test]
+#[test(ci(postgres))]
 fn concurrent_first_runs_create_the_table_once() {
     if !has_postgres() {
         return;
@@ -120,7 +120,7 @@ fn concurrent_first_runs_create_the_table_once() {
     store.run(&["setup"]).store_id();
 }
 
-#[test]
+#[test(all(postgres))]
 fn an_invalid_or_newer_record_is_reported_and_not_changed() {
     if !has_postgres() {
         return;
@@ -140,7 +140,7 @@ fn an_invalid_or_newer_record_is_reported_and_not_changed() {
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_row_that_another_client_keeps_locked_is_reported() {
     if !has_postgres() {
         return;
@@ -159,7 +159,7 @@ fn a_row_that_another_client_keeps_locked_is_reported() {
     });
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_row_that_others_lock_one_after_the_other_is_worth_waiting_for() {
     if !has_postgres() {
         return;
@@ -176,7 +176,7 @@ fn a_row_that_others_lock_one_after_the_other_is_worth_waiting_for() {
     });
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_commit_that_waits_for_a_standby_keeps_no_key_from_others() {
     if !has_postgres() {
         return;
@@ -198,7 +198,7 @@ fn a_commit_that_waits_for_a_standby_keeps_no_key_from_others() {
     store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_server_without_room_for_notifications_still_grants_locks() {
     if !has_postgres() {
         return;
@@ -228,7 +228,7 @@ fn a_server_without_room_for_notifications_still_grants_locks() {
     store.sql(&format!("DROP SCHEMA s_{user} CASCADE; DROP OWNED BY {user}; DROP ROLE {user}"));
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_proxy_that_lacks_a_feature_is_not_taken_for_a_standby() {
     const REFUSAL: &[u8] = b"SFATAL\0C0A000\0Mthis proxy does not support command-line options\0\0";
     let length = u32::try_from(REFUSAL.len() + 4).expect("it is short").to_be_bytes();
@@ -237,7 +237,7 @@ fn a_proxy_that_lacks_a_feature_is_not_taken_for_a_standby() {
     Store::new().run(&["-S", &url, "run", "k", "--", "true"]).says(78, &["does not support command-line options"]);
 }
 
-#[test]
+#[test(all(postgres))]
 fn doctor_counts_the_connections_of_all_users() {
     if !has_postgres() {
         return;
@@ -253,7 +253,7 @@ fn doctor_counts_the_connections_of_all_users() {
     assert!((6..=20).contains(&used), "{connections}");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_user_without_a_schema_gets_instructions() {
     if !has_postgres() {
         return;

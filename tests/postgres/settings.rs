@@ -59,7 +59,7 @@ fn request_authentication(mut client: TcpStream, request: &[u8], sender: &Sender
     let _ = sender.send(answer);
 }
 
-#[test]
+#[test(all(postgres))]
 fn no_password_is_sent_to_a_server_that_does_not_meet_the_settings() {
     const PASSWORD: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
     const MD5: &[u8] = b"R\0\0\0\x0c\0\0\0\x05salt";
@@ -120,7 +120,7 @@ fn home_with_certificate(server: &Server, authority: &str) -> String {
     home.display().to_string()
 }
 
-#[test]
+#[test(all(postgres))]
 fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
     if !has_postgres() {
         return;
@@ -186,7 +186,7 @@ fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
     check(&run(&format!("{}?sslmode=require", server.url()), &[("HOME", &other)]), foreign, "another authority");
 }
 
-#[test]
+#[test(all(postgres))]
 fn direct_tls_starts_without_an_ssl_request() {
     let (sender, receiver) = channel();
     let server = Fake::new(move |mut client| {
@@ -200,7 +200,7 @@ fn direct_tls_starts_without_an_ssl_request() {
     assert!(first.starts_with(&[22, 3]) && first.windows(10).any(|words| words == b"postgresql"), "{first:?}");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_socket_uses_the_password_for_its_path_and_checks_the_owner_of_the_server() {
     if !has_postgres() {
         return;
@@ -229,7 +229,7 @@ fn a_socket_uses_the_password_for_its_path_and_checks_the_owner_of_the_server() 
     check(&run(&url, &[("PGREQUIREPEER", "daemon")]), Err((77, "'requirepeer' demands")), "somebody else");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_service_is_read_from_the_same_file_as_by_psql() {
     if !has_postgres() {
         return;
@@ -288,7 +288,7 @@ fn a_service_is_read_from_the_same_file_as_by_psql() {
     done.says(78, &["cannot read the service file", "permission denied"]);
 }
 
-#[test]
+#[test(all(postgres))]
 fn files_as_editors_write_them_provide_the_password_or_are_reported() {
     if !has_postgres() {
         return;
@@ -316,7 +316,7 @@ fn files_as_editors_write_them_provide_the_password_or_are_reported() {
     done.says(0, &["revoked certificates are not recognized", "root.crl"]);
 }
 
-#[test]
+#[test(all(postgres))]
 fn the_tls_parameters_of_drivers_keep_their_demands() {
     if !has_postgres() {
         return;

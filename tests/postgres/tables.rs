@@ -40,7 +40,7 @@ fn schemas(admin: &Store) -> String {
         .ask("SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'dlock'")
 }
 
-#[test]
+#[test(ci(postgres))]
 fn no_client_creates_or_reports_a_second_store_in_another_schema() {
     let Some(admin) = own_store() else { return };
     let [web, cron] = ["web", "cron"].map(|user| as_new_user(&admin, user));
@@ -59,7 +59,7 @@ fn no_client_creates_or_reports_a_second_store_in_another_schema() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(postgres))]
 fn first_runs_of_users_with_a_schema_each_create_one_table() {
     let Some(admin) = own_store() else { return };
     let users = ["a", "b", "c", "d"].map(|user| {
@@ -72,7 +72,7 @@ fn first_runs_of_users_with_a_schema_each_create_one_table() {
     assert_eq!(schemas(&admin).len(), 1);
 }
 
-#[test]
+#[test(ci(postgres))]
 fn two_scripts_at_once_create_one_table_whatever_the_default_isolation() {
     let Some(store) = own_store() else { return };
     let server = store.postgres();
@@ -87,7 +87,7 @@ fn two_scripts_at_once_create_one_table_whatever_the_default_isolation() {
     assert_eq!(schemas(&store), "public");
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_new_schema_in_front_of_the_path_gets_no_table_and_a_table_of_an_application_does_not_count() {
     let Some(store) = own_store() else { return };
     store.postgres().ask("CREATE SCHEMA app; CREATE TABLE app.dlock (id int); CREATE SCHEMA front");
@@ -100,7 +100,7 @@ fn a_new_schema_in_front_of_the_path_gets_no_table_and_a_table_of_an_application
     assert_eq!(schemas(&store), "public");
 }
 
-#[test]
+#[test(ci(postgres))]
 fn the_search_path_of_another_client_of_a_pooler_gives_no_second_holder() {
     let Some(admin) = own_store().filter(|_| has_pooler()) else { return };
     admin.postgres().ask("CREATE SCHEMA tenant");
@@ -113,7 +113,7 @@ fn the_search_path_of_another_client_of_a_pooler_gives_no_second_holder() {
     store.run(&RUN).says(78, &["is in schema 'public'"]);
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_table_without_its_primary_key_grants_nothing_and_keeps_its_holder() {
     let Some(store) = own_store() else { return };
     store.run(&RUN).is(0, "in\n", "");
@@ -131,7 +131,7 @@ fn a_table_without_its_primary_key_grants_nothing_and_keeps_its_holder() {
     store.run(&RUN).is(0, "in\n", "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn only_setup_creates_tables_that_a_publication_includes() {
     if !has_postgres() {
         return;
@@ -151,7 +151,7 @@ fn only_setup_creates_tables_that_a_publication_includes() {
     }
 }
 
-#[test]
+#[test(ci(postgres))]
 fn a_waiter_that_demands_an_id_creates_no_table_during_a_restore() {
     let Some(store) = own_store() else { return };
     let setup = store.run(&["setup"]);
@@ -163,7 +163,7 @@ fn a_waiter_that_demands_an_id_creates_no_table_during_a_restore() {
     assert_eq!(schemas(&store), "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_user_who_is_read_only_by_default_needs_no_right_to_see_subscriptions_or_sessions() {
     let Some(admin) = own_store() else { return };
     let user = as_new_user(&admin, "app");
@@ -175,7 +175,7 @@ fn a_user_who_is_read_only_by_default_needs_no_right_to_see_subscriptions_or_ses
     user.run(&["wait", "k"]).is(0, "", "");
 }
 
-#[test]
+#[test(all(postgres))]
 fn the_script_does_not_wait_for_a_backup() {
     let Some(store) = own_store() else { return };
     store.postgres().ask(&script(&store));
@@ -185,7 +185,7 @@ fn the_script_does_not_wait_for_a_backup() {
     store.postgres().ask(&format!("SET lock_timeout = '1s'; {}", script(&store)));
 }
 
-#[test]
+#[test(ci(postgres))]
 fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
     let Some(admin) = own_store() else { return };
     let user = as_new_user(&admin, "app");
@@ -224,7 +224,7 @@ fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
     user.run(&["wait", "k"]).says(77, &["row-level security"]);
 }
 
-#[test]
+#[test(all(postgres))]
 fn a_database_in_another_encoding_takes_each_note() {
     let Some(admin) = own_store() else { return };
     for encoding in ["latin1", "win1251"] {
@@ -242,7 +242,7 @@ fn a_database_in_another_encoding_takes_each_note() {
     }
 }
 
-#[test]
+#[test(all(postgres))]
 fn waiters_leave_room_under_each_limit_of_connections() {
     if !has_postgres() {
         return;

@@ -14,6 +14,7 @@ use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, OwnerInfo, Relea
 use dlock::store::{Address, Changed, ErrorKind, RedisStore, Scope, Store as _, StoreError, Url, WaitFor};
 use redis::Commands as _;
 
+use crate::support::programs::installed;
 use crate::support::redis::tls::{PORT as TLS_PORT, certify, with_tls};
 use crate::support::redis::{REDIS, REDIS_6, Server, VALKEY, on_both};
 use crate::support::{DLOCK, Done, Running, Store, ask, child_of, finish, has};
@@ -63,7 +64,7 @@ fn keys(url: &str) -> Vec<String> {
     keys
 }
 
-#[test]
+#[test(all(redis))]
 fn dlock_supports_passwords_users_databases_and_prefixes() {
     on_both(|store| {
         let server = store.server();
@@ -80,9 +81,9 @@ fn dlock_supports_passwords_users_databases_and_prefixes() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn dlock_supports_unix_sockets() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let server = Server::start(program, &["--unixsocket", "a b.sock"]);
         let socket = server.path("a b.sock").display().to_string().replace(' ', "%20");
         works(&Store::new().at(&format!("redis+unix://{socket}?db=1")));
@@ -135,7 +136,7 @@ fn use_all_operations_as(server: &Server, name: &str, rule: &[&str], db: u32) ->
     use_all_operations(&RedisStore::new(&address, WITHIN), &Key::parse(name).expect("a key"))
 }
 
-#[test]
+#[test(all(redis))]
 fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
     on_both(|store| {
         let server = store.server();
@@ -162,7 +163,7 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn the_acl_rule_contains_all_commands_of_the_scripts() {
     let scripts =
         [include_str!("../../src/store/redis/lock.lua"), include_str!("../../src/store/redis/membership.lua")];
@@ -174,7 +175,7 @@ fn the_acl_rule_contains_all_commands_of_the_scripts() {
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&String>::new());
 }
 
-#[test]
+#[test(all(redis))]
 fn the_acl_rule_is_sufficient_on_the_oldest_redis() {
     if has(REDIS_6) {
         let rule: Vec<&str> = RULE.split_whitespace().collect();
@@ -182,7 +183,7 @@ fn the_acl_rule_is_sufficient_on_the_oldest_redis() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_user_with_the_acl_rule_can_run_wait_unlock_and_show_the_status() {
     on_both(|store| {
         let user = ["ACL", "SETUSER", "app", "on", &format!(">{SECRET}")];
@@ -197,7 +198,7 @@ fn a_user_with_the_acl_rule_can_run_wait_unlock_and_show_the_status() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_user_who_may_only_use_some_keys_needs_no_access_to_the_list_of_pauses() {
     on_both(|store| {
         let prefix = store.prefix();
@@ -232,7 +233,7 @@ fn try_run(store: &Store) -> Done {
     store.run(&["run", "k", "-n", "--store-timeout", "2", "--", "echo", "in"])
 }
 
-#[test]
+#[test(all(redis))]
 fn tls_accepts_only_servers_with_a_valid_certificate() {
     if !has("openssl") {
         return;
@@ -257,7 +258,7 @@ fn tls_accepts_only_servers_with_a_valid_certificate() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn tls_shows_a_client_certificate_on_request() {
     if !has("openssl") {
         return;
@@ -280,7 +281,7 @@ fn tls_shows_a_client_certificate_on_request() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_password_in_place_of_the_user_name_gets_a_hint() {
     on_both(|store| {
         let url = store.server().url();
@@ -292,7 +293,7 @@ fn a_password_in_place_of_the_user_name_gets_a_hint() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_mismatch_of_tls_and_plain_text_is_reported_in_one_line() {
     if !has("openssl") {
         return;
@@ -321,7 +322,7 @@ fn from_file(store: &Store, by_flag: bool, args: &[&str]) -> Command {
     dlock
 }
 
-#[test]
+#[test(all(redis))]
 fn no_other_process_sees_a_password_from_a_file() {
     on_both(|store| {
         store.server().ask(&["ACL", "SETUSER", "bob", "on", &format!(">{SECRET}"), "~*", "+@all"]);
@@ -349,9 +350,9 @@ fn no_other_process_sees_a_password_from_a_file() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn no_message_contains_a_password_from_a_file() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let server = Server::start(program, &["--rename-command", "AUTH", ""]);
         let store = Store::on(server);
         let host = format!("{}:{}", store.server().host, crate::support::redis::PORT);
@@ -389,7 +390,7 @@ fn no_message_contains_a_password_from_a_file() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn no_debug_output_contains_a_password() {
     let text = format!("redis://bob:{SECRET}@h/1?prefix=p");
     let url = Url::parse(&text, "/".as_ref()).expect("a URL");

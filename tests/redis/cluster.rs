@@ -6,7 +6,7 @@ use super::await_beat;
 use crate::support::redis::{Cluster, PORT, REDIS, Server, Setup, on_each, shared_cluster};
 use crate::support::{Store, has, wait_for};
 
-#[test]
+#[test(ci(redis))]
 fn holders_keep_their_leases_while_a_slot_moves_slowly() {
     on_each(|program| {
         // A failover would end the move.
@@ -61,7 +61,7 @@ fn lease_end_by_asking(cluster: &Cluster, node: usize) -> u64 {
     end.split('"').next().and_then(|end| end.parse().ok()).expect("a number")
 }
 
-#[test]
+#[test(all(redis))]
 fn keys_in_all_slots_are_held_and_listed_and_braces_in_names_are_no_hash_tags() {
     if !has(REDIS) {
         return;
@@ -96,7 +96,7 @@ fn keys_in_all_slots_are_held_and_listed_and_braces_in_names_are_no_hash_tags() 
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_failed_shard_affects_only_its_own_keys() {
     on_each(|program| {
         let setup = Setup { server: &["--cluster-require-full-coverage", "no"], ..Setup::default() };
@@ -131,7 +131,7 @@ fn a_failed_shard_affects_only_its_own_keys() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn the_url_can_name_any_node_even_if_some_are_silent() {
     if !has(REDIS) {
         return;
@@ -152,7 +152,7 @@ fn the_url_can_name_any_node_even_if_some_are_silent() {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn servers_outside_of_a_cluster_grant_no_keys_as_one() {
     on_each(|program| {
         let (one, other) = (Server::start(program, &[]), Server::start(program, &[]));
@@ -166,7 +166,7 @@ fn servers_outside_of_a_cluster_grant_no_keys_as_one() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn holders_and_waiters_survive_the_failure_of_all_nodes_in_the_url() {
     on_each(|program| {
         let mut cluster = Cluster::start(program, &Setup::default());
@@ -185,7 +185,7 @@ fn holders_and_waiters_survive_the_failure_of_all_nodes_in_the_url() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_silent_node_hides_no_keys_of_other_nodes() {
     if !has(REDIS) {
         return;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use redis::{Commands as _, Connection, Value};
 
 use crate::support::journal::Journal;
+use crate::support::programs::installed;
 use crate::support::redis::{REDIS, Server, VALKEY, on_both};
 use crate::support::{Running, Store, has, wait_for};
 
@@ -82,7 +83,7 @@ fn info(connection: &mut Connection, section: &str) -> String {
     redis::cmd("INFO").arg(section).query(connection).expect("the server answers")
 }
 
-#[test]
+#[test(all(redis))]
 fn an_uncontended_run_takes_two_scripts_on_one_connection() {
     on_both(|store| {
         let server = store.server();
@@ -110,7 +111,7 @@ fn an_uncontended_run_takes_two_scripts_on_one_connection() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_holder_renews_and_listens_once_per_heartbeat() {
     on_both(|store| {
         let server = store.server();
@@ -198,12 +199,12 @@ fn wait_in_order(store: &Store, many: u32) {
     assert!(scripts - 1.0 <= 2.1, "{many} waiters: {scripts} scripts each, in {took:?}");
 }
 
-#[test]
+#[test(all(redis))]
 fn fifty_waiters_take_two_scripts_each_and_get_the_key_in_order() {
     on_both(|store| wait_in_order(store, 50));
 }
 
-#[test]
+#[test(all(redis))]
 fn five_hundred_waiters_take_two_scripts_each_as_well() {
     if has(REDIS) {
         wait_in_order(&Store::on(Server::start(REDIS, &[])), 500);
@@ -218,7 +219,7 @@ fn commands(own: &mut Connection) -> u64 {
     others.filter_map(calls).sum()
 }
 
-#[test]
+#[test(all(redis))]
 fn a_waiter_sends_almost_no_requests() {
     const WAITERS: u32 = 20;
     // Waiters give two signs of life in this time.
@@ -244,7 +245,7 @@ fn a_waiter_sends_almost_no_requests() {
     drop(waiters);
 }
 
-#[test]
+#[test(all(redis))]
 fn status_shows_unusual_keys_and_notes_unchanged() {
     let long = "é{%}".repeat(40);
     let keys = [
@@ -305,9 +306,9 @@ fn status_shows_unusual_keys_and_notes_unchanged() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_million_other_keys_on_the_server_cause_no_extra_commands() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let start = || Store::on(Server::start(program, &["--enable-debug-command", "yes"]));
         let (empty, full) = (start(), start());
         full.server().ask(&["DEBUG", "POPULATE", "1000000", "dlock-of-others", "8"]);
@@ -324,7 +325,7 @@ fn a_million_other_keys_on_the_server_cause_no_extra_commands() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn status_shows_all_held_keys_and_reads_no_others() {
     on_both(|store| {
         let server = store.server();
@@ -349,7 +350,7 @@ fn status_shows_all_held_keys_and_reads_no_others() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn checking_a_lease_takes_one_request() {
     on_both(|store| {
         let server = store.server();
@@ -375,7 +376,7 @@ fn check_leftovers(server: &Server) {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn killed_waiters_leave_no_data_after_the_next_grant() {
     on_both(|store| {
         let mut own = store.server().connection();
@@ -416,7 +417,7 @@ fn run_once(store: &Store, number: usize) {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn hundreds_of_runs_leave_only_the_data_of_free_keys() {
     on_both(|store| {
         thread::scope(|scope| {

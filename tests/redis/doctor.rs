@@ -12,9 +12,10 @@ use serde_json::Value;
 
 use super::access::{EXAMINE, RULE};
 use crate::doctor::{finds, read};
+use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{PORT, REDIS, REDIS_6, REDIS_8, Server, VALKEY, new_host};
-use crate::support::{Done, Running, Store, command, finish, has, skipped, wait_for};
+use crate::support::{Done, Running, Store, command, finish, skipped, wait_for};
 
 /// Options of a server that loses no lock in a restart.
 pub(super) const SOUND: [&str; 6] =
@@ -32,7 +33,7 @@ pub(super) fn doctor(url: &str) -> Done {
 /// Runs a test on a new server of each installed version, with these options and those in `SOUND`.
 pub(super) fn on_each(options: &[&str], test: impl Fn(&mut Server) + Sync) {
     thread::scope(|scope| {
-        for program in [REDIS, VALKEY, REDIS_6, REDIS_8].into_iter().filter(|program| has(program)) {
+        for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
             let test = &test;
             scope.spawn(move || test(&mut Server::start(program, &[&SOUND[..], options].concat())));
         }
@@ -76,7 +77,7 @@ fn says(server: &Server, line: &str) -> bool {
     info.lines().any(|said| said.starts_with(line))
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_nothing_on_a_durable_server_with_a_password() {
     on_each(&["--requirepass", SECRET], |server| {
         let url = server.url().replace("//", &format!("//:{SECRET}@"));
@@ -107,7 +108,7 @@ pub(super) fn received_only_reads(server: &Server, besides: &[&str]) {
     assert!(asked.is_subset(&harmless) && asked.contains("time"), "{asked:?}");
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_changes_only_the_key_of_its_trial() {
     on_each(&[], |server| {
         read(&doctor(&server.url()));
@@ -118,7 +119,7 @@ fn doctor_changes_only_the_key_of_its_trial() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_reports_an_unreachable_server_and_a_failed_login() {
     let url = format!("redis://{}:{PORT}", new_host());
     let done = Store::new().run(&["doctor", "--json", "-S", &url, "--store-timeout", "200ms"]);
@@ -133,7 +134,7 @@ fn doctor_reports_an_unreachable_server_and_a_failed_login() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_an_eviction_policy_that_affects_locks() {
     on_each(&["--maxmemory-policy", "volatile-lru"], |server| {
         let note = ["maxmemory-policy is 'volatile-lru'", "of free keys", "once maxmemory is set"];
@@ -150,7 +151,7 @@ fn doctor_finds_an_eviction_policy_that_affects_locks() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_at_its_memory_limit() {
     on_each(&[], |server| {
         server.ask(&["CONFIG", "SET", "maxmemory", "100mb"]);
@@ -160,7 +161,7 @@ fn doctor_finds_a_server_at_its_memory_limit() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_that_loses_locks_in_a_restart() {
     on_each(&["--appendonly", "no"], |server| {
         finds(&doctor(&server.url()), "warning", &["Redis does not persist locks"]);
@@ -171,7 +172,7 @@ fn doctor_finds_a_server_that_loses_locks_in_a_restart() {
     check_finding(&["--appendfsync", "everysec"], "note", &["appendfsync is 'everysec'"]);
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_that_cannot_write_to_its_disk() {
     on_each(&["--appendfsync", "everysec"], |server| {
         // Once the server answers, it has created its files.
@@ -194,7 +195,7 @@ fn doctor_finds_a_server_that_cannot_write_to_its_disk() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_master_that_does_not_wait_for_replicas_and_a_replica() {
     on_each(&[], |master| {
         let port = PORT.to_string();
@@ -210,12 +211,12 @@ fn doctor_finds_a_master_that_does_not_wait_for_replicas_and_a_replica() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_cluster_node_that_is_used_as_a_single_server() {
     check_finding(&["--cluster-enabled", "yes"], "warning", &["a node of a cluster"]);
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_that_is_still_loading() {
     // Each key takes ten milliseconds to load, so loading takes minutes. The server handles requests after every
     // kilobyte.
@@ -231,13 +232,13 @@ fn doctor_finds_a_server_that_is_still_loading() {
         assert!(has_finding(&report, "warning", "still loading"), "{report:#}");
     };
     thread::scope(|scope| {
-        for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+        for program in installed([REDIS, VALKEY]) {
             scope.spawn(move || find(program));
         }
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_names_missing_permissions_and_its_acl_rule_is_sufficient() {
     on_each(&[], |server| {
         let rule: Vec<&str> = RULE.split_whitespace().collect();
@@ -267,13 +268,13 @@ fn external_address() -> Option<IpAddr> {
     (!address.ip().is_loopback()).then_some(address.ip())
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_reachable_server_without_a_password() {
     let Some(ip) = external_address() else {
         skipped("this machine has no address but those of its own");
         return;
     };
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let free = TcpListener::bind((ip, 0)).and_then(|listener| listener.local_addr()).expect("a free port");
         let dir = tempfile::tempdir().expect("a directory for the server");
         let mut server = command(program);
@@ -317,7 +318,7 @@ fn with_version(info: &str, name: &str, version: &str) -> String {
     format!("{}{version}{}", &info[..start], &info[start + version.len()..])
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_that_is_too_old_or_newer_than_tested() {
     fn old(info: &str) -> String {
         with_version(info, "redis_version:", "5.0.")
@@ -334,7 +335,7 @@ fn doctor_finds_a_server_that_is_too_old_or_newer_than_tested() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_redis_whose_scripts_ignore_min_replicas_to_write() {
     fn faulty(info: &str) -> String {
         with_version(info, "redis_version:", "6.2.0")
@@ -375,7 +376,7 @@ pub(super) fn shift_time(time: &str, by: i64) -> String {
     lines.join("\r\n")
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_clock_that_differs() {
     on_each(&[], |server| {
         let clock = |fault, severity: &str, words: &str| {
@@ -395,7 +396,7 @@ fn doctor_finds_a_server_clock_that_differs() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn doctor_finds_a_server_that_is_too_slow_for_renewals() {
     // The first request is not part of the measurement.
     let faults = [Fault::Late(Duration::ZERO), Fault::Late(Duration::from_millis(500))];

@@ -8,6 +8,7 @@ use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, Timestamp, WaitM
 use dlock::store::{Address, RedisStore, Scope, Store as _};
 use redis::{Commands as _, Value};
 
+use crate::support::programs::installed;
 use crate::support::redis::{Cluster, REDIS, REDIS_6, REDIS_8, Sentinels, Server, ServerList, Setup, VALKEY};
 use crate::support::{Store, ask, has, wait_for};
 
@@ -51,10 +52,10 @@ fn check_eviction(store: &Store, servers: &[&Server]) {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test]
+#[test(ci(redis))]
 fn no_volatile_policy_evicts_a_held_key_or_its_queue() {
     thread::scope(|scope| {
-        for program in [REDIS, VALKEY, REDIS_6, REDIS_8].into_iter().filter(|program| has(program)) {
+        for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
             scope.spawn(move || {
                 let store = Store::on(Server::start(program, &[]));
                 for policy in POLICIES {
@@ -67,7 +68,7 @@ fn no_volatile_policy_evicts_a_held_key_or_its_queue() {
     });
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_server_at_its_memory_limit_grants_no_key_twice() {
     if !has(REDIS) {
         return;
@@ -85,7 +86,7 @@ fn a_server_at_its_memory_limit_grants_no_key_twice() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_master_with_sentinels_evicts_no_locks() {
     if has(REDIS) {
         let group = Sentinels::start(REDIS, &Setup { server: &LIMIT, ..Setup::default() });
@@ -93,7 +94,7 @@ fn a_master_with_sentinels_evicts_no_locks() {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn cluster_nodes_evict_no_locks() {
     if has(REDIS) {
         let group = Cluster::start(REDIS, &Setup { server: &LIMIT, ..Setup::default() });
@@ -101,7 +102,7 @@ fn cluster_nodes_evict_no_locks() {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn ring_and_quorum_nodes_evict_no_locks() {
     if !has(REDIS) {
         return;
@@ -113,7 +114,7 @@ fn ring_and_quorum_nodes_evict_no_locks() {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn quorum_nodes_keep_the_fence_of_a_key_that_was_just_released() {
     if has(REDIS) {
         let nodes = ServerList::start(REDIS, 3, &LIMIT);
@@ -125,9 +126,9 @@ fn quorum_nodes_keep_the_fence_of_a_key_that_was_just_released() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn dlock_removes_the_ttl_that_an_older_version_gave_a_lock() {
-    for program in [REDIS, VALKEY, REDIS_6, REDIS_8].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
         let store = Store::on(Server::start(program, &[]));
         let mut own = store.server().connection();
         let mut lasts = |part: &str| own.ttl::<_, i64>(format!("dlock:{{k}}:{part}")).expect("a number") == -1;
@@ -152,9 +153,9 @@ fn dlock_removes_the_ttl_that_an_older_version_gave_a_lock() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
-    for program in [REDIS, VALKEY, REDIS_6, REDIS_8].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
         let server = Server::start(program, &[]);
         let store = RedisStore::new(&Address::parse(&server.url(), "/".as_ref()).expect("a URL"), WITHIN);
         let start = Timestamp::from_micros(1_700_000_000_000_000);

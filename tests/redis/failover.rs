@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::programs::installed;
 use crate::support::redis::{Cluster, REDIS, Sentinels, Setup, VALKEY};
-use crate::support::{DLOCK, Done, Store, has, wait_for};
+use crate::support::{DLOCK, Done, Store, wait_for};
 
 /// The number of clients that compete for the key.
 pub(super) const PROCESSES: usize = 8;
@@ -23,7 +24,7 @@ pub(super) const DURABLE: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "
 
 /// Runs a test for each installed server program, one after the other, because the clients need the processors.
 fn on_each(test: impl Fn(&'static str)) {
-    [REDIS, VALKEY].into_iter().filter(|program| has(program)).for_each(test);
+    installed([REDIS, VALKEY]).for_each(test);
 }
 
 /// Clients that compete for a key. Each command increments a counter behind `dlock guard`, which rejects old fencing
@@ -136,17 +137,17 @@ fn kill_masters(program: &'static str, replicas: &str) {
     contention.check_results(&runs, replicas == "0");
 }
 
-#[test]
+#[test(all(redis))]
 fn clients_keep_getting_the_key_while_masters_are_killed() {
     on_each(|program| kill_masters(program, "0"));
 }
 
-#[test]
+#[test(ci(redis))]
 fn holders_never_overlap_while_masters_are_killed_if_a_replica_has_each_grant() {
     on_each(|program| kill_masters(program, "1"));
 }
 
-#[test]
+#[test(all(redis))]
 fn clients_keep_getting_the_key_while_a_cluster_master_is_killed_and_its_slot_moves() {
     on_each(|program| {
         let mut cluster = Cluster::start(program, &Setup::default());

@@ -82,10 +82,12 @@ fn check_hand_over(program: &'static str) {
     assert!(in_time, "the next command starts within {LIMIT:?} of the end of a lease");
 }
 
+#[test(all(redis), alone)]
 fn the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_redis() {
     check_hand_over(REDIS);
 }
 
+#[test(all(redis), alone)]
 fn the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_valkey() {
     check_hand_over(VALKEY);
 }
@@ -116,6 +118,7 @@ fn kill_first_waiter(store: &Store) -> Duration {
     parse_time(&done.stdout).duration_since(parse_time(&offered)).expect("the offer came first")
 }
 
+#[test(all(redis), alone)]
 fn a_waiter_that_is_killed_after_an_offer_is_skipped_within_a_second() {
     on_both(|store| {
         // Try again if the machine was too busy.
@@ -171,17 +174,17 @@ fn freeze_server(program: &'static str) {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_server_frozen_for_longer_than_the_ttl_ends_each_command_before_its_lease_on_redis() {
     freeze_server(REDIS);
 }
 
-#[test]
+#[test(all(redis))]
 fn a_server_frozen_for_longer_than_the_ttl_ends_each_command_before_its_lease_on_valkey() {
     freeze_server(VALKEY);
 }
 
-#[test]
+#[test(all(redis))]
 fn the_command_of_a_frozen_dlock_can_clean_up_before_its_lease_ends() {
     on_a_server(REDIS, |store| {
         let script = "exec 2>/dev/null; trap 'echo clean; exit' TERM; echo ready; while :; do sleep 0.05; done";
@@ -195,7 +198,7 @@ fn the_command_of_a_frozen_dlock_can_clean_up_before_its_lease_ends() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_server_frozen_for_less_than_the_lease_ends_no_command() {
     on_both(|store| {
         let holder = store.holding("k", &["--ttl", "3"], "echo ready; cat >/dev/null; exit 7");
@@ -209,7 +212,7 @@ fn a_server_frozen_for_less_than_the_lease_ends_no_command() {
     });
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
     on_both(|store| {
         let tree = store.holding_tree(&["--ttl", "1"]);
@@ -230,7 +233,7 @@ fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_distu
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     on_a_server(REDIS, |store| {
         let journal = Journal::new(store);
@@ -256,7 +259,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_client_that_gave_up_on_a_frozen_server_blocks_no_others_when_it_resumes() {
     on_both(|store| {
         store.run(&["run", "other", "--", "true"]).is(0, "", "");
@@ -272,7 +275,7 @@ fn a_client_that_gave_up_on_a_frozen_server_blocks_no_others_when_it_resumes() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_waiter_that_times_out_on_a_frozen_server_is_told_that_the_key_is_held() {
     on_both(|store| {
         let _holder = store.hold("k");
@@ -285,7 +288,7 @@ fn a_waiter_that_times_out_on_a_frozen_server_is_told_that_the_key_is_held() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_lost_lease_is_blamed_on_the_silent_server_even_with_a_short_kill_timeout() {
     on_both(|store| {
         let holder = store.holding("k", &["--ttl", "2s", "-k", "10ms"], "echo ready; sleep 60");
@@ -295,7 +298,7 @@ fn a_lost_lease_is_blamed_on_the_silent_server_even_with_a_short_kill_timeout() 
     });
 }
 
-#[test]
+#[test(ci(redis))]
 fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
     on_both(|store| {
         let tree = store.holding_tree(&["--ttl", "4"]);
@@ -310,7 +313,7 @@ fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_command_that_may_outlive_its_lease_continues_while_its_dlock_is_frozen() {
     on_both(|store| {
         let mut holder = store.holding("k", &["--ttl", "1", "--on-lost", "continue"], "echo ready; read x; echo $x");
@@ -323,9 +326,3 @@ fn a_command_that_may_outlive_its_lease_continues_while_its_dlock_is_frozen() {
         holder.finish().says(76, &["lost 'k'"]);
     });
 }
-
-crate::support::on_a_calm_machine![
-    a_waiter_that_is_killed_after_an_offer_is_skipped_within_a_second,
-    the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_redis,
-    the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_valkey,
-];

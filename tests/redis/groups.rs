@@ -3,7 +3,7 @@
 use crate::support::redis::{REDIS, Server, shared_cluster, shared_sentinels};
 use crate::support::{Store, has};
 
-#[test]
+#[test(all(redis))]
 fn a_store_on_a_shared_group_sees_only_its_own_keys() {
     if !has(REDIS) {
         return;

@@ -160,27 +160,27 @@ fn votes_agree(program: &'static str) {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn lua_and_model_agree_on_votes() {
     votes_agree(REDIS);
 }
 
-#[test]
+#[test(ci(redis))]
 fn lua_and_model_agree_on_redis() {
     agree(REDIS);
 }
 
-#[test]
+#[test(all(redis))]
 fn lua_and_model_agree_on_redis_8() {
     agree(REDIS_8);
 }
 
-#[test]
+#[test(all(redis))]
 fn lua_and_model_agree_on_redis_6() {
     agree(REDIS_6);
 }
 
-#[test]
+#[test(ci(redis))]
 fn lua_and_model_agree_on_valkey() {
     agree(VALKEY);
 }

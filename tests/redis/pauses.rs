@@ -14,7 +14,7 @@ fn try_key(store: &Store, key: &str) -> Option<i32> {
     code
 }
 
-#[test]
+#[test(all(redis))]
 fn a_pause_includes_a_key_that_the_index_has_lost() {
     on_both(|store| {
         assert_eq!(["k", "named"].map(|key| try_key(store, key)), [Some(0); 2]);
@@ -25,7 +25,7 @@ fn a_pause_includes_a_key_that_the_index_has_lost() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn resume_can_be_repeated_on_a_ring() {
     if !has(REDIS) {
         return;
@@ -52,7 +52,7 @@ fn resume_can_be_repeated_on_a_ring() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_node_of_a_ring_gets_the_pauses_again_after_a_restart() {
     if !has(REDIS) {
         return;
@@ -65,7 +65,7 @@ fn a_node_of_a_ring_gets_the_pauses_again_after_a_restart() {
     assert_eq!((0..24).find(|key| try_key(&store, &key.to_string()) != Some(75)), None);
 }
 
-#[test]
+#[test(all(redis))]
 fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     if !has(REDIS) {
         return;
@@ -85,7 +85,7 @@ fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     assert_eq!(["used", "unused", "out"].map(|key| try_key(&store, key)), [Some(75), Some(75), Some(0)]);
 }
 
-#[test]
+#[test(all(redis))]
 fn a_node_of_a_quorum_that_restarts_during_a_run_gets_a_pause_from_the_next_one() {
     if !has(REDIS) {
         return;
@@ -104,7 +104,7 @@ fn a_node_of_a_quorum_that_restarts_during_a_run_gets_a_pause_from_the_next_one(
     wait_for("a run that corrects the node", || try_key(&store, "free") == Some(0) && is_held("dlock:pauses"));
 }
 
-#[test]
+#[test(all(redis))]
 fn a_node_of_a_quorum_that_missed_the_end_of_a_pause_does_not_bring_it_back() {
     if !has(REDIS) {
         return;

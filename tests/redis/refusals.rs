@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use crate::support::fake::{Fake, hear};
+use crate::support::programs::installed;
 use crate::support::redis::{REDIS, Server, VALKEY, on_both};
 use crate::support::{Done, Running, Store, has, wait_for};
 
@@ -72,7 +73,7 @@ fn with_user(store: &Store, name: &str, rule: &[&str]) -> String {
     store.server().url().replace("//", &format!("//{name}:pw@"))
 }
 
-#[test]
+#[test(all(redis))]
 fn a_wrong_or_missing_password_is_reported() {
     on_both(|store| {
         store.server().ask(&["ACL", "SETUSER", "default", "resetpass", ">right"]);
@@ -88,7 +89,7 @@ fn a_wrong_or_missing_password_is_reported() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_password_for_a_server_without_one_is_reported() {
     on_both(|store| {
         let url = store.server().url().replace("//", "//:needless@");
@@ -96,7 +97,7 @@ fn a_password_for_a_server_without_one_is_reported() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_missing_permission_is_named() {
     on_both(|store| {
         for (name, rule, command) in [
@@ -113,7 +114,7 @@ fn a_missing_permission_is_named() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_waiter_whose_user_is_deleted_reports_it() {
     on_both(|store| {
         let url = with_user(store, "w", &["+@all", "~*"]);
@@ -125,6 +126,8 @@ fn a_waiter_whose_user_is_deleted_reports_it() {
     });
 }
 
+// An overloaded server answers too late for a lease of a second.
+#[test(all(redis), alone)]
 fn a_holder_that_cannot_renew_reports_the_error_of_the_server() {
     on_both(|store| {
         let url = with_user(store, "h", &["+@all", "~*"]);
@@ -137,10 +140,7 @@ fn a_holder_that_cannot_renew_reports_the_error_of_the_server() {
     });
 }
 
-// An overloaded server answers too late for a lease of a second.
-crate::support::on_a_calm_machine![a_holder_that_cannot_renew_reports_the_error_of_the_server];
-
-#[test]
+#[test(all(redis))]
 fn dlock_waits_for_a_server_that_is_still_loading() {
     on_each(&["--key-load-delay", "4000", "--loading-process-events-interval-bytes", "1024"], |store| {
         store.server().ask(&["EVAL", "for at = 1, 400 do redis.call('SET', at, string.rep('x', 100)) end", "0"]);
@@ -152,7 +152,7 @@ fn dlock_waits_for_a_server_that_is_still_loading() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn temporary_errors_are_retried_for_the_store_timeout() {
     let all = [
         "LOADING the dataset is in memory soon",
@@ -173,9 +173,9 @@ fn temporary_errors_are_retried_for_the_store_timeout() {
     });
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_replica_grants_no_locks() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let master = Server::start(program, &["--repl-diskless-sync-delay", "0"]);
         let port = crate::support::redis::PORT.to_string();
         let replica = Store::on(Server::start(program, &["--replicaof", &master.host, &port]));
@@ -189,7 +189,7 @@ fn info(store: &Store, section: &str) -> String {
     redis::from_redis_value(store.server().ask(&["INFO", section])).expect("it is text")
 }
 
-#[test]
+#[test(all(redis))]
 fn a_server_without_memory_or_disk_is_reported_and_keeps_no_data() {
     on_each(&["--maxmemory", "100kb"], |store| {
         refused(store, 69, &["OOM"]);
@@ -208,7 +208,7 @@ fn a_server_without_memory_or_disk_is_reported_and_keeps_no_data() {
     });
 }
 
-#[test]
+#[test(ci(redis))]
 fn a_server_at_its_memory_limit_keeps_existing_locks() {
     on_both(|store| {
         let mut holder = store.holding("k", &["--ttl", "1s"], "echo ready; cat >/dev/null");
@@ -225,7 +225,7 @@ fn a_server_at_its_memory_limit_keeps_existing_locks() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn dlock_retries_until_the_server_accepts_another_client() {
     on_each(&["--maxclients", "2"], |store| {
         let guests = [store.server().connection(), store.server().connection()];
@@ -246,7 +246,7 @@ fn dlock_retries_until_the_server_accepts_another_client() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_cluster_url_for_a_single_server_is_a_configuration_error() {
     on_both(|store| {
         let url = store.url().replace("redis:", "redis+cluster:");
@@ -258,9 +258,9 @@ fn a_cluster_url_for_a_single_server_is_a_configuration_error() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_single_server_url_for_a_cluster_node_is_a_configuration_error() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let cluster = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
         let (here, there) = (Server::start(program, &cluster), Server::start(program, &cluster));
         let store = Store::on(here);
@@ -277,7 +277,7 @@ fn a_single_server_url_for_a_cluster_node_is_a_configuration_error() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_disabled_command_is_reported() {
     for name in ["EVALSHA", "EVAL"] {
         on_each(&["--rename-command", name, ""], |store| {
@@ -286,7 +286,7 @@ fn a_disabled_command_is_reported() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_redis_key_of_another_type_is_not_changed_and_no_lease_remains() {
     on_both(|store| {
         let parts = ["record", "queue", "life", "events"].map(|part| format!("dlock:{{k}}:{part}"));
@@ -301,7 +301,7 @@ fn a_redis_key_of_another_type_is_not_changed_and_no_lease_remains() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_record_of_a_newer_dlock_is_reported_and_not_changed() {
     on_both(|store| {
         let server = store.server();
@@ -315,7 +315,7 @@ fn a_record_of_a_newer_dlock_is_reported_and_not_changed() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn an_invalid_record_is_a_configuration_error() {
     on_both(|store| {
         for (field, value) in [("h:00", "no JSON"), ("h:00", "[1]"), ("fence", "x"), ("h:00", "{}"), ("layout", "y")] {
@@ -327,7 +327,7 @@ fn an_invalid_record_is_a_configuration_error() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_server_that_is_not_redis_is_reported() {
     let closing = Fake::new(drop);
     let silent = Fake::new(|mut stream| while hear(&mut stream) {});
@@ -350,7 +350,7 @@ fn a_server_that_is_not_redis_is_reported() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn an_unknown_reply_to_the_lock_script_is_a_configuration_error() {
     for reply in ["+OK", ":7", "$-1", "*0", "*-1", "*1\r\n+granted", "*2\r\n+granted\r\n:-5", "%1\r\n+a\r\n+b", "_"] {
         let server = Fake::answering(format!("{reply}\r\n").as_bytes());
@@ -358,7 +358,7 @@ fn an_unknown_reply_to_the_lock_script_is_a_configuration_error() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn error_messages_of_the_server_are_escaped() {
     let words = "-ERR \x1b[31mred\x07\u{9b}2J \u{202e}end".to_owned() + &"x".repeat(10_000) + "\r\n";
     let server = Fake::answering(words.as_bytes());
@@ -382,7 +382,7 @@ fn peak(store: &Store) -> (Done, u64) {
     (running.finish(), most)
 }
 
-#[test]
+#[test(all(redis))]
 fn an_endless_reply_takes_little_memory_and_time() {
     let endless: [(&str, &[u8], &[u8]); 13] = [
         ("a text", b"$99999999999\r\n", b"xxxxxxxx"),

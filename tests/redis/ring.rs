@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::access::{RULE, works};
+use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::tls::{PORT as TLS_PORT, certify, with_tls};
 use crate::support::redis::{PORT, REDIS, Server, ServerList, VALKEY, shared_nodes};
@@ -71,7 +72,7 @@ fn shows(status: &Done, key: &str) -> bool {
     status.stdout.lines().any(|line| line.split_whitespace().next() == Some(key))
 }
 
-#[test]
+#[test(all(redis))]
 fn each_key_is_on_one_of_five_servers_and_all_are_listed() {
     if !has(REDIS) {
         return;
@@ -101,7 +102,7 @@ fn each_key_is_on_one_of_five_servers_and_all_are_listed() {
     assert_eq!(reordered.identity(), status["store"].as_str().expect("a text"));
 }
 
-#[test]
+#[test(all(redis))]
 fn a_failed_node_affects_only_its_own_keys() {
     if !has(REDIS) {
         return;
@@ -133,7 +134,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     try_run(&store, &keys[2]).is(0, "in\n", "");
 }
 
-#[test]
+#[test(all(redis))]
 fn a_pause_works_without_the_failed_nodes() {
     if !has(REDIS) {
         return;
@@ -158,7 +159,7 @@ fn a_pause_works_without_the_failed_nodes() {
     }
 }
 
-#[test]
+#[test(ci(redis))]
 fn the_first_of_two_overlapping_node_lists_wins() {
     const PROCESSES: usize = 8;
     if !has(REDIS) {
@@ -194,7 +195,7 @@ fn the_first_of_two_overlapping_node_lists_wins() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn setup_names_held_keys_that_would_move_and_keeps_the_leases_of_others() {
     if !has(REDIS) {
         return;
@@ -249,7 +250,7 @@ fn setup_names_held_keys_that_would_move_and_keeps_the_leases_of_others() {
     assert_eq!(new.run(&["status", "--all", "--json"]).stdout.matches(&format!("\"{first}\"")).count(), 1);
 }
 
-#[test]
+#[test(ci(redis))]
 fn keys_stay_exclusive_while_setup_changes_the_node_list() {
     const KEYS: usize = 4;
     if !has(REDIS) {
@@ -327,7 +328,7 @@ fn waiting_setup(new: &Store, old: &Store) -> Running {
     setup
 }
 
-#[test]
+#[test(all(redis))]
 fn an_expired_lease_is_recorded_on_the_new_node_of_its_key() {
     if !has(REDIS) {
         return;
@@ -342,7 +343,7 @@ fn an_expired_lease_is_recorded_on_the_new_node_of_its_key() {
     assert!(new.run(&["history", "k"]).stdout.contains("expired"));
 }
 
-#[test]
+#[test(ci(redis))]
 fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     if !has(REDIS) {
         return;
@@ -372,7 +373,7 @@ fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     try_run(&old, "k").says(78, &["it was removed from its ring, whose nodes are now '"]);
 }
 
-#[test]
+#[test(all(redis))]
 fn the_next_setup_completes_one_that_was_killed() {
     if !has(REDIS) {
         return;
@@ -389,7 +390,7 @@ fn the_next_setup_completes_one_that_was_killed() {
     try_run(&new, "k").is(0, "in\n", "");
 }
 
-#[test]
+#[test(all(redis))]
 fn setup_repeats_requests_whose_replies_were_lost() {
     if !has(REDIS) {
         return;
@@ -415,7 +416,7 @@ fn setup_repeats_requests_whose_replies_were_lost() {
     assert!(proxy.fault_occurred());
 }
 
-#[test]
+#[test(all(redis))]
 fn the_next_run_completes_a_first_run_that_was_killed_while_it_set_up_the_ring() {
     if !has(REDIS) {
         return;
@@ -433,9 +434,9 @@ fn the_next_run_completes_a_first_run_that_was_killed_while_it_set_up_the_ring()
     assert!(!nodes.0.iter().any(is_closed));
 }
 
-#[test]
+#[test(all(redis))]
 fn each_ring_node_can_have_its_own_password_and_the_acl_rule_is_sufficient() {
-    for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, VALKEY]) {
         let nodes = ServerList::start(program, 3, &[]);
         let rule: Vec<&str> = RULE.split_whitespace().collect();
         let users = ["app", "app", "own"];
@@ -455,7 +456,7 @@ fn each_ring_node_can_have_its_own_password_and_the_acl_rule_is_sufficient() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn dlock_uses_tls_with_all_ring_nodes() {
     if !has("openssl") {
         return;
@@ -479,7 +480,7 @@ fn dlock_uses_tls_with_all_ring_nodes() {
     try_run(&distrusted, "k").says(77, &["node ", "not from a trusted authority"]);
 }
 
-#[test]
+#[test(all(redis))]
 fn a_slow_node_delays_only_its_own_keys() {
     if !has(REDIS) {
         return;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{REDIS, Server, ServerList};
 use crate::support::{Done, Store, has, wait_for};
@@ -19,9 +20,9 @@ fn overdue(store: &Store) -> usize {
     store.run(&["overdue", "--grace", "0"]).stdout.lines().skip(1).count()
 }
 
-#[test]
+#[test(all(redis))]
 fn a_key_with_a_schedule_has_no_ttl_and_outlasts_the_index() {
-    for program in [REDIS, "redis-server-6.2"].into_iter().filter(|program| has(program)) {
+    for program in installed([REDIS, "redis-server-6.2"]) {
         let store = Store::on(Server::start(program, &[]));
         let server = store.server();
         store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -39,7 +40,7 @@ fn a_key_with_a_schedule_has_no_ttl_and_outlasts_the_index() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_node_of_a_quorum_that_missed_a_forget_does_not_bring_the_past_back() {
     if !has(REDIS) {
         return;
@@ -63,7 +64,7 @@ fn a_node_of_a_quorum_that_missed_a_forget_does_not_bring_the_past_back() {
     wait_for("the new schedule", || overdue(&store) == 1);
 }
 
-#[test]
+#[test(all(redis))]
 fn schedules_move_with_their_keys_in_a_ring() {
     if !has(REDIS) {
         return;
@@ -88,7 +89,7 @@ fn schedules_move_with_their_keys_in_a_ring() {
     assert_eq!(overdue(&one), 0);
 }
 
-#[test]
+#[test(all(redis))]
 fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     if !has(REDIS) {
         return;
@@ -121,7 +122,7 @@ fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     assert!(alarm.lines().count() == 2 && alarm.contains("exit 1  1 of 1"), "{alarm}");
 }
 
-#[test]
+#[test(all(redis))]
 fn a_quorum_keeps_the_number_of_a_step_during_which_its_nodes_are_replaced() {
     if !has(REDIS) {
         return;
@@ -144,7 +145,7 @@ fn has_field(node: &Server, key: &str, field: &str) -> bool {
     node.try_ask(&["HEXISTS", &format!("dlock:{{{key}}}:record"), field]).ok() == Some(1)
 }
 
-#[test]
+#[test(all(redis))]
 fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
     if !has(REDIS) {
         return;
@@ -171,7 +172,7 @@ fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
     }
 }
 
-#[test]
+#[test(all(redis))]
 fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_number() {
     if !has(REDIS) {
         return;
@@ -201,7 +202,7 @@ fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_nu
     run("done --once-per year -- false").is(1, "", "");
 }
 
-#[test]
+#[test(all(redis))]
 fn a_newer_record_hides_no_other_key_on_a_server_without_the_script() {
     if !has(REDIS) {
         return;

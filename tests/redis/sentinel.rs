@@ -25,7 +25,7 @@ fn hand_over(group: &Sentinels) -> usize {
     old
 }
 
-#[test]
+#[test(all(redis))]
 fn holders_and_waiters_follow_the_master_and_keep_their_order() {
     on_each(|program| {
         let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -69,7 +69,7 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn a_service_without_the_command_role_is_accepted() {
     on_each(|program| {
         let without_role = ["--rename-command", "ROLE", ""];
@@ -78,6 +78,8 @@ fn a_service_without_the_command_role_is_accepted() {
     });
 }
 
+// If only one sentinel answers in time, it may still name the old master.
+#[test(ci(redis), alone)]
 fn the_locks_of_a_returning_old_master_have_no_effect() {
     on_each(|program| {
         let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -101,6 +103,8 @@ fn the_locks_of_a_returning_old_master_have_no_effect() {
     });
 }
 
+// If only one sentinel answers in time, it may still name the old master.
+#[test(ci(redis), alone)]
 fn a_command_ends_before_the_last_lease_that_a_replica_confirmed() {
     on_each(|program| {
         let group = Sentinels::start(program, &Setup { down_after: Duration::from_secs(60), ..Setup::default() });
@@ -146,7 +150,7 @@ fn a_command_ends_before_the_last_lease_that_a_replica_confirmed() {
     });
 }
 
-#[test]
+#[test(all(redis))]
 fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
     if !has(REDIS) {
         return;
@@ -192,9 +196,3 @@ fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
     let sentinel = Store::new().at(&format!("redis://{}", sentinels[1]));
     sentinel.run(&["run", "k", "--", "true"]).says(77, &["if it is a sentinel, use 'redis+sentinel://'"]);
 }
-
-// If only one sentinel answers in time, it may still name the old master.
-crate::support::on_a_calm_machine![
-    a_command_ends_before_the_last_lease_that_a_replica_confirmed,
-    the_locks_of_a_returning_old_master_have_no_effect,
-];

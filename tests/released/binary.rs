@@ -12,7 +12,7 @@ use crate::support::{DLOCK, command, finish};
 const VERBS: &str = "run status unlock pause resume fence acquire renew release check guard history metrics doctor setup \
                      keys completions man wait overdue forget";
 
-#[test]
+#[test(ci)]
 fn the_command_lines_are_those_of_the_released_version() {
     if let Some(old) = released() {
         check_exit_codes(old);
@@ -29,7 +29,7 @@ fn flags(help: &str) -> BTreeSet<&str> {
     lines.flat_map(names).collect()
 }
 
-#[test]
+#[test(ci)]
 fn each_released_flag_is_tested_in_a_command_line() {
     let Some(old) = released() else { return };
     let help_flags = ["-h", "--help"];
@@ -116,7 +116,7 @@ fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
     found.insert(format!("{place}: {kind}"));
 }
 
-#[test]
+#[test(ci)]
 fn all_released_json_fields_still_exist() {
     let Some(old) = released() else { return };
     let [old, new] = [old, DLOCK].map(|binary| {
@@ -136,7 +136,7 @@ fn all_released_json_fields_still_exist() {
     }
 }
 
-#[test]
+#[test(ci)]
 fn all_released_metrics_still_exist() {
     let Some(old) = released() else { return };
     let [old, new] = [old, DLOCK].map(|binary| {
@@ -151,7 +151,7 @@ fn all_released_metrics_still_exist() {
 }
 
 /// Creates the dumps in `tests/released/data/` with the released binary.
-#[test]
+#[test(all)]
 #[ignore = "it overwrites the dumps"]
 fn write_dumps() {
     super::data::write::write_all(released().expect("the released binary"));

@@ -12,52 +12,11 @@ use serde_json::Value;
 
 use super::released;
 use crate::support::journal::assert_order;
-use crate::support::{
-    DLOCK, Done, Running, Store, command, finish, on_all_ordered_stores, on_all_stores, on_stores,
-    on_stores_and_quorum, wait_for,
-};
-
-on_all_stores![
-    each_version_shows_the_holder_of_the_other_and_waits_for_it,
-    each_version_can_unlock_a_holder_of_the_other,
-    each_version_can_reenter_a_lease_of_the_other,
-    each_version_can_renew_check_and_release_a_lease_of_the_other,
-    each_version_respects_the_minimum_hold_time_of_the_other,
-    each_version_respects_and_keeps_a_success_of_the_other,
-    each_version_respects_and_keeps_a_schedule_of_the_other,
-    each_version_respects_a_pause_of_the_other_and_can_end_it,
-    each_version_shows_the_refusals_and_unlock_notes_of_the_other,
-    a_holder_of_the_released_version_survives_all_commands_of_the_new_one,
-    both_versions_show_the_same_fence_and_history,
-    the_released_version_works_on_a_store_with_an_id_and_keeps_it,
-];
-
-on_all_ordered_stores![
-    both_versions_use_the_same_queue_and_can_share_a_key,
-    a_holder_of_the_released_version_is_replaced
-];
-
-on_stores_and_quorum![
-    each_version_enters_the_lease_of_an_owner_of_the_other_in_turn,
-    each_version_frees_the_lease_of_an_owner_only_after_the_run_inside,
-    each_version_can_release_the_lease_of_a_keeper_of_the_other,
-];
-
-on_stores![each_version_keeps_the_terms_of_a_queue_and_a_key];
+use crate::support::{DLOCK, Done, Running, Store, command, finish, wait_for};
 
 // Crowds of clients take all processors.
-mod on_a_calm_machine {
-    use super::each_version_keeps_the_order_of_a_long_queue_of_the_other;
 
-    // S3 and Kubernetes keep all waiters in the record.
-    mod each_version_keeps_the_order_of_a_long_queue_of_the_other {
-        crate::support::on_this_store![
-            file redis postgres mysql nats etcd: each_version_keeps_the_order_of_a_long_queue_of_the_other
-        ];
-    }
-}
-
-#[test]
+#[test(ci)]
 fn no_update_is_lost_while_the_files_of_free_keys_are_deleted() {
     let Some(released) = released() else { return };
     let store = Store::new();
@@ -82,7 +41,7 @@ fn no_update_is_lost_while_the_files_of_free_keys_are_deleted() {
     assert_eq!(fs::read_to_string(store.path("counter")).expect("a file"), format!("{runs}\n"));
 }
 
-#[test]
+#[test(ci)]
 fn both_versions_see_all_of_a_long_queue_and_lose_no_update() {
     const WAITERS: usize = 160;
     let Some(released) = released() else { return };
@@ -159,6 +118,7 @@ fn both_ways<'a>(store: &'a Store, test: impl Fn(Version<'a>, Version<'a>, &str)
     test(new, old, "made-by-new");
 }
 
+#[test(ci(each_kind, quorum))]
 fn each_version_enters_the_lease_of_an_owner_of_the_other_in_turn(store: &Store) {
     both_ways(store, |first, second, key| {
         let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
@@ -174,6 +134,7 @@ fn each_version_enters_the_lease_of_an_owner_of_the_other_in_turn(store: &Store)
     });
 }
 
+#[test(ci(each_kind, quorum))]
 fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &Store) {
     both_ways(store, |first, second, key| {
         let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
@@ -190,6 +151,7 @@ fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &St
     });
 }
 
+#[test(ci(each_kind, quorum))]
 fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let steps = [
@@ -206,6 +168,7 @@ fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(each_kind))]
 fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &["--sequence", "5"]);
@@ -222,6 +185,7 @@ fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &["--note", "ours"]);
@@ -235,6 +199,7 @@ fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &[]);
@@ -245,6 +210,7 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(ordered_stores))]
 fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
     let old = Version { store, binary };
@@ -257,6 +223,7 @@ fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     assert!(old.run(&["history", "k"]).stdout.contains("unlocked by"));
 }
 
+#[test(ci(every_store))]
 fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let inner = format!("echo $DLOCK_FENCE; {} run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
@@ -267,6 +234,7 @@ fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let id = first.run(&["acquire", "--ttl", "1m", key]).stdout;
@@ -279,6 +247,7 @@ fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) 
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", "--min-hold", "1h", key, "--", "true"]).is(0, "", "");
@@ -288,6 +257,7 @@ fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let once = |version: Version| version.run(&["run", "-n", "--once-per", "1h", key, "--", "echo", "ran"]);
@@ -303,6 +273,7 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let job =
@@ -327,6 +298,7 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
     let Some(released) = released() else { return };
     let old = |args: &[&str]| finish(store.dlock_of(released, args).env("DLOCK_STORE_ID", "other"));
@@ -341,7 +313,7 @@ fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) 
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(ci(redis))]
 fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
     use crate::support::redis::{REDIS, ServerList};
     let Some(released) = released().filter(|_| crate::support::has(REDIS)) else { return };
@@ -353,6 +325,7 @@ fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
     finish(after.dlock(&["overdue"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
 }
 
+#[test(ci(every_store))]
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
@@ -382,6 +355,7 @@ fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = second.hold(key, &[]);
@@ -398,6 +372,7 @@ fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) 
 }
 
 /// Waiters of the first version fill the record. Behind them, in the overflow queue, the versions alternate.
+#[test(ci(file, redis, postgres, mysql, nats, etcd), alone)]
 fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     // A record in a database has the most room for waiters. Long notes make the record in a file long, too.
     const RECORD: usize = 64;
@@ -427,6 +402,7 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     });
 }
 
+#[test(ci(every_store))]
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {
     let Some(binary) = released() else { return };
     let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
@@ -451,6 +427,7 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     waiter.finish().is(0, "in\n", "");
 }
 
+#[test(ci(every_store))]
 fn both_versions_show_the_same_fence_and_history(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", key, "--", "sh", "-c", "exit 3"]).is(3, "", "");
@@ -465,6 +442,7 @@ fn both_versions_show_the_same_fence_and_history(store: &Store) {
     });
 }
 
+#[test(ci(ordered_stores))]
 fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
     both_ways(store, |first, second, key| {
         let readers = [first.hold(key, &["-s"]), second.hold(key, &["-s"])];

@@ -21,7 +21,7 @@ fn is_write_of_record(request: &Request) -> bool {
     request.head.starts_with("PUT") && request.target().contains("/keys/")
 }
 
-#[test]
+#[test(ci(s3))]
 fn the_date_of_an_error_shortens_no_lease_and_lowers_no_fence() {
     for may_list in [true, false] {
         let Some(it) = Fronted::new(move |request, host| {
@@ -43,7 +43,7 @@ fn the_date_of_an_error_shortens_no_lease_and_lowers_no_fence() {
     }
 }
 
-#[test]
+#[test(ci(s3))]
 fn a_write_counts_only_with_an_etag_or_if_the_object_shows_it() {
     for false_success in [error(200, "InternalError"), answer(200, "")] {
         let is_first = AtomicBool::new(true);
@@ -59,7 +59,7 @@ fn a_write_counts_only_with_an_etag_or_if_the_object_shows_it() {
     }
 }
 
-#[test]
+#[test(all(s3))]
 fn a_bucket_may_demand_conditions_a_checksum_and_encryption() {
     let Some(it) = Fronted::new(|request, host| {
         let has = |name| request.header(name).is_some();
@@ -96,7 +96,7 @@ fn a_bucket_may_demand_conditions_a_checksum_and_encryption() {
     with("kms_key=a%0Ab", &run).says(78, &["'kms_key' is the id"]);
 }
 
-#[test]
+#[test(all(s3))]
 fn the_doctor_finds_a_proxy_that_writes_the_date_of_a_wrong_clock() {
     for (seconds, words) in [(40, Some("ahead of")), (-40, Some("behind")), (0, None)] {
         let Some(it) = Fronted::new(move |request, host| dated(&request.forward(host), seconds)) else { return };
@@ -109,7 +109,7 @@ fn the_doctor_finds_a_proxy_that_writes_the_date_of_a_wrong_clock() {
     }
 }
 
-#[test]
+#[test(all(s3))]
 fn a_nested_run_keeps_the_server_unless_a_flag_names_the_store_anew() {
     let Some(it) = Fronted::new(Request::forward) else { return };
     let url = it.store.url().split('&').next().expect("a URL");

@@ -68,7 +68,7 @@ fn services(keys: [String; 3]) -> Front {
     })
 }
 
-#[test]
+#[test(all(s3))]
 fn each_source_comes_before_the_later_ones_and_the_printed_policy_is_enough() {
     let Some(server) = shared_server() else { return };
     let store = Store::on_s3(server);
@@ -113,7 +113,7 @@ fn each_source_comes_before_the_later_ones_and_the_printed_policy_is_enough() {
     check("variables", &[("AWS_ACCESS_KEY_ID", key), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_SESSION_TOKEN", token)]);
 }
 
-#[test]
+#[test(all(s3))]
 fn credentials_are_replaced_during_a_run_when_they_expire_or_are_refused() {
     // The first session is about to expire. The second one seems valid, until the server refuses it.
     let (used, refused) = (Arc::new(Mutex::new(String::new())), Arc::new(Mutex::new(String::new())));
@@ -146,7 +146,7 @@ fn credentials_are_replaced_during_a_run_when_they_expire_or_are_refused() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(all(s3))]
 fn refusals_name_the_cause_and_no_secret() {
     let Some(server) = shared_server() else { return };
     let store = Store::on_s3(server);
@@ -181,7 +181,7 @@ fn sts_with(answers: Vec<Vec<u8>>) -> Front {
     Front::start(move |_| lock(&answers).next().unwrap_or_else(|| error(400, "ExpiredTokenException")))
 }
 
-#[test]
+#[test(all(s3))]
 fn passing_errors_of_the_source_are_retried_and_one_refusal_drops_no_credentials() {
     let refusals = Arc::new(Mutex::new(Vec::new()));
     let pending = Arc::clone(&refusals);
@@ -204,7 +204,7 @@ fn passing_errors_of_the_source_are_retried_and_one_refusal_drops_no_credentials
     finish(&mut with_web_identity(&it.store, &sts, &RUN)).says(77, &["web identity (AWS_WEB_IDENTITY_TOKEN_FILE)"]);
 }
 
-#[test]
+#[test(all(s3))]
 fn a_run_warns_of_credentials_that_end_and_cannot_be_renewed() {
     let Some(server) = shared_server() else { return };
     let store = Store::on_s3(server);
@@ -222,7 +222,7 @@ fn a_run_warns_of_credentials_that_end_and_cannot_be_renewed() {
     finish(&mut with_web_identity(&store, &sts, &RUN)).says(77, &["have expired"]);
 }
 
-#[test]
+#[test(all(s3))]
 fn a_file_that_cannot_be_used_is_named_with_its_line_unless_nothing_depends_on_it() {
     let Some(server) = shared_server() else { return };
     let store = Store::on_s3(server);

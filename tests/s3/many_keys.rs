@@ -20,7 +20,7 @@ fn fill(it: &Fronted, count: usize) {
     }
 }
 
-#[test]
+#[test(all(s3))]
 fn many_keys_are_read_and_paused_in_parallel_with_a_bound_and_progress() {
     let (delay, most, open) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
     let (is_slow, peak) = (Arc::clone(&delay), Arc::clone(&most));
@@ -47,7 +47,7 @@ fn many_keys_are_read_and_paused_in_parallel_with_a_bound_and_progress() {
     assert!((9..=32).contains(&most.load(Ordering::Relaxed)));
 }
 
-#[test]
+#[test(all(s3))]
 fn a_pause_that_has_failed_halfway_is_shown_as_such_until_it_is_repeated() {
     let is_broken = Arc::new(AtomicBool::new(false));
     let refuses = Arc::clone(&is_broken);
@@ -81,7 +81,7 @@ fn a_pause_that_has_failed_halfway_is_shown_as_such_until_it_is_repeated() {
     it.store.run(&["run", "-n", "job/1", "--", "true"]).says(75, &["is paused"]);
 }
 
-#[test]
+#[test(all(s3))]
 fn a_pause_that_is_resumed_meanwhile_and_a_resume_that_is_killed_are_shown_as_they_are() {
     // The next write of this key waits at the gate.
     let (gate, is_armed) = (Arc::new(Barrier::new(2)), Arc::new(AtomicBool::new(false)));

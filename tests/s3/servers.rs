@@ -19,7 +19,7 @@ use crate::support::{Running, Store, finish};
 
 const RUN: [&str; 5] = ["run", "k", "--", "echo", "ran"];
 
-#[test]
+#[test(ci(s3))]
 fn a_bucket_agrees_with_the_model() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let address = S3Address::parse(store.url(), "/".as_ref()).expect("a URL");
@@ -35,7 +35,7 @@ fn a_bucket_agrees_with_the_model() {
     agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &clear, 10);
 }
 
-#[test]
+#[test(ci(s3))]
 fn a_server_that_ignores_conditions_grants_no_lock() {
     let Some(server) = Server::start(GARAGE) else { return };
     let store = Store::on_s3(&server);
@@ -48,7 +48,7 @@ fn a_server_that_ignores_conditions_grants_no_lock() {
     assert!(store.run(&["doctor", "--json"]).stdout.contains("ignores conditional writes"));
 }
 
-#[test]
+#[test(ci(s3))]
 fn each_condition_is_checked() {
     for name in ["if-match", "if-none-match"] {
         let accept = move |request: &Request, host: &str| match request.header(name) {
@@ -60,7 +60,7 @@ fn each_condition_is_checked() {
     }
 }
 
-#[test]
+#[test(all(s3))]
 fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
     let Some(it) = Fronted::new(Request::forward) else { return };
     let checks = |key| {
@@ -85,14 +85,14 @@ fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
     assert_eq!([checks("c"), checks("d")], [true, false]);
 }
 
-#[test]
+#[test(all(s3))]
 fn the_doctor_finds_a_server_whose_conditions_fail_in_a_race() {
     let Some(server) = Server::start(SEAWEEDFS_4_09) else { return };
     let done = Store::on_s3(&server).run(&["doctor", "--json"]);
     assert!(done.status.code() == Some(78) && done.stdout.contains("that arrive at the same time"), "{done:#?}");
 }
 
-#[test]
+#[test(all(s3))]
 fn seaweedfs_keeps_runs_apart_and_passes_the_race() {
     let Some(server) = Server::start(SEAWEEDFS) else { return };
     let store = Store::on_s3(&server);
@@ -115,7 +115,7 @@ fn seaweedfs_keeps_runs_apart_and_passes_the_race() {
     assert!(store.run(&["doctor"]).stdout.contains("obeyed, also in a race"));
 }
 
-#[test]
+#[test(ci(s3))]
 fn a_server_that_wants_etags_without_quotes_can_be_used() {
     let strict = |request: &Request, host: &str| match request.header("if-match") {
         Some(etag) if etag.starts_with('"') => error(412, "PreconditionFailed"),
@@ -127,7 +127,7 @@ fn a_server_that_wants_etags_without_quotes_can_be_used() {
     }
 }
 
-#[test]
+#[test(all(s3))]
 fn a_clock_may_be_ten_minutes_wrong_but_not_twenty() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let (clock, holder) = (WallClock::new(&store), store.hold("k"));
@@ -139,7 +139,7 @@ fn a_clock_may_be_ten_minutes_wrong_but_not_twenty() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(all(s3))]
 fn a_missing_bucket_and_a_wrong_region_are_named() {
     let moved =
         |_: &Request, _: &str| error(400, "AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region><Code>");
@@ -149,7 +149,7 @@ fn a_missing_bucket_and_a_wrong_region_are_named() {
     it.store.run(&["run", "-S", &url, "k", "--", "true"]).says(78, &["it has no bucket 'other'"]);
 }
 
-#[test]
+#[test(all(s3))]
 fn the_variables_name_the_endpoint_the_authority_and_the_proxy() {
     let Some(server) = Server::start_with_tls() else { return };
     let (store, host, tunnels) = (Store::on_s3(&server), server.host.clone(), Arc::new(AtomicUsize::new(0)));

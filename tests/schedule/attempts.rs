@@ -7,20 +7,11 @@ use nix::sys::signal::Signal;
 use super::{job, run_at, run_job, yearly};
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
-use crate::support::{Running, Store, on_all_stores, on_file_and_redis, wait_for};
-
-on_all_stores![
-    the_command_starts_as_often_as_attempts_allows,
-    twelve_racing_runs_whose_winner_is_killed_start_the_command_once,
-];
-
-on_file_and_redis![
-    a_waiter_learns_that_the_last_attempt_has_succeeded,
-    a_window_that_closes_during_a_wait_keeps_the_run_out
-];
+use crate::support::{Running, Store, wait_for};
 
 const FAIL: &str = "echo $DLOCK_ATTEMPT; exit 3";
 
+#[test(quick(file, redis), all(every_store))]
 fn the_command_starts_as_often_as_attempts_allows(store: &Store) {
     let alarm = || store.run(&["overdue", "--grace", "366d"]);
     run_job(store, "k", "--attempts 2", FAIL).is(3, "1\n", "");
@@ -40,6 +31,7 @@ fn the_command_starts_as_often_as_attempts_allows(store: &Store) {
     alarm().is(0, "", "");
 }
 
+#[test(quick(file, redis), ci(every_store))]
 fn twelve_racing_runs_whose_winner_is_killed_start_the_command_once(store: &Store) {
     let starts = store.path("starts");
     // The parent of the command is the guardian, and the parent of the guardian is dlock.
@@ -55,6 +47,7 @@ fn twelve_racing_runs_whose_winner_is_killed_start_the_command_once(store: &Stor
     wait_for("the alarm", || store.run(&["overdue", "--grace", "366d"]).stdout.contains("1 of 1"));
 }
 
+#[test(quick(file, redis))]
 fn a_waiter_learns_that_the_last_attempt_has_succeeded(store: &Store) {
     let last = store.holding("k", &[&yearly(), "--attempts", "1"], "echo ready; cat >/dev/null");
     let waiter = Running::start(&mut job(store, "k", "-q --attempts 1 --done-exit-code 0", "echo again"));
@@ -64,6 +57,7 @@ fn a_waiter_learns_that_the_last_attempt_has_succeeded(store: &Store) {
     waiter.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis))]
 fn a_window_that_closes_during_a_wait_keeps_the_run_out(store: &Store) {
     let clock = WallClock::new(store);
     store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");

@@ -1,10 +1,9 @@
 //! `dlock forget`.
 
 use super::run_job;
-use crate::support::{Store, on_all_stores};
+use crate::support::Store;
 
-on_all_stores![the_past_goes_and_the_fence_and_the_pauses_stay];
-
+#[test(quick(file, redis), all(every_store))]
 fn the_past_goes_and_the_fence_and_the_pauses_stay(store: &Store) {
     let forget = |key| store.run(&["forget", key, "--yes"]);
     forget("k").says(1, &["'k' has no success, schedule or history"]);

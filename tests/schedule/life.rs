@@ -114,7 +114,7 @@ impl Year {
     }
 }
 
-#[test]
+#[test(all)]
 fn a_job_keeps_its_limits_and_the_alarm_tells_the_truth_in_a_simulated_year() {
     let store = Store::new();
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));

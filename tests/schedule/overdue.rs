@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 use super::{run_at, run_job, yearly};
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
-use crate::support::{Store, on_all_stores, wait_for};
-
-on_all_stores![a_job_is_overdue_with_its_last_attempt_until_it_succeeds];
+use crate::support::{Store, wait_for};
 
 /// Returns the key, the result and the exit code of the last attempt of each overdue job.
 fn overdue(store: &Store, patterns: &[&str]) -> Value {
@@ -23,6 +21,7 @@ fn overdue(store: &Store, patterns: &[&str]) -> Value {
     jobs.iter().map(|job| json!([job["key"], attempt(job, "result"), attempt(job, "exit")])).collect()
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn a_job_is_overdue_with_its_last_attempt_until_it_succeeds(store: &Store) {
     store.run(&["overdue"]).is(0, "", "");
     store.run(&["pause", "b/*", "--for", "1h"]).is(0, "", "");

@@ -10,9 +10,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::shift_to;
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Done, Running, Store, finish, on_stores_and_quorum, wait_for};
-
-on_stores_and_quorum![a_monthly_job_succeeds_once_a_month, an_hourly_job_succeeds_in_every_real_hour];
+use crate::support::{DLOCK, Done, Running, Store, finish, wait_for};
 
 /// How many seconds the clock of each host is late.
 const HOSTS: [i64; 3] = [0, 2, 40];
@@ -139,7 +137,7 @@ fn in_berlin(wall: jiff::civil::DateTime) -> Timestamp {
     wall.in_tz("Europe/Berlin").expect("tzdata is installed").timestamp()
 }
 
-#[test]
+#[test(all)]
 fn a_daily_job_succeeds_once_a_night_in_a_simulated_year() {
     let nights = date(2025, 1, 1).series(Span::new().days(1)).take(365);
     // On this day the clock jumps from two to three.
@@ -150,11 +148,15 @@ fn a_daily_job_succeeds_once_a_night_in_a_simulated_year() {
     simulate(&Store::new(), "--schedule '30 2 * * *'", &nights.map(start).collect::<Vec<_>>(), &outage);
 }
 
+// S3 refuses the signature of a host whose clock is months wrong.
+#[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn a_monthly_job_succeeds_once_a_month(store: &Store) {
     let months: Vec<Timestamp> = (1..=12).map(|month| in_berlin(date(2025, month, 1).into())).collect();
     simulate(store, "--once-per month", &months, &(time("2025-06-30T12:00Z")..time("2025-07-03T12:00Z")));
 }
 
+// S3 refuses the signature of a host whose clock is months wrong.
+#[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
     let hours = |start| time(start).series(Span::new().hours(1)).take(6);
     // The hour before the second change is the last one that is missed.

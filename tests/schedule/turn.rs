@@ -4,16 +4,7 @@ use std::process::Command;
 
 use super::{job, shift_to};
 use crate::support::wall_clock::WallClock;
-use crate::support::{Running, Store, finish, on_all_stores, on_file_and_redis};
-
-on_all_stores![another_host_gets_its_turn_after_a_failure];
-
-on_file_and_redis![
-    two_broken_hosts_make_way_for_a_third,
-    a_host_that_waits_has_asked,
-    a_run_that_allows_a_further_attempt_does_not_pass,
-    hosts_with_different_limits_take_turns,
-];
+use crate::support::{Running, Store, finish};
 
 const PASSES: &str = "'k' has failed on this host while another one asked for it";
 
@@ -53,6 +44,7 @@ impl<'a> Hosts<'a> {
     }
 }
 
+#[test(quick(file, redis), all(every_store))]
 fn another_host_gets_its_turn_after_a_failure(store: &Store) {
     let hosts = Hosts::of(store);
     // A single host loses no attempt, even if its own runs overlap.
@@ -64,6 +56,7 @@ fn another_host_gets_its_turn_after_a_failure(store: &Store) {
     finish(&mut hosts.run("web2", "-n", "echo $DLOCK_ATTEMPT")).is(0, "4\n", "");
 }
 
+#[test(quick(file, redis))]
 fn two_broken_hosts_make_way_for_a_third(store: &Store) {
     let hosts = Hosts::of(store);
     hosts.fail_beside("web1", "web3");
@@ -74,6 +67,7 @@ fn two_broken_hosts_make_way_for_a_third(store: &Store) {
     finish(&mut hosts.run("web3", "-n", "echo $DLOCK_ATTEMPT")).is(0, "3\n", "");
 }
 
+#[test(quick(file, redis))]
 fn a_host_that_waits_has_asked(store: &Store) {
     let hosts = Hosts::of(store);
     let broken = hosts.failing("web1");
@@ -86,6 +80,7 @@ fn a_host_that_waits_has_asked(store: &Store) {
     other.finish().is(0, "2\n", "");
 }
 
+#[test(quick(file, redis))]
 fn hosts_with_different_limits_take_turns(store: &Store) {
     let hosts = Hosts::of(store);
     let broken = hosts.failing("web1");
@@ -94,6 +89,7 @@ fn hosts_with_different_limits_take_turns(store: &Store) {
     hosts.assert_passes("web1");
 }
 
+#[test(quick(file, redis))]
 fn a_run_that_allows_a_further_attempt_does_not_pass(store: &Store) {
     let hosts = Hosts::of(store);
     finish(&mut hosts.run("web1", "-nq --attempts 1", "exit 3")).is(3, "", "");

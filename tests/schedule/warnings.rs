@@ -5,10 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use super::{job, run_job, yearly};
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Running, Store, finish, on_stores_and_quorum};
+use crate::support::{DLOCK, Running, Store, finish};
 
-on_stores_and_quorum![a_second_job_on_a_key_is_reported_once, a_job_without_a_calendar_reports_an_emptied_file_once];
-
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_second_job_on_a_key_is_reported_once(store: &Store) {
     run_job(store, "k", "-q -E 0", "cd / && sleep 0").is(0, "", "");
     run_job(store, "k", "-q -E 0", "cd / && sleep 1").is(0, "", "");
@@ -41,6 +40,7 @@ fn a_file_that_the_shell_has_emptied_is_reported_once() {
     assert!(fs::read_to_string(store.path("db.sql")).expect("a file").contains("the shell has emptied the file"));
 }
 
+#[test(quick(file, redis), all(each_kind, quorum))]
 fn a_job_without_a_calendar_reports_an_emptied_file_once(store: &Store) {
     let dump = || {
         let mut run = store.dlock(&["run", "-q", "-E", "0", "--once-per", "1h", "dump", "--", "echo", "data"]);

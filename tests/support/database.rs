@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, chown, geteuid};
 
-use super::{command_with_death_signal, finish, start_shared};
+use super::shared::start_shared;
+use super::{command_with_death_signal, finish};
 
 /// Runs a program as the user of the servers, which refuse to run as root. Waits for its end, and checks that it
 /// succeeds.

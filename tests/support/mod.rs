@@ -8,7 +8,6 @@ pub(crate) mod ask;
 pub(crate) mod certificates;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod commit_proxy;
-pub(crate) mod crowd;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod database;
 #[cfg(feature = "etcd")]
@@ -30,6 +29,7 @@ pub(crate) mod mysql;
 pub(crate) mod nats;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+pub(crate) mod programs;
 pub(crate) mod property;
 #[cfg(feature = "redis")]
 pub(crate) mod proxy;
@@ -39,6 +39,7 @@ pub(crate) mod race;
 pub(crate) mod redis;
 #[cfg(feature = "remote")]
 pub(crate) mod relay;
+pub(crate) mod runner;
 #[cfg(feature = "s3")]
 pub(crate) mod s3;
 pub(crate) mod schema;
@@ -57,14 +58,13 @@ pub(crate) mod terminal;
 pub(crate) mod tree;
 pub(crate) mod wall_clock;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Output, Stdio};
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use assert_cmd::assert::Assert;
@@ -74,12 +74,7 @@ use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::{Pid, gethostname};
 use tempfile::TempDir;
 
-use self::shared::start_shared;
-pub(crate) use self::stores::on_a_calm_machine;
-pub(crate) use self::stores::{
-    on_all_ordered_stores, on_all_stores, on_file_and_redis, on_stores, on_stores_and_quorum, on_this_store,
-    through_a_pooler,
-};
+pub(crate) use self::programs::{has, install, skipped};
 
 /// The timeout of every wait. No condition takes this long unless it never comes true.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -138,7 +133,6 @@ pub(crate) struct Running {
 impl Store {
     /// Creates a store in a new lock directory.
     pub(crate) fn new() -> Self {
-        crowd::enter();
         let dir = tempfile::tempdir().expect("a directory for the test");
         let url = format!("file:{}", dir.path().join("locks").display());
         Self {
@@ -733,38 +727,6 @@ pub(crate) fn child_of(pid: i32) -> i32 {
         child.is_some()
     });
     child.expect("the condition was met")
-}
-
-/// Returns whether a program is installed, after an attempt to install it.
-///
-/// If it is missing, the test is reported as skipped. With `DLOCK_DEMAND_ALL` set it fails instead.
-pub(crate) fn has(program: &str) -> bool {
-    let is_there = || {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
-    };
-    is_there() || (install(program) && is_there()) || skipped(&format!("{program} is not installed"))
-}
-
-/// Installs a missing program or module if `DLOCK_TEST_INSTALL` is set. Tries each name once.
-pub(crate) fn install(name: &str) -> bool {
-    static TRIED: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/install");
-    let mut installer = Command::new(script);
-    installer.arg(name);
-    // A package manager must not be killed with a test that reaches its limit.
-    let run = || start_shared(move || installer.status().is_ok_and(|status| status.success()));
-    std::env::var_os("DLOCK_TEST_INSTALL").is_some()
-        && *TRIED.lock().unwrap_or_else(PoisonError::into_inner).entry(name.into()).or_insert_with(run)
-}
-
-/// Reports that a test, or a part of it, is skipped. Fails if `DLOCK_DEMAND_ALL` is set. Always returns `false`.
-pub(crate) fn skipped(why: &str) -> bool {
-    assert!(std::env::var_os("DLOCK_DEMAND_ALL").is_none(), "{why}");
-    let thread = std::thread::current();
-    // The test harness hides what macros print in tests that pass.
-    let _ = writeln!(std::io::stderr(), "skipped: {}: {why}", thread.name().unwrap_or("a part of a test"));
-    false
 }
 
 /// Returns the state of a process as in proc(5), or `None` if there is no such process.

@@ -1,4 +1,4 @@
-//! Configuration of the property tests. They try a few cases, which the commit selects.
+//! Configuration of the property tests. They try a few cases, and always the same ones.
 //!
 //! `DLOCK_TEST_CASES=1000` tries more cases, and `DLOCK_TEST_SEED=7` tries others.
 

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use super::{Done, command, has, install, skipped, start_shared};
+use super::shared::start_shared;
+use super::{Done, command, has, install, skipped};
 
 /// A Python script that validates values against a schema (Draft 2020-12).
 ///

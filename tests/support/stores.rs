@@ -1,209 +1,78 @@
-//! Macros that run a test on several stores.
-//!
-//! Each macro takes the names of functions `fn promise(store: &Store)`. For each function it creates a module with one
-//! test per store. If a server is not installed, the test is reported as skipped.
+//! The stores that a test can name in its attribute. There, the names of these constants are in lower case.
 //!
 //! Groups of Redis servers share nearly all code with a single server. So most tests run on a single server. Tests run
 //! on groups if it matters which server has a key. `DLOCK_TEST_REDIS=sentinel` runs all tests on that group.
 
-/// Creates the tests of one function on the named stores.
-macro_rules! on_this_store {
-    ($($store:ident)+: $promise:ident) => { $($crate::support::on_this_store!(@$store $promise);)+ };
-    (@file $promise:ident) => {
-        #[test]
-        fn file() {
-            super::$promise(&$crate::support::Store::new());
+use super::Store;
+
+/// A way to give a test a store of its own.
+pub(crate) struct Fixture {
+    /// The last part of the name of the test.
+    pub(crate) name: &'static str,
+    /// The kind of server, as in `tests/run --all redis`.
+    pub(crate) kind: &'static str,
+    /// Runs a test on a new store. If the server is not installed, the test is reported as skipped.
+    pub(crate) run: fn(fn(&Store)),
+}
+
+/// A store, or a set of stores.
+pub(crate) enum Stores {
+    One(Fixture),
+    Set(&'static [Self]),
+}
+
+impl Stores {
+    pub(crate) fn fixtures(&self) -> Vec<&Fixture> {
+        match self {
+            Self::One(fixture) => vec![fixture],
+            Self::Set(members) => members.iter().flat_map(Self::fixtures).collect(),
         }
-    };
-    (@redis $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn redis() {
-            $crate::support::redis::on_the_usual_servers(super::$promise);
-        }
-    };
-    (@postgres $promise:ident) => {
-        #[cfg(feature = "postgres")]
-        #[test]
-        fn postgres() {
-            $crate::support::postgres::on_a_share(super::$promise);
-        }
-    };
-    (@mysql $promise:ident) => {
-        #[cfg(feature = "mysql")]
-        #[test]
-        fn mysql() {
-            $crate::support::mysql::on_a_share(super::$promise);
-        }
-    };
-    (@nats $promise:ident) => {
-        #[cfg(feature = "nats")]
-        #[test]
-        fn nats() {
-            $crate::support::nats::on_a_share(super::$promise);
-        }
-    };
-    (@etcd $promise:ident) => {
-        #[cfg(feature = "etcd")]
-        #[test]
-        fn etcd() {
-            $crate::support::etcd::on_a_share(super::$promise);
-        }
-    };
-    // S3 refuses the signature of a host whose clock is months wrong.
-    (@s3 a_run_that_waits_is_for_the_time_at_which_it_gets_the_key) => {};
-    (@s3 a_monthly_job_succeeds_once_a_month) => {};
-    (@s3 an_hourly_job_succeeds_in_every_real_hour) => {};
-    (@s3 $promise:ident) => { $crate::support::on_this_store!(@crowds s3 $promise $promise); };
-    (@kubernetes $promise:ident) => { $crate::support::on_this_store!(@crowds kubernetes $promise $promise); };
-    // On these two stores all waiters are in one record, so the cost of a waiter is not constant, and crowds take long.
-    (@crowds $store:ident three_hundred_waiters_get_the_key_at_a_constant_cost_each $promise:ident) => {};
-    (@crowds $store:ident all_options_work_behind_a_hundred_waiters $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
-    (@crowds $store:ident the_numbers_of_shuffled_builds_never_fall $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
-    (@crowds $store:ident two_hundred_processes_that_start_at_once_all_get_the_key $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
-    (@crowds $store:ident clients_with_and_without_timeouts_leave_no_waiter_behind $promise:ident) => {
-        $crate::support::on_this_store!(@http $store $promise #[ignore = "it takes long"]);
-    };
-    (@crowds $store:ident $name:ident $promise:ident) => { $crate::support::on_this_store!(@http $store $promise); };
-    (@http kubernetes $promise:ident $(#[$attribute:meta])?) => {
-        #[cfg(feature = "kubernetes")]
-        #[test]
-        $(#[$attribute])?
-        fn kubernetes() {
-            $crate::support::kubernetes::on_a_share(super::$promise);
-        }
-    };
-    (@http s3 $promise:ident $(#[$attribute:meta])?) => {
-        #[cfg(feature = "s3")]
-        #[test]
-        $(#[$attribute])?
-        fn s3() {
-            $crate::support::s3::on_a_share(super::$promise);
-        }
-    };
-    (@quorum $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn quorum() {
-            $crate::support::redis::on_a_share($crate::support::Store::on_quorum, super::$promise);
-        }
-    };
-    (@valkey $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn valkey() {
-            $crate::support::redis::on_a_server($crate::support::redis::VALKEY, super::$promise);
-        }
-    };
-    (@sentinel $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn sentinel() {
-            $crate::support::redis::on_a_share($crate::support::Store::on_sentinels, super::$promise);
-        }
-    };
-    (@cluster $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn cluster() {
-            $crate::support::redis::on_a_share($crate::support::Store::on_cluster, super::$promise);
-        }
-    };
-    (@ring $promise:ident) => {
-        #[cfg(feature = "redis")]
-        #[test]
-        fn ring() {
-            $crate::support::redis::on_a_share($crate::support::Store::on_ring, super::$promise);
-        }
+    }
+}
+
+/// Defines a store on a server. A build without that kind of server has no such store.
+macro_rules! server {
+    ($kind:literal, $name:literal, $run:expr) => {
+        Stores::Set(&[
+            #[cfg(feature = $kind)]
+            Stores::One(Fixture { name: $name, kind: $kind, run: $run }),
+        ])
     };
 }
-pub(crate) use on_this_store;
 
-/// Creates tests on a lock directory and a Redis server. Meant for output that does not depend on the store.
-macro_rules! on_file_and_redis {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis: $promise];
-        })+
-    };
-}
-pub(crate) use on_file_and_redis;
+pub(crate) const FILE: Stores = Stores::One(Fixture { name: "file", kind: "file", run: |test| test(&Store::new()) });
+pub(crate) const REDIS: Stores = server!("redis", "redis", super::redis::on_the_usual_servers);
+pub(crate) const POSTGRES: Stores = server!("postgres", "postgres", super::postgres::on_a_share);
+pub(crate) const MYSQL: Stores = server!("mysql", "mysql", super::mysql::on_a_share);
+pub(crate) const NATS: Stores = server!("nats", "nats", super::nats::on_a_share);
+pub(crate) const ETCD: Stores = server!("etcd", "etcd", super::etcd::on_a_share);
+pub(crate) const KUBERNETES: Stores = server!("kubernetes", "kubernetes", super::kubernetes::on_a_share);
+pub(crate) const S3: Stores = server!("s3", "s3", super::s3::on_a_share);
 
-/// Creates tests on one store of each kind.
-macro_rules! on_stores {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3: $promise];
-        })+
-    };
-}
-pub(crate) use on_stores;
+pub(crate) const VALKEY: Stores =
+    server!("redis", "valkey", |test| super::redis::on_a_server(super::redis::VALKEY, test));
+pub(crate) const SENTINEL: Stores =
+    server!("redis", "sentinel", |test| super::redis::on_a_share(Store::on_sentinels, test));
+pub(crate) const CLUSTER: Stores =
+    server!("redis", "cluster", |test| super::redis::on_a_share(Store::on_cluster, test));
+pub(crate) const RING: Stores = server!("redis", "ring", |test| super::redis::on_a_share(Store::on_ring, test));
 
-/// Creates tests on one store of each kind and on a quorum of Redis servers.
-///
 /// A quorum has code of its own. It keeps no queue order and supports only exclusive holders.
-macro_rules! on_stores_and_quorum {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 quorum: $promise];
-        })+
-    };
-}
-pub(crate) use on_stores_and_quorum;
+pub(crate) const QUORUM: Stores = server!("redis", "quorum", |test| super::redis::on_a_share(Store::on_quorum, test));
 
-/// Creates tests on all stores that keep the queue in order and support shared holders and slots.
-macro_rules! on_all_ordered_stores {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 valkey sentinel cluster ring: $promise];
-        })+
-    };
-}
-pub(crate) use on_all_ordered_stores;
-
-/// Creates tests on all stores.
-macro_rules! on_all_stores {
-    ($($promise:ident),+ $(,)?) => {
-        $(mod $promise {
-            $crate::support::on_this_store![file redis postgres mysql nats etcd kubernetes s3 valkey sentinel cluster ring quorum: $promise];
-        })+
-    };
-}
-pub(crate) use on_all_stores;
-
-/// Repeats tests behind a PostgreSQL pooler that gives each transaction to another session.
+/// PostgreSQL behind a pooler that gives each transaction to another session.
 ///
 /// Meant for tests that depend on sessions or notifications. `DLOCK_TEST_POOLER=all` runs the others there as well.
-macro_rules! through_a_pooler {
-    ($($promise:ident),+ $(,)?) => {
-        #[cfg(feature = "postgres")]
-        mod pooler {
-            $(#[test]
-            fn $promise() {
-                $crate::support::postgres::through_a_pooler(super::$promise);
-            })+
-        }
-    };
-}
-pub(crate) use through_a_pooler;
+pub(crate) const POOLER: Stores = server!("postgres", "pooler", super::postgres::through_a_pooler);
 
-/// Creates tests that other load on the machine could break, because they measure the timing of a cluster or of a kill.
-///
-/// `tests/run --rest` runs them after all others, one at a time.
-macro_rules! on_a_calm_machine {
-    ($($test:ident),+ $(,)?) => {
-        mod on_a_calm_machine {
-            $(#[test]
-            fn $test() {
-                super::$test();
-            })+
-        }
-    };
-}
-pub(crate) use on_a_calm_machine;
+/// One store of each kind.
+pub(crate) const EACH_KIND: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3]);
+
+/// The stores that keep the queue in order, and support shared holders and slots.
+pub(crate) const ORDERED_STORES: Stores = Stores::Set(&[EACH_KIND, VALKEY, SENTINEL, CLUSTER, RING]);
+
+pub(crate) const EVERY_STORE: Stores = Stores::Set(&[ORDERED_STORES, QUORUM]);
+
+/// Every store but the directory.
+pub(crate) const EVERY_SERVER: Stores =
+    Stores::Set(&[REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3, VALKEY, SENTINEL, CLUSTER, RING, QUORUM]);

@@ -155,8 +155,8 @@ const UTF_8: &str = "--default-character-set=utf8mb4";
 pub(super) const NATS: Dump = Dump {
     kind: "nats",
     start: || {
-        use crate::support::nats::{NATS, Server};
-        has(NATS).then(|| Store::on_own_nats(Server::start(NATS, "")))
+        use crate::support::nats::{Server, usual_nats};
+        has(usual_nats()).then(|| Store::on_own_nats(Server::start(usual_nats(), "")))
     },
     save: |store| {
         use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -219,8 +219,8 @@ fn listen_as_waiters(store: &Store, kept: &Value) -> Vec<impl Any + use<>> {
 pub(super) const ETCD: Dump = Dump {
     kind: "etcd",
     start: || {
-        use crate::support::etcd::{ETCD, Server};
-        has(ETCD).then(|| Store::on_own_etcd(Server::start(ETCD, &[])))
+        use crate::support::etcd::{Server, usual_etcd};
+        has(usual_etcd()).then(|| Store::on_own_etcd(Server::start(usual_etcd(), &[])))
     },
     save: |store| {
         use crate::support::etcd::client::{all_under, ask};

@@ -22,6 +22,7 @@ pub(crate) use self::place::Place;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host};
 use super::certificates::certify;
+use super::programs::{installed, is_in_tier};
 use super::shared::in_memory;
 use super::wall_clock::WallClock;
 use super::{Done, Store, command, finish, has, server_log, wait_for};
@@ -30,7 +31,12 @@ use super::{Done, Store, command, finish, has, server_log, wait_for};
 pub(crate) const ETCD_3_4: &str = "etcd";
 
 /// A newer version.
-pub(crate) const ETCD: &str = "etcd-3.5";
+pub(crate) const ETCD_3_5: &str = "etcd-3.5";
+
+/// Returns the newest version in the tier of this run.
+pub(crate) fn usual_etcd() -> &'static str {
+    if is_in_tier(ETCD_3_5) { ETCD_3_5 } else { ETCD_3_4 }
+}
 
 /// The port that the servers of a cluster use among themselves.
 const PEERS: u16 = PORT + 2;
@@ -50,7 +56,7 @@ pub(crate) struct Server {
 /// `oldcluster` both.
 pub(crate) fn on_a_share(test: fn(&Store)) {
     let which = std::env::var("DLOCK_TEST_ETCD").unwrap_or_default();
-    let program = if which.starts_with("old") { ETCD_3_4 } else { ETCD };
+    let program = if which.starts_with("old") { ETCD_3_4 } else { usual_etcd() };
     if !has(program) {
         return;
     }
@@ -60,10 +66,10 @@ pub(crate) fn on_a_share(test: fn(&Store)) {
     test(&Store::on_etcd(program));
 }
 
-/// Runs a test for both supported versions in parallel, if they are installed. The test gets the name of the program.
+/// Runs a test for the versions of this tier in parallel, if they are installed. The test gets the name of the program.
 pub(crate) fn on_both(test: impl Fn(&'static str) + Sync) {
     std::thread::scope(|scope| {
-        for program in [ETCD, ETCD_3_4].into_iter().filter(|program| has(program)) {
+        for program in installed([ETCD_3_5, ETCD_3_4]) {
             let test = &test;
             scope.spawn(move || test(program));
         }

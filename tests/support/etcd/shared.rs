@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
-use super::{Cluster, ETCD, Server, etcdctl, wait_for};
+use super::{Cluster, ETCD_3_5, Server, etcdctl, wait_for};
 use crate::support::shared::start_shared;
 
 /// Returns the shared server of this version.
 pub(crate) fn shared_server(program: &'static str) -> &'static Server {
     static SERVERS: [OnceLock<Server>; 2] = [OnceLock::new(), OnceLock::new()];
-    SERVERS[usize::from(program == ETCD)].get_or_init(|| {
+    SERVERS[usize::from(program == ETCD_3_5)].get_or_init(|| {
         start_shared(move || {
             let server = Server::start(program, &[]);
             forget(program, &server.host);
@@ -20,7 +20,7 @@ pub(crate) fn shared_server(program: &'static str) -> &'static Server {
 /// Returns the shared cluster of three servers of this version.
 pub(crate) fn shared_cluster(program: &'static str) -> &'static Cluster {
     static CLUSTERS: [OnceLock<Cluster>; 2] = [OnceLock::new(), OnceLock::new()];
-    CLUSTERS[usize::from(program == ETCD)].get_or_init(|| {
+    CLUSTERS[usize::from(program == ETCD_3_5)].get_or_init(|| {
         start_shared(move || {
             let cluster = Cluster::start(program);
             forget(program, &cluster.hosts()[0]);

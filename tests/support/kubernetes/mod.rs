@@ -24,7 +24,11 @@ use super::shared::start_shared;
 use super::{Store, command, has, server_log, wait_for};
 
 const API_SERVER: &str = "kube-apiserver";
-const ETCD: &str = "etcd-3.5";
+
+/// Returns the program that keeps the data of the API server.
+fn usual_etcd() -> &'static str {
+    if super::programs::is_in_tier("etcd-3.5") { "etcd-3.5" } else { "etcd" }
+}
 
 /// The token of a user with all rights.
 const ADMIN_TOKEN: &str = "token-of-the-admin";
@@ -44,7 +48,7 @@ pub(crate) struct Server {
 }
 
 pub(crate) fn is_installed() -> bool {
-    has(API_SERVER) && has(ETCD) && has("kubectl")
+    has(API_SERVER) && has(usual_etcd()) && has("kubectl")
 }
 
 /// Runs a test on a namespace of the shared server, if that is installed.
@@ -73,7 +77,7 @@ impl Server {
             "--name e --data-dir data --unsafe-no-fsync --listen-client-urls {clients} --advertise-client-urls {clients} \
              --listen-peer-urls {peers} --initial-advertise-peer-urls {peers} --initial-cluster e={peers}"
         );
-        let etcd = spawn(ETCD, &settings, dir.path(), &host);
+        let etcd = spawn(usual_etcd(), &settings, dir.path(), &host);
         let child = spawn_api_server(dir.path(), &host);
         let server = Self { dir, host, etcd, child };
         server.await_ready();

@@ -20,6 +20,7 @@ pub(crate) use self::client::{Client, Reply};
 pub(crate) use self::cluster::Cluster;
 pub(crate) use self::shared::{shared_cluster, shared_server};
 use super::address::{PORT, new_host, new_prefix};
+use super::programs::{installed, is_in_tier};
 use super::tcp::local_addresses;
 use super::{Running, Store, command, finish, has, server_log, wait_for};
 
@@ -27,7 +28,12 @@ use super::{Running, Store, command, finish, has, server_log, wait_for};
 pub(crate) const NATS_2_9: &str = "nats-server";
 
 /// The newest supported version.
-pub(crate) const NATS: &str = "nats-server-2.15";
+pub(crate) const NATS_2_15: &str = "nats-server-2.15";
+
+/// Returns the newest version in the tier of this run.
+pub(crate) fn usual_nats() -> &'static str {
+    if is_in_tier(NATS_2_15) { NATS_2_15 } else { NATS_2_9 }
+}
 
 /// The port for monitoring over HTTP. `dlock doctor` reads it as well.
 const MONITOR: u16 = PORT + 4000;
@@ -62,9 +68,9 @@ pub(crate) struct SetupOutcome {
 pub(crate) fn set_up() -> SetupOutcome {
     let which = std::env::var("DLOCK_TEST_NATS").unwrap_or_default();
     let (program, is_cluster) = match &*which {
-        "" => (NATS, false),
+        "" => (usual_nats(), false),
         "old" => (NATS_2_9, false),
-        "cluster" => (NATS, true),
+        "cluster" => (usual_nats(), true),
         "oldcluster" => (NATS_2_9, true),
         other => panic!("DLOCK_TEST_NATS is old, cluster or oldcluster, and not {other:?}"),
     };
@@ -95,10 +101,10 @@ pub(crate) fn on_a_share(test: fn(&Store)) {
     test(&Store::on_nats(program));
 }
 
-/// Runs a test for both supported versions in parallel, if they are installed. The test gets the name of the program.
+/// Runs a test for the versions of this tier in parallel, if they are installed. The test gets the name of the program.
 pub(crate) fn on_both(test: impl Fn(&'static str) + Sync) {
     std::thread::scope(|scope| {
-        for program in [NATS, NATS_2_9].into_iter().filter(|program| has(program)) {
+        for program in installed([NATS_2_15, NATS_2_9]) {
             let test = &test;
             scope.spawn(move || test(program));
         }

@@ -28,6 +28,7 @@ use super::address::new_prefix;
 pub(crate) use super::address::{PORT, new_host};
 use super::tcp::local_addresses;
 use super::{Running, Store, command, has, server_log, state, wait_for};
+use crate::support::programs::installed;
 
 /// The Redis version of Debian.
 pub(crate) const REDIS: &str = "redis-server";
@@ -106,7 +107,7 @@ pub(crate) fn on_a_share(make: fn() -> Store, test: fn(&Store)) {
 /// Runs a test for Redis and for Valkey in parallel, if they are installed. The test gets the name of the program.
 pub(crate) fn on_each(test: impl Fn(&'static str) + Sync) {
     thread::scope(|scope| {
-        for program in [REDIS, VALKEY].into_iter().filter(|program| has(program)) {
+        for program in installed([REDIS, VALKEY]) {
             let test = &test;
             scope.spawn(move || test(program));
         }
@@ -121,10 +122,8 @@ pub(crate) fn on_both(test: impl Fn(&Store) + Sync) {
 /// Runs a test like `on_both`, with additional server options.
 pub(crate) fn on_both_with(options: &[&str], test: impl Fn(&mut Store) + Sync) {
     thread::scope(|scope| {
-        for program in [REDIS, VALKEY] {
-            if has(program) {
-                scope.spawn(|| test(&mut Store::on(Server::start(program, options))));
-            }
+        for program in installed([REDIS, VALKEY]) {
+            scope.spawn(|| test(&mut Store::on(Server::start(program, options))));
         }
     });
 }

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use super::{REDIS, VALKEY, has};
+use super::{REDIS, VALKEY};
 pub(crate) use crate::support::certificates::certify;
+use crate::support::programs::installed;
 use crate::support::{command, finish, skipped};
 
 /// The port for TLS connections.
@@ -15,7 +16,7 @@ pub(crate) fn with_tls() -> Vec<&'static str> {
         let done = finish(command(program).args(["--port", "0", "--tls-port", "1"]));
         done.stdout.contains("No tls-cert-file configured") || skipped_alone(program)
     };
-    let found: Vec<_> = [REDIS, VALKEY].into_iter().filter(|program| has(program)).filter(speaks).collect();
+    let found: Vec<_> = installed([REDIS, VALKEY]).filter(speaks).collect();
     if found.is_empty() {
         skipped("no server here speaks TLS");
     }
