@@ -3,7 +3,7 @@
 //! Such figures hardly depend on the machine and its load, so a small loss is noticed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use crate::support::{DLOCK, DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped};
@@ -18,11 +18,9 @@ struct Cost {
 }
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
-const COSTS: [Cost; 3] = [
+const COSTS: [Cost; 2] = [
     Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.43 },
     Cost { name: "system calls", of: system_calls, on_files: 4.33, on_redis: 3.98 },
-    // These are of a binary that was linked with an empty `.ci/functions.ld`, so that an old list fails no test.
-    Cost { name: "page faults", of: page_faults, on_files: 4.53, on_redis: 4.56 },
 ];
 
 /// How much more than the present value is an error.
@@ -48,18 +46,17 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
         skipped("only the static binary counts: 'tests/run --ci' builds it");
         return;
     }
-    if !["valgrind", "strace", "python3"].into_iter().all(has) {
+    if !["valgrind", "strace"].into_iter().all(has) {
         return;
     }
-    let empty = &copy(&empty_program(&store.path("linked")), &store.path("empty"));
-    let dlock = &copy(Path::new(DLOCK), &store.path("dlock"));
+    let empty = &empty_program(&store.path("empty"));
     for _ in 0..HISTORY {
         store.run(&["run", "k", "--", empty]).is(0, "", "");
     }
     let mut losses = Vec::new();
     for cost in &COSTS {
         let alone = (cost.of)(&[empty], store);
-        let run = (cost.of)(&[dlock, "run", "k", "--", empty], store);
+        let run = (cost.of)(&[DLOCK, "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
         let ratio = run as f64 / alone as f64;
         if ratio > expected(cost) * TOLERANCE {
@@ -69,23 +66,14 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
     assert!(losses.is_empty(), "{losses:?}");
 }
 
-/// Copies a program page by page, and returns the path of the copy.
-///
-/// The number of page faults depends on the size of the pieces in which the kernel has cached a file.
-fn copy(from: &Path, to: &Path) -> String {
-    let script = "dd if=\"$0\" of=\"$1\" bs=4096 status=none && chmod +x \"$1\"";
-    finish(command("sh").args(["-c", script]).args([from, to])).is(0, "", "");
-    to.to_str().expect("UTF-8").to_owned()
-}
-
 /// Compiles a program that does nothing.
-fn empty_program(at: &Path) -> PathBuf {
+fn empty_program(at: &Path) -> String {
     let source = at.with_extension("rs");
     fs::write(&source, "fn main() {}\n").expect("a file");
     // This command needs the home directory of the user, where rustup keeps its settings.
     let rustc = Command::new("rustc").args(["-O", "--edition", "2024", "-o"]).args([at, &source]).status();
     assert!(rustc.expect("it is there if cargo is").success());
-    at.to_owned()
+    at.to_str().expect("UTF-8").to_owned()
 }
 
 /// Runs `words` under a tool.
@@ -122,14 +110,4 @@ fn system_calls(words: &[&str], store: &Store) -> u64 {
     // The other lines are about signals, the ends of processes and the second halves of calls.
     let is_call = |line: &&str| !line.contains(" +++ ") && !line.contains(" --- ") && !line.contains(" resumed>");
     log.lines().filter(is_call).count() as u64
-}
-
-/// The number depends a little on where the kernel puts the program, so this is the median of many runs.
-fn page_faults(words: &[&str], store: &Store) -> u64 {
-    let script = "import os, sys\n\
-                  def faults():\n\
-                  \x20   return os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)[2].ru_minflt\n\
-                  print(sorted(faults() for _ in range(41))[20])";
-    let done = under(&["python3", "-c", script], words, store);
-    done.stdout.trim().parse().expect("a number")
 }

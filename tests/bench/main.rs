@@ -59,6 +59,7 @@ fn main() {
         println!("Not installed: {}", tool.name());
     }
     compare_runs(&tools, dir.path());
+    count_page_faults(&tools, dir.path());
     count_round_trips(&tools);
     compare_memory(&tools, dir.path());
     compare_hand_overs(&tools, dir.path());
@@ -89,6 +90,30 @@ fn compare_runs(tools: &[Tool], dir: &Path) {
         let (first, median): (f64, f64) = (millis(median(first)), millis(median(times)));
         println!("| {} | {median:.2} ms | {:.2} |", tool.name(), median / first);
     }
+}
+
+/// Counts the page faults of a run of `true`. They depend on the kernel, and on how it has cached the program.
+fn count_page_faults(tools: &[Tool], dir: &Path) {
+    let count = |tool: &Tool| {
+        let run = |_| {
+            let before = page_faults_of_children();
+            assert!(tool.command(dir, "single", &["true"]).status().expect("it starts").success());
+            page_faults_of_children() - before
+        };
+        f64::from(median((0..41).map(run).collect()))
+    };
+    let counts: Vec<f64> = tools.iter().map(count).collect();
+    println!("\n| run of `true` | page faults | ratio |\n|---|---|---|");
+    for (tool, count) in tools.iter().zip(&counts) {
+        println!("| {} | {count} | {:.2} |", tool.name(), count / counts[0]);
+    }
+}
+
+/// Returns the minor page faults of all children that have ended: `cminflt` in proc(5).
+fn page_faults_of_children() -> u32 {
+    let stat = fs::read_to_string("/proc/self/stat").expect("/proc is mounted");
+    let (_name, fields) = stat.rsplit_once(')').expect("the name is in parentheses");
+    fields.split_whitespace().nth(8).and_then(|faults| faults.parse().ok()).expect("a number")
 }
 
 /// Measures how many round trips a run takes. With a distant server, they take most of the time.
