@@ -15,7 +15,10 @@ use crate::support::{DLOCK, Running, Store, await_number, command, finish, is_al
 use crate::users::{ALICE, TEAM, as_user, is_root, shared};
 
 /// Takes the key `k` for the shell that runs this line.
-const ACQUIRE: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$ --ttl 3s) || exit; export DLOCK_LEASE";
+const ACQUIRE: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$) || exit; export DLOCK_LEASE";
+
+/// Works like [`ACQUIRE`], with a short lease. Its keeper sends SIGKILL one second after SIGTERM.
+const ACQUIRE_SHORT: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$ --ttl 3s) || exit; export DLOCK_LEASE";
 
 /// Starts a process that has a session of its own and ignores SIGTERM. Its id is in the file `stubborn`.
 const STUBBORN: &str = "setsid sh -c 'trap \"\" TERM; echo $$ >stubborn; exec sleep 100' >/dev/null 2>&1 &";
@@ -60,8 +63,10 @@ fn last_event(store: &Store) -> serde_json::Value {
 
 #[test(quick(file, redis), all(every_store))]
 fn a_script_holds_the_key_until_it_ends(store: &Store) {
-    let script =
-        script(store, &format!("{ACQUIRE}; echo ready; read -r; \"$DLOCK\" renew && \"$DLOCK\" check >/dev/null"));
+    let script = script(
+        store,
+        &format!("{ACQUIRE_SHORT}; echo ready; read -r; \"$DLOCK\" renew && \"$DLOCK\" check >/dev/null"),
+    );
     let holder = store.status("k")["holders"][0].clone();
     assert_eq!((&holder["pid"], &holder["program"]), (&script.pid().as_raw().into(), &"bash".into()));
     // The wait is longer than the ttl.
@@ -99,7 +104,7 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &Store) {
-    let mut script = script(store, &format!("{ACQUIRE}; {STUBBORN} echo ready; read -r"));
+    let mut script = script(store, &format!("{ACQUIRE_SHORT}; {STUBBORN} echo ready; read -r"));
     let stubborn = await_number(&store.path("stubborn"));
     let next = store.waiting("k", &[], &format!("grep -s '^State:.[RS]' /proc/{stubborn}/status; echo in"));
     store.run(&["unlock", "k", "--yes", "-w", "50s"]).is(0, "", "");
@@ -112,7 +117,7 @@ fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &
 
 #[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_lost_lease_stops_the_script_and_its_descendants(store: &Store) {
-    let lines = format!("{ACQUIRE}; trap 'echo term' TERM; {STUBBORN} echo ready; while :; do sleep 0.05; done");
+    let lines = format!("{ACQUIRE_SHORT}; trap 'echo term' TERM; {STUBBORN} echo ready; while :; do sleep 0.05; done");
     let script = script(store, &lines);
     let stubborn = await_number(&store.path("stubborn"));
     store.run(&["unlock", "k", "--yes", "--force"]).is(0, "", "");
@@ -199,9 +204,8 @@ fn min_hold_applies_after_the_end_of_the_process(store: &Store) {
 
 #[test(quick(file, redis))]
 fn a_trap_cannot_release_the_key_while_the_script_is_stopped(store: &Store) {
-    let acquire = ACQUIRE.replace("3s", "30s");
     let script =
-        script(store, &format!("{acquire}; trap '\"$DLOCK\" -q release; exit' TERM; echo ready; sleep 100 & wait"));
+        script(store, &format!("{ACQUIRE}; trap '\"$DLOCK\" -q release; exit' TERM; echo ready; sleep 100 & wait"));
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     script.finish().says(76, &["'k' was unlocked by"]);
 }
@@ -234,7 +238,7 @@ fn the_process_of_another_user_is_refused() {
 
 #[cfg(feature = "redis")]
 mod outage {
-    use super::{ACQUIRE, STUBBORN, keepers, script};
+    use super::{ACQUIRE_SHORT, STUBBORN, keepers, script};
     use crate::support::redis::{REDIS, Server};
     use crate::support::{Store, await_number, has, is_alive, wait_for};
 
@@ -242,7 +246,7 @@ mod outage {
     fn a_silent_store_stops_the_script() {
         if has(REDIS) {
             let store = Store::on(Server::start(REDIS, &[]));
-            let mut script = script(&store, &format!("{ACQUIRE}; {STUBBORN} echo ready; read -r"));
+            let mut script = script(&store, &format!("{ACQUIRE_SHORT}; {STUBBORN} echo ready; read -r"));
             let stubborn = await_number(&store.path("stubborn"));
             store.server().freeze();
             wait_for("the end of all processes", || script.has_ended() && !is_alive(stubborn));
@@ -254,8 +258,9 @@ mod outage {
     fn a_release_that_fails_still_spares_the_script() {
         if has(REDIS) {
             let mut store = Store::on(Server::start(REDIS, &[]));
-            let lines =
-                format!("{ACQUIRE}; echo ready; read -r; \"$DLOCK\" release --store-timeout 4s; echo $?; read -r; :");
+            let lines = format!(
+                "{ACQUIRE_SHORT}; echo ready; read -r; \"$DLOCK\" release --store-timeout 4s; echo $?; read -r; :"
+            );
             let mut script = script(&store, &lines);
             store.server_mut().kill();
             script.write_line("");

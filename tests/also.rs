@@ -90,7 +90,7 @@ fn a_lost_key_stops_the_command_and_is_named(store: &Store) {
         ("c", &["--force"][..], "lost 'c'"),
         ("b", &[][..], "'b' was unlocked by"),
     ] {
-        let holder = store.holding("b", &["--also", "a", "--also", "c", "--ttl", "3s"], "echo ready; exec sleep 1000");
+        let holder = store.holding("b", &["--also", "a", "--also", "c"], "echo ready; exec sleep 1000");
         store.run(&[&["unlock", key, "--yes"], options].concat()).is(0, "", "");
         holder.finish().says(76, &[words, "; stopping the command"]);
         are_free(store, &["a", "b", "c"]);
@@ -128,7 +128,7 @@ fn an_inner_run_enters_each_key_again(store: &Store) {
 #[test(quick(file, redis), all(each_kind))]
 fn a_run_that_loses_a_key_while_it_waits_starts_again(store: &Store) {
     let holder = store.hold("b");
-    let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--ttl", "3s", "--", "echo", "in"]));
+    let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--", "echo", "in"]));
     store.await_waiting("b", 1);
     store.run(&["unlock", "a", "--yes"]).is(0, "", "");
     await_held(store, "a");

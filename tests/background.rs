@@ -25,8 +25,14 @@ struct Job {
 impl Job {
     /// Starts a command that leaves `work` behind, which has to print its process id.
     fn start(store: &Store, work: &str) -> Self {
+        Self::start_with(store, &[], work)
+    }
+
+    /// Starts such a command with further options for dlock.
+    fn start_with(store: &Store, options: &[&str], work: &str) -> Self {
         let script = format!("echo $$; exec 3<&0; {work} <&3 &");
-        let mut dlock = store.dlock(&["run", "k", "--wait-for-background", "--once-per", "1h", "-k", "0.2"]);
+        let mut dlock = store.dlock(&["run", "k", "--wait-for-background", "--once-per", "1h"]);
+        dlock.args(options);
         dlock.arg("--report").arg(store.path("report")).args(["--", "sh", "-c", &script]).process_group(0);
         let mut dlock = Running::start(&mut dlock);
         let [command, work] = [(); 2].map(|()| dlock.read_line().and_then(|line| line.parse().ok()).expect("an id"));
@@ -86,7 +92,7 @@ fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
 #[test(quick(file, redis), ci(file, redis))]
 fn work_that_dlock_stops_is_no_success(store: &Store) {
     for is_frozen in [false, true] {
-        let job = Job::start(store, WORK);
+        let job = Job::start_with(store, &["-k", "0.2"], WORK);
         if is_frozen {
             send(job.guardian, SIGSTOP);
         }

@@ -50,11 +50,18 @@ fn times(store: &Store, (file, beats): (u32, u32)) -> u32 {
 /// Each holder runs a process tree. `victim` selects the process to kill, `name` describes it, and `after` checks the
 /// killed holder.
 #[expect(clippy::print_stderr, reason = "the measured times are worth reading")]
-fn kill_holders(store: &Store, name: &str, victim: fn(&Tree) -> Pid, handover: Duration, after: fn(Tree)) {
+fn kill_holders(
+    store: &Store,
+    options: &[&str],
+    name: &str,
+    victim: fn(&Tree) -> Pid,
+    handover: Duration,
+    after: fn(Tree),
+) {
     let mut delays = Vec::new();
-    let mut holder = store.holding_tree(&SHORT);
+    let mut holder = store.holding_tree(options);
     for _ in 0..times(store, KILLS) {
-        let mut waiter = store.tree(&SHORT);
+        let mut waiter = store.tree(options);
         store.await_waiting("k", 1);
         let killed = Instant::now();
         kill(victim(&holder), SIGKILL).expect("the victim lives");
@@ -68,7 +75,7 @@ fn kill_holders(store: &Store, name: &str, victim: fn(&Tree) -> Pid, handover: D
     delays.sort_unstable();
     let [median, worst] = [delays.len() / 2, delays.len() - 1].map(|at| delays[at]);
     eprintln!("from the kill of {name} to the start of the next command: median {median:?}, at most {worst:?}");
-    assert!(median < handover, "{delays:?}");
+    assert_shorter!(median, handover, "{delays:?}");
 }
 
 #[test(quick(file, redis), ci(every_store, pooler))]
@@ -77,7 +84,7 @@ fn the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts(store:
     let end = if store.beats() { TTL.max(store.least_ttl()) + store.grain() } else { TTL / 3 };
     let handover = end + HANDOVER;
     let dlock = |holder: &Tree| holder.dlock.pid();
-    kill_holders(store, "dlock", dlock, handover, |holder| holder.dlock.finish().died_of(SIGKILL));
+    kill_holders(store, &SHORT, "dlock", dlock, handover, |holder| holder.dlock.finish().died_of(SIGKILL));
 }
 
 #[test(quick(file, redis), ci(each_kind))]
@@ -97,7 +104,7 @@ fn a_command_can_clean_up_if_dlock_is_killed(store: &Store) {
 fn the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts(store: &Store) {
     let guardian = |holder: &Tree| Pid::from_raw(child_of(holder.dlock.pid().as_raw()));
     // dlock survives and releases the key.
-    kill_holders(store, "the guardian", guardian, HANDOVER, |holder| {
+    kill_holders(store, &[], "the guardian", guardian, HANDOVER, |holder| {
         let done = holder.dlock.finish();
         assert_eq!(done.stderr, "dlock: 'k': the guardian was killed, and the command with it\n");
         done.died_of(SIGKILL);
@@ -234,11 +241,7 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let done = store.run(&["run", "--max-run", "0.1", "-k", "25", "--ttl", "90", "k", "--", "sh", "-c", tidy]);
     assert_eq!(done.stdout, "tidied up\n");
     done.says(124, &["ran for 100ms"]);
-    assert!(
-        start.elapsed() < Duration::from_secs(20),
-        "dlock waited although the command had ended: {:?}",
-        start.elapsed()
-    );
+    assert_within!(start, Duration::from_secs(20), "dlock waited although the command had ended");
 }
 
 #[test(quick(file, redis), ci(each_kind, quorum))]
@@ -285,10 +288,7 @@ fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     let elapsed = start.elapsed();
     holder.is_gone();
     waiter.await_all();
-    assert!(
-        elapsed < Duration::from_secs(6),
-        "this should take one second, kill-after and another second: {elapsed:?}"
-    );
+    assert_shorter!(elapsed, Duration::from_secs(6), "this should take one second, kill-after and another second");
     let done = holder.dlock.finish();
     assert_eq!(done.status.code(), Some(124), "{done:#?}");
     assert!(done.stderr.contains("ran for 1s"), "{done:#?}");

@@ -230,6 +230,11 @@ fn age(path: &Path, days: u64) {
 
 #[test]
 fn the_first_release_of_a_day_makes_the_files_of_free_keys_small() {
+    // All steps have to happen on one day in UTC.
+    wait_for("a time that is not close to midnight", || {
+        let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970");
+        (1..86_400 - 30).contains(&(now.as_secs() % 86_400))
+    });
     let store = Store::new();
     let holder = store.hold("held");
     for key in ["fresh", "unused", &"é".repeat(90)] {

@@ -23,7 +23,10 @@ use dlock::store::{
 };
 use nix::sys::signal::Signal;
 
-/// Short enough for fast tests, and long enough for a loaded machine.
+/// The TTL for tests in which no lease may end by time.
+const LONG_TTL: Duration = Duration::from_secs(3600);
+
+/// Short enough for fast tests, and long enough for a calm machine.
 const TTL: Duration = Duration::from_millis(1500);
 const KILL_AFTER: Duration = Duration::from_millis(300);
 const BEAT: Duration = Duration::from_millis(400);
@@ -129,6 +132,7 @@ struct Fixture {
     memory: Arc<MemoryState>,
     store: Arc<dyn Store>,
     key: Key,
+    ttl: Duration,
     events: RefCell<EventLoop>,
 }
 
@@ -138,12 +142,12 @@ impl Fixture {
         let memory = Arc::clone(&register.0);
         let events = RefCell::new(EventLoop::new().expect("a loop"));
         let store = Arc::new(RecordStore::new(register));
-        Self { memory, store, key: Key::parse("k").expect("a key"), events }
+        Self { memory, store, key: Key::parse("k").expect("a key"), ttl: TTL, events }
     }
 
     fn acquire(&self, wait: Option<Duration>) -> Result<Acquired, StoreError> {
         let id = holder::new_lease_id().expect("random bytes");
-        let ask = AcquireRequest { patience: WaitMode::SignOfLife(Duration::from_secs(15)), ..ask::ask(id, TTL) };
+        let ask = AcquireRequest { patience: WaitMode::SignOfLife(Duration::from_secs(15)), ..ask::ask(id, self.ttl) };
         let limits = Timeouts { wait, store: Duration::from_secs(5) };
         let mut held = LeaseSet::new(Arc::clone(&self.store));
         holder::acquire(&mut held, &self.key, &ask, limits, &mut self.events.borrow_mut(), &|| Some(Box::new(())))
@@ -230,10 +234,8 @@ fn a_silent_store_ends_the_lease_in_time_to_stop_the_command() {
     let deadline = later.unwrap_or(deadline).moment();
     assert!(matches!(&event, Event::Lost(_, why) if why.contains("no answer")), "{event:?}");
     let stop_at = deadline.before(KILL_AFTER);
-    assert!(
-        now >= stop_at && now < deadline,
-        "the lease counts as lost when there is just enough time to stop the command"
-    );
+    assert!(now >= stop_at, "the lease counts as lost when there is just enough time to stop the command");
+    assert_shorter!(now.since(stop_at), KILL_AFTER, "the loss is reported before the deadline");
 }
 
 #[test]
@@ -266,8 +268,8 @@ fn a_lost_reply_does_not_lock_out_the_caller() {
     fixture.memory.loses_a_reply.store(true, Ordering::SeqCst);
     let lease = fixture.lease();
     // The client counts from when it sent the granted request or a later renewal, so its lease ends before the store's.
-    let client_left = lease.deadline().expect("it goes by time").moment().left();
     let store_left = fixture.record().holders[0].levels[0].until.expect("it goes by time").since(Now.now());
+    let client_left = lease.deadline().expect("it goes by time").moment().left();
     assert!(client_left < store_left, "{client_left:?} is not less than {store_left:?}");
     assert_eq!((lease.fence(), fixture.record().counters.grants), (fixture.record().fence, 1));
     assert_ne!(lease.fence(), Fence(0));
@@ -275,7 +277,7 @@ fn a_lost_reply_does_not_lock_out_the_caller() {
 
 #[test]
 fn releasing_a_revoked_lease_reports_not_yours_after_a_failed_attempt() {
-    let fixture = Fixture::new();
+    let fixture = Fixture { ttl: LONG_TTL, ..Fixture::new() };
     let lease = fixture.lease();
     fixture.store.revoke(&fixture.key, &[lease.id()], true, &OwnerInfo::default()).expect("memory answers");
     fixture.memory.rejects_a_request.store(true, Ordering::SeqCst);
@@ -288,7 +290,7 @@ fn releasing_a_revoked_lease_reports_not_yours_after_a_failed_attempt() {
 
 #[test]
 fn a_waiter_that_gives_up_leaves_the_queue() {
-    let fixture = Fixture::new();
+    let fixture = Fixture { ttl: LONG_TTL, ..Fixture::new() };
     let first: LeaseId = fixture.lease().id();
     let limit = Some(Duration::from_millis(50));
     assert!(matches!(fixture.acquire(limit), Ok(Acquired::Busy(holders, 0)) if holders[0].lease == first));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::{Store, await_number, child_of, is_alive};
+use crate::support::{Store, await_number, child_of, is_alive, wait_for};
 
 // Behind a pooler, the holder polls, which takes most of the second.
 
@@ -54,7 +54,7 @@ fn unlock_kills_the_tree_of_a_stubborn_command_before_the_next_one_starts(store:
 
 #[test(quick(file, redis), all(each_kind, quorum, pooler))]
 fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) {
-    let mut command = store.dlock(&["run", "-k", "5s", "k", "--", "sh", "-c", STUBBORN]);
+    let mut command = store.dlock(&["run", "-k", "15s", "k", "--", "sh", "-c", STUBBORN]);
     let mut holder = crate::support::Running::start(command.current_dir(store.dir.path()));
     holder.await_line("ready");
     let sleeper = await_number(&store.path("pid"));
@@ -65,7 +65,7 @@ fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) 
     holder.signal(Signal::SIGTERM);
     holder.signal(Signal::SIGTERM);
     holder.close_stdin();
-    crate::support::wait_for("the former holder to stop", || {
+    wait_for("the former holder to stop", || {
         if is_alive(sleeper) {
             let _ = kill(holder.pid(), Signal::SIGTERM);
         }
@@ -98,13 +98,18 @@ fn unlock_stops_only_the_named_one_of_several_holders(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn unlock_reports_a_holder_that_does_not_stop_in_time(store: &Store) {
-    let mut command = store.dlock(&["run", "-k", "5s", "k", "--", "sh", "-c", STUBBORN]);
+    let mut command = store.dlock(&["run", "-k", "15s", "k", "--", "sh", "-c", STUBBORN]);
     let mut holder = crate::support::Running::start(command.current_dir(store.dir.path()));
     holder.await_line("ready");
     let done = store.run(&["unlock", "k", "--yes", "-w", "0.2s"]);
     done.says(75, &["the holder of 'k' was asked to stop", "after 200ms", "'--force'"]);
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
     assert_eq!(store.status("k")["holders"][0]["revoked"], true);
+    // The second signal skips the `--kill-after` delay.
+    wait_for("the holder to stop", || {
+        holder.signal(Signal::SIGTERM);
+        holder.has_ended()
+    });
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]

@@ -235,7 +235,7 @@ fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_rel
 fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease(store: &Store) {
     install_work(store);
     let line = format!("trap '{RELEASE}; echo released; read -r' EXIT; echo ready; sh work; :");
-    let mut script = script(store, &format!("{ACQUIRE}; {line}"));
+    let mut script = script(store, &format!("{}; {line}", super::ACQUIRE_SHORT));
     let work = await_number(&store.path("pid"));
     store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
     script.signal(Signal::SIGTERM);
