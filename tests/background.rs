@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::activity::at_rest;
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Running, Store, await_number, child_of, command, is_alive, state, wait_for};
+use crate::support::{DLOCK, Running, Store, await_number, child_of, command, has, is_alive, state, wait_for};
 
 /// A Perl program that prints its process id, and ends with its input. SIGINT ends it, although a shell ignores that.
 const WORK: &str = r#"perl -e '$SIG{INT} = "DEFAULT"; syswrite STDOUT, "$$\n"; 1 while <STDIN>'"#;
@@ -66,6 +66,9 @@ fn reported(store: &Store) -> Value {
 
 #[test(quick(file, redis), ci(each_kind, quorum))]
 fn work_that_is_killed_with_the_guardian_is_no_success(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     let job = Job::start(store, WORK);
     send(job.guardian, SIGKILL);
     job.await_end_of_work();
@@ -79,6 +82,9 @@ fn work_that_is_killed_with_the_guardian_is_no_success(store: &Store) {
 
 #[test(quick(file, redis), ci(file, redis))]
 fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     for (signal, is_forwarded) in [(SIGKILL, false), (SIGTERM, false), (SIGTERM, true), (SIGUSR1, true)] {
         let job = Job::start(store, WORK);
         send(if is_forwarded { job.dlock.pid().as_raw() } else { job.work }, signal);
@@ -91,6 +97,9 @@ fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
 
 #[test(quick(file, redis), ci(file, redis))]
 fn work_that_dlock_stops_is_no_success(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     for is_frozen in [false, true] {
         let job = Job::start_with(store, &["-k", "0.2"], WORK);
         if is_frozen {
@@ -109,6 +118,9 @@ fn work_that_dlock_stops_is_no_success(store: &Store) {
 
 #[test(quick, ci)]
 fn work_that_exits_when_it_is_asked_to_is_no_success() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let job = Job::start(&store, &WORK.replace("syswrite", "$SIG{TERM} = sub { exit }; syswrite"));
     job.dlock.signal(SIGTERM);
@@ -129,6 +141,9 @@ fn a_job_may_kill_its_own_helpers() {
 
 #[test(quick, ci)]
 fn a_user_signal_reaches_the_work_but_not_its_children() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let work = r#"perl -e '$SIG{USR1} = sub { syswrite STDOUT, "heard\n" }; my $cat = fork or exec "cat";
         syswrite STDOUT, "$$\n"; select undef, undef, undef, 0.01 until waitpid $cat, 1;
@@ -142,6 +157,9 @@ fn a_user_signal_reaches_the_work_but_not_its_children() {
 
 #[test(quick, ci)]
 fn ctrl_c_reaches_work_in_any_process_group() {
+    if !has("perl") {
+        return;
+    }
     for prefix in ["", "setsid "] {
         let store = Store::new();
         let job = Job::start(&store, &format!("{prefix}{WORK}"));

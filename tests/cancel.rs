@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::{DLOCK, Running, Store, child_of, command, finish, state, wait_for};
-use crate::users::is_root;
+use crate::users::may_unshare;
 
 #[test(quick(file, redis), ci(file, redis))]
 fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {
@@ -52,7 +52,7 @@ fn as_process_1(store: &Store, args: &[&str]) -> Running {
 
 #[test(quick, ci)]
 fn a_signal_ends_each_verb_that_waits_as_process_1() {
-    if !is_root() {
+    if !may_unshare() {
         return;
     }
     let store = Store::new();
@@ -79,7 +79,7 @@ fn a_signal_ends_each_verb_that_waits_as_process_1() {
 
 #[test(quick, ci)]
 fn a_run_as_process_1_reaps_the_orphans_of_others() {
-    if !is_root() {
+    if !may_unshare() {
         return;
     }
     let store = Store::new();

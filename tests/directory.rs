@@ -284,7 +284,7 @@ fn only_files_of_free_keys_are_deleted_for_their_age() {
 
 #[test]
 fn doctor_notes_a_directory_that_only_one_unit_sees() {
-    if !crate::users::is_root() {
+    if !crate::users::may_unshare() {
         return;
     }
     let store = used_store();

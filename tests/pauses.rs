@@ -166,11 +166,8 @@ fn a_pause_does_not_change_the_fencing_token(store: &Store) {
     run("new", "0").is(0, "same\n", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file))]
 fn a_record_that_cannot_be_read_does_not_keep_others_paused(store: &Store) {
-    if !store.url().starts_with("file:") {
-        return;
-    }
     for key in ["a", "z"] {
         store.run(&["run", key, "--", "true"]).is(0, "", "");
     }

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal::{
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
-use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, skipped, state, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, state, wait_for};
 
 /// The signals that dlock forwards and that kill a command by default.
 const TERMINATING: [Signal; 6] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGINT];
@@ -75,6 +75,9 @@ fn expect_signal(dlock: &mut Running, signal: Signal) {
 
 #[test(quick(file, redis), ci(file, redis))]
 fn a_signal_to_dlock_reaches_the_command_once(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     let (mut dlock, listener) = listening(&mut job(store, &["perl", "-e", LISTENER]));
     for _ in 0..ROUNDS {
         for signal in TERMINATING.into_iter().chain([SIGWINCH]) {
@@ -87,6 +90,9 @@ fn a_signal_to_dlock_reaches_the_command_once(store: &Store) {
 
 #[test(quick(file, redis), ci(file, redis))]
 fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     let requests = [SIGTERM, SIGHUP, SIGINT, SIGQUIT].map(|signal| ([signal, SIGUSR1], false));
     for (signals, is_success) in requests.into_iter().chain([([SIGUSR1, SIGUSR2], true)]) {
         let (mut dlock, listener) = listening(&mut job(store, &["perl", "-e", LISTENER]));
@@ -102,6 +108,9 @@ fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
 
 #[test(quick, ci)]
 fn a_signal_to_the_whole_process_group_reaches_the_command_once() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     for _ in 0..ROUNDS {
         let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
@@ -121,6 +130,9 @@ fn a_signal_to_the_whole_process_group_reaches_the_command_once() {
 /// systemd and Jenkins signal the processes of a job one by one. All copies come within 20 ms.
 #[test(ci, alone)]
 fn a_sender_that_signals_every_process_reaches_the_command_once() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
     let [a, b, c] = [dlock.pid(), Pid::from_raw(child_of(dlock.pid().as_raw())), listener];
@@ -141,6 +153,9 @@ fn a_sender_that_signals_every_process_reaches_the_command_once() {
 
 #[test(quick, ci)]
 fn a_signal_by_the_command_line_of_dlock_reaches_the_command_once() {
+    if !has("perl") || !has("pkill") {
+        return;
+    }
     let store = Store::new();
     let key = store.path("k").display().to_string();
     let (mut dlock, listener) = listening(&mut store.dlock(&["run", &key, "--", "perl", "-e", LISTENER]));
@@ -155,6 +170,9 @@ fn a_signal_by_the_command_line_of_dlock_reaches_the_command_once() {
 
 #[test(quick, ci)]
 fn a_signal_to_the_whole_process_group_reaches_a_command_that_left_it() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["setsid", "perl", "-e", LISTENER]));
     for signal in TERMINATING {
@@ -166,6 +184,9 @@ fn a_signal_to_the_whole_process_group_reaches_a_command_that_left_it() {
 
 #[test(quick(file, redis), ci(file, redis))]
 fn the_command_decides_what_a_signal_does(store: &Store) {
+    if !has("perl") {
+        return;
+    }
     for signal in TERMINATING {
         let (dlock, _) = listening(&mut job(store, &["sh", "-c", "echo $$; exec sleep 60"]));
         dlock.signal(signal);
@@ -207,6 +228,9 @@ fn a_signal_at_any_moment_ends_the_run(store: &Store) {
 
 #[test(quick, ci)]
 fn a_group_signal_before_the_command_starts_does_not_suppress_later_ones() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let holder = store.hold("k");
     let mut waiter = Running::start(&mut job(&store, &["perl", "-e", LISTENER]));
@@ -252,6 +276,9 @@ fn without_and_with_dlock(script: &str) -> [Done; 2] {
 
 #[test(quick, ci)]
 fn the_command_inherits_ignored_and_blocked_signals() {
+    if !has("perl") {
+        return;
+    }
     let show = "exec $dlock grep -E '^Sig(Ign|Blk)' /proc/self/status";
     let block = "exec perl -MPOSIX -e 'sigprocmask(SIG_BLOCK, POSIX::SigSet->new(SIGUSR1, SIGALRM)); exec @ARGV' \
                  $dlock grep -E '^Sig(Ign|Blk)' /proc/self/status";
@@ -303,6 +330,9 @@ fn await_both(what: &str, processes: [Pid; 2], stopped: bool) {
 
 #[test(quick, ci)]
 fn dlock_stops_and_continues_with_its_command() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
     let both = [dlock.pid(), listener];
@@ -327,6 +357,9 @@ fn dlock_stops_and_continues_with_its_command() {
 
 #[test(quick, ci)]
 fn a_command_that_ignores_the_stop_does_not_stop_dlock() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER, "TSTP"]));
     for _ in 0..3 {

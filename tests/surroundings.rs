@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use crate::support::address::{PORT, new_host};
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
-use crate::users::{ALICE, is_root};
+use crate::users::{ALICE, is_root, may_unshare};
 
 #[test(quick(file, redis), ci(file, redis), all(each_kind))]
 fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
@@ -49,7 +49,7 @@ fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &
 
 #[test(quick, ci)]
 fn dlock_works_where_proc_shows_only_processes() {
-    if !is_root() {
+    if !may_unshare() {
         return;
     }
     let store = Store::new();
@@ -96,7 +96,7 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
 
 #[test(quick, ci)]
 fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
-    if !is_root() || !has("sudo") {
+    if !may_unshare() || !has("sudo") {
         return;
     }
     let store = crate::users::shared();
@@ -244,7 +244,7 @@ fn start_cron(store: &Store) -> Running {
 
 #[test(all)]
 fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
-    if !is_root() || !has("cron") {
+    if !may_unshare() || !has("cron") {
         return;
     }
     let store = Store::new();
@@ -276,7 +276,7 @@ fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
 
 #[test(all)]
 fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
-    if !is_root() || !has("cron") || !has("busybox") {
+    if !may_unshare() || !has("cron") || !has("busybox") {
         return;
     }
     let store = Store::new();

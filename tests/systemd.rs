@@ -7,7 +7,7 @@ use std::thread;
 use nix::sys::signal::Signal;
 
 use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, wait_for};
-use crate::users::is_root;
+use crate::users::may_unshare;
 
 /// The path of a test's directory, and the dlock to run, for all services.
 const PLACE: &str = "/run/test";
@@ -56,7 +56,7 @@ impl Drop for ControlGroup {
 impl Systemd {
     /// Returns `None` if systemd cannot run here.
     fn start() -> Option<Self> {
-        if !is_root() || !has("systemctl") {
+        if !may_unshare() || !has("systemctl") {
             return None;
         }
         let store = Store::new();
@@ -169,6 +169,9 @@ const JOB: &str = r#"$SIG{TERM} = sub { syswrite STDOUT, "TERM\n"; $over = 1 };
 
 #[test(all, alone)]
 fn the_stop_of_a_service_reaches_its_command_once() {
+    if !has("perl") {
+        return;
+    }
     let Some(systemd) = Systemd::start() else { return };
     fs::write(systemd.store.path("job.pl"), JOB).expect("a file");
     systemd.define("job", "", &format!("{RUN} k -- perl {PLACE}/job.pl"));

@@ -6,7 +6,7 @@ use std::process::Command;
 use nix::sys::signal::{Signal, kill};
 
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, Store, command, finish};
+use crate::support::{DLOCK, Store, command, finish, has};
 
 /// A Perl program that prints the signals that it gets.
 const LISTENER: &str =
@@ -14,6 +14,9 @@ const LISTENER: &str =
 
 #[test(quick, ci)]
 fn ctrl_c_reaches_the_command_once() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "perl", "-e", LISTENER]));
     terminal.shows("ready");
@@ -56,6 +59,9 @@ fn a_command_can_read_from_the_terminal_and_change_its_settings() {
 
 #[test(quick, ci)]
 fn a_command_gets_one_signal_for_each_terminal_resize() {
+    if !has("perl") {
+        return;
+    }
     let store = Store::new();
     let listener = r#"$SIG{WINCH} = sub { print `stty size` }; $| = 1; print "rea" . "dy\n"; sleep 1 while 1"#;
     let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "perl", "-e", listener]));

@@ -22,6 +22,15 @@ pub(crate) fn is_root() -> bool {
     geteuid().is_root() || skipped("only root can become other users")
 }
 
+/// Returns whether tests can create namespaces. Root in a container often cannot, and the test is skipped then.
+pub(crate) fn may_unshare() -> bool {
+    if !is_root() {
+        return false;
+    }
+    let probe = finish(command("unshare").args(["--pid", "--fork", "--mount-proc", "true"]));
+    probe.status.success() || skipped("namespaces cannot be made here")
+}
+
 /// Returns a dlock command that runs as another user, with umask 077 and `group` as its only group.
 pub(crate) fn user(store: &Store, user: u32, group: u32, args: &[&str]) -> Command {
     // Other users may have no access to the folder of the binary, so they run a copy. `cp` writes it, because a
@@ -95,7 +104,7 @@ fn an_unreadable_default_config_file_matters_only_if_no_store_is_named() {
 
 #[test(quick, ci)]
 fn an_inherited_default_directory_is_ignored_after_a_change_of_the_user() {
-    if !is_root() {
+    if !may_unshare() {
         return;
     }
     let store = Store::new();

@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, keepers, script};
-use crate::support::{Running, Store, await_number, is_alive, state, wait_for};
+use crate::support::{Running, Store, await_number, has, is_alive, state, wait_for};
 
 const RELEASE: &str = r#""$DLOCK" release k"#;
 
@@ -17,6 +17,11 @@ fn install_work(store: &Store) {
     }
     fs::write(store.path("work"), "echo $$ >pid; until [ -e end ] || [ ! -e work ]; do sleep 0.05; done")
         .expect("a file");
+}
+
+/// Returns whether this machine has the programs for a line of a script.
+fn can_run(line: &str) -> bool {
+    !line.contains("python3") || has("python3")
 }
 
 fn kill_script(script: &mut Running, signal: Signal) {
@@ -64,6 +69,9 @@ fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &St
         (&format!("trap '{RELEASE}' EXIT; output=$(sh work)"), Signal::SIGTERM),
         ("sleep 100 >/dev/null 2>&1 & timeout 100 sh work", Signal::SIGTERM),
     ] {
+        if !can_run(line) {
+            continue;
+        }
         install_work(store);
         let mut script = script(store, &format!("{ACQUIRE}; echo ready; {line}; :"));
         await_number(&store.path("pid"));
@@ -148,6 +156,9 @@ fn a_job_that_looks_like_a_command_only_delays_a_release_and_is_not_stopped() {
 
 #[test(quick, ci)]
 fn a_command_counts_that_a_killed_program_has_only_polled() {
+    if !has("python3") {
+        return;
+    }
     let store = Store::new();
     install_work(&store);
     let python =
@@ -168,6 +179,9 @@ fn what_a_script_leaves_behind_at_its_own_end_holds_no_key() {
     let store = Store::new();
     let daemon = r#"python3 -c 'import subprocess; subprocess.Popen(["sh", "work"])'"#;
     for line in ["f() { sh work; :; }; f &", daemon, &format!("{daemon}; exit 1")] {
+        if !can_run(line) {
+            continue;
+        }
         let (script, keeper) = start_unseen(&store, line);
         await_zombie(&script);
         kill(keeper, Signal::SIGCONT).expect("it runs");
@@ -283,6 +297,9 @@ fn background_work_holds_no_key() {
         "trap '' INT QUIT; sleep 0.3 & first=$!; sh work & wait $first; exit 1",
         r#"exec python3 -c 'from subprocess import *; Popen("sleep 0.3; echo; sh work", shell=True, stdout=PIPE, start_new_session=True).stdout.readline()'"#,
     ] {
+        if !can_run(line) {
+            continue;
+        }
         install_work(&store);
         let mut script = script(&store, &format!("{ACQUIRE}; echo ready; {line}"));
         await_number(&store.path("pid"));

@@ -6,8 +6,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, acquire_for, keepers, process, script};
-use crate::support::{DLOCK, Running, Store, command, finish, wait_for};
-use crate::users::{ALICE, is_root, shared};
+use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
+use crate::users::{ALICE, may_unshare, shared};
 
 /// Returns a container whose process 1 is a shell with this script.
 fn container(store: &Store, lines: &str) -> Command {
@@ -39,7 +39,7 @@ fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Stor
     let mut release = store.dlock_of("unshare", &["--net", DLOCK, "release", "k", id.trim()]);
     let mut nearby = store.dlock(&["release", "k", id.trim()]);
     // A server is out of reach from another network namespace.
-    finish(if store.url().starts_with("file:") && is_root() { &mut release } else { &mut nearby }).is(0, "", "");
+    finish(if store.url().starts_with("file:") && may_unshare() { &mut release } else { &mut nearby }).is(0, "", "");
     for _ in 0..17 {
         store.run(&["run", "k", "--", "true"]).is(0, "", "");
     }
@@ -50,7 +50,7 @@ fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Stor
 
 #[test(quick(file, redis))]
 fn a_script_in_the_next_container_gets_a_keeper_of_its_own(store: &Store) {
-    if !is_root() {
+    if !may_unshare() {
         return;
     }
     // The script is process 2 in each container, and the end of process 1 kills its keeper.
@@ -68,7 +68,7 @@ fn a_script_in_the_next_container_gets_a_keeper_of_its_own(store: &Store) {
 
 #[test]
 fn process_1_is_refused() {
-    if is_root() {
+    if may_unshare() {
         let store = Store::new();
         let done = finish(&mut container(&store, "\"$DLOCK\" acquire k --while $$; exit"));
         done.says(64, &["could not stop process 1", "use 'dlock run'"]);
@@ -77,7 +77,7 @@ fn process_1_is_refused() {
 
 #[test]
 fn a_process_that_proc_hides_keeps_the_key() {
-    if !is_root() {
+    if !may_unshare() || !has("python3") {
         return;
     }
     let store = shared();
