@@ -39,7 +39,7 @@ fn a_script_holds_a_key_from_acquire_to_release(store: &Store) {
     assert_eq!(store.leftovers(), Vec::<String>::new());
 }
 
-#[test(quick(file, redis), ci(every_store))]
+#[test(quick(file, redis), ci(every_store), calm)]
 fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     let start = Instant::now();
     let id = acquired(store, "k", &["--ttl", "500ms"]);
@@ -50,7 +50,7 @@ fn an_unrenewed_lease_expires_after_its_ttl(store: &Store) {
     store.run(&["renew", "k", &id]).says(76, &["not held"]);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_renewal_extends_from_now_and_never_shortens_the_lease(store: &Store) {
     let left = |id: &str| store.run(&["check", "k", id]).stdout.trim().parse::<u64>().expect("seconds");
     let id = acquired(store, "k", &["--ttl", "1h"]);
@@ -100,7 +100,7 @@ fn a_signal_during_acquire_leaves_no_lease_and_no_waiter(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn check_prints_the_remaining_seconds_of_a_lease(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "100s"]);
     let left: u64 = with_lease(store, &["check"], "k", &id).stdout.trim().parse().expect("seconds");
@@ -138,7 +138,7 @@ fn scripts_cannot_renew_or_release_the_lease_of_a_run(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum, pooler))]
+#[test(quick(file, redis), all(each_kind, quorum, pooler), calm)]
 fn unlock_ends_the_lease_of_a_script_at_once(store: &Store) {
     let id = acquired(store, "k", &["--ttl", "1h"]);
     let start = Instant::now();

@@ -61,7 +61,7 @@ fn last_event(store: &Store) -> serde_json::Value {
     history["events"].as_array().and_then(|events| events.last()).expect("an event")["event"].clone()
 }
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn a_script_holds_the_key_until_it_ends(store: &Store) {
     let script = script(
         store,
@@ -88,7 +88,7 @@ fn release_ends_the_keeper_and_spares_the_script(store: &Store) {
 }
 
 /// A `dlock release` on another host cannot reach the keeper.
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     let process = process();
     let id = finish(&mut acquire_for(store, &process, &[])).stdout;
@@ -102,7 +102,7 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     process.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &Store) {
     let mut script = script(store, &format!("{ACQUIRE_SHORT}; {STUBBORN} echo ready; read -r"));
     let stubborn = await_number(&store.path("stubborn"));
@@ -115,7 +115,7 @@ fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &
     assert!(done.stderr.contains("'k' was unlocked by") && done.stderr.contains("; stopping process"), "{done:?}");
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_lost_lease_stops_the_script_and_its_descendants(store: &Store) {
     let lines = format!("{ACQUIRE_SHORT}; trap 'echo term' TERM; {STUBBORN} echo ready; while :; do sleep 0.05; done");
     let script = script(store, &lines);
@@ -168,7 +168,7 @@ fn signals_to_the_group_of_the_script_do_not_end_the_lease(store: &Store) {
     assert_eq!(last_event(store), "released");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn a_signal_to_a_waiting_acquire_leaves_no_waiter(store: &Store) {
     let (holder, process) = (store.hold("k"), process());
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {
@@ -242,7 +242,7 @@ mod outage {
     use crate::support::redis::{REDIS, Server};
     use crate::support::{Store, await_number, has, is_alive, wait_for};
 
-    #[test(quick(redis))]
+    #[test(quick(redis), calm)]
     fn a_silent_store_stops_the_script() {
         if has(REDIS) {
             let store = Store::on(Server::start(REDIS, &[]));
@@ -254,7 +254,7 @@ mod outage {
         }
     }
 
-    #[test(quick(redis))]
+    #[test(quick(redis), calm)]
     fn a_release_that_fails_still_spares_the_script() {
         if has(REDIS) {
             let mut store = Store::on(Server::start(REDIS, &[]));

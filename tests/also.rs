@@ -40,7 +40,7 @@ fn a_run_holds_all_its_keys_and_names_the_first_one_to_the_command(store: &Store
     are_free(store, &["a", "b", "c"]);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), crowd)]
 fn runs_that_name_their_keys_in_opposite_orders_never_deadlock(store: &Store) {
     let files = ["a", "b"].map(|key| store.path(key));
     for file in &files {
@@ -97,7 +97,7 @@ fn a_lost_key_stops_the_command_and_is_named(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_killed_dlock_frees_all_keys_after_its_command_has_ended(store: &Store) {
     let pid = store.path("pid");
     let script = format!("trap '' TERM; echo $$ >'{}'; echo ready; while :; do sleep 0.05; done", pid.display());
@@ -125,7 +125,7 @@ fn an_inner_run_enters_each_key_again(store: &Store) {
     are_free(store, &["a", "b", "c", "d"]);
 }
 
-#[test(quick(file, redis), all(each_kind))]
+#[test(quick(file, redis), all(each_kind), calm)]
 fn a_run_that_loses_a_key_while_it_waits_starts_again(store: &Store) {
     let holder = store.hold("b");
     let waiter = Running::start(&mut store.dlock(&["run", "a", "--also", "b", "--", "echo", "in"]));
@@ -149,7 +149,7 @@ fn a_run_that_loses_a_key_while_it_waits_starts_again(store: &Store) {
     assert_eq!(done.stderr.matches("lost 'a'").count(), 2, "{done:#?}");
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Store) {
     let ran = store.path("ran");
     let holder = store.hold("b");
@@ -168,7 +168,7 @@ fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Sto
     assert!(ran.exists());
 }
 
-#[test(quick(file, redis), all(each_kind))]
+#[test(quick(file, redis), all(each_kind), calm)]
 fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     let holder = store.hold("b");
     let start = Instant::now();
@@ -182,7 +182,7 @@ fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn a_run_that_gives_up_leaves_no_min_hold(store: &Store) {
     let holder = store.hold("b");
     for options in [&["-n"][..], &["-w", "0.2s"]] {
@@ -218,7 +218,7 @@ fn a_longer_min_hold_of_an_inner_run_counts(store: &Store) {
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for"]);
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn the_limit_of_a_wait_is_that_of_all_keys_together(store: &Store) {
     let (first, second) = (store.hold("a"), store.hold("b"));
     let start = Instant::now();

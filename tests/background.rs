@@ -80,7 +80,7 @@ fn work_that_is_killed_with_the_guardian_is_no_success(store: &Store) {
     assert!(is_due(store));
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
     if !has("perl") {
         return;
@@ -95,7 +95,7 @@ fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn work_that_dlock_stops_is_no_success(store: &Store) {
     if !has("perl") {
         return;
@@ -129,7 +129,7 @@ fn work_that_exits_when_it_is_asked_to_is_no_success() {
     assert!(is_due(&store));
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_job_may_kill_its_own_helpers() {
     let helper = "sleep 1000 & kill $!";
     for script in [helper.into(), format!("(sleep 0.1; {helper}) &")] {

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use crate::support::{DLOCK, Running, Store, child_of, command, finish, state, wait_for};
 use crate::users::may_unshare;
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {
     let holder = store.hold("k");
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {

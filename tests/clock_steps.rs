@@ -22,7 +22,7 @@ fn check_period(store: &Store) {
     store.run(&JOB).is(75, "", "");
 }
 
-#[test]
+#[test(calm)]
 fn a_period_holds_after_a_step_during_a_minimum_hold() {
     for shift in STEPS {
         let store = Store::new();
@@ -31,7 +31,7 @@ fn a_period_holds_after_a_step_during_a_minimum_hold() {
     }
 }
 
-#[test]
+#[test(calm)]
 fn a_period_holds_after_a_step_during_a_pause_or_the_lease_of_a_script() {
     for shift in STEPS {
         for before in [["pause", "k", "--for", "1s"], ["acquire", "k", "--ttl", "1s"]] {

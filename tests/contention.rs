@@ -35,7 +35,7 @@ fn is_slow(store: &Store) -> bool {
     ["s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme))
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), crowd)]
 fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
     const PROCESSES: usize = 16;
     let times = if is_slow(store) { 3 } else { 25 };
@@ -60,7 +60,7 @@ fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
     assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
 }
 
-#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind))]
+#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind), crowd)]
 fn two_hundred_processes_that_start_at_once_all_get_the_key(store: &Store) {
     let journal = Journal::new(store);
     let start = |number: usize| {
@@ -76,7 +76,7 @@ fn two_hundred_processes_that_start_at_once_all_get_the_key(store: &Store) {
     assert_eq!((journal.entered().len(), journal.most_at_once()), (200, 1));
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, alone)]
 fn killed_waiters_at_the_head_of_a_long_queue_do_not_delay_the_others() {
     const WAITERS: usize = 150;
     const KILLED: usize = 60;
@@ -104,7 +104,7 @@ fn killed_waiters_at_the_head_of_a_long_queue_do_not_delay_the_others() {
     assert_eq!(journal.most_at_once(), 1);
 }
 
-#[test(quick(file, redis), ci(ordered_stores, pooler))]
+#[test(quick(file, redis), ci(ordered_stores, pooler), crowd)]
 fn slots_admit_exactly_that_many_holders(store: &Store) {
     const SLOTS: usize = 3;
     let journal = Journal::new(store);
@@ -124,7 +124,7 @@ fn slots_admit_exactly_that_many_holders(store: &Store) {
     assert_eq!(journal.most_at_once(), SLOTS);
 }
 
-#[test(quick(file, redis), ci(each_kind, pooler))]
+#[test(quick(file, redis), ci(each_kind, pooler), crowd)]
 fn readers_and_writers_never_overlap(store: &Store) {
     let journal = Journal::new(store);
     let times = if is_slow(store) { 5 } else { 20 };
@@ -190,7 +190,7 @@ fn run_in_time(store: &Store, options: &[&str]) -> Done {
     run.finish()
 }
 
-#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind))]
+#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind), crowd)]
 fn clients_with_and_without_timeouts_leave_no_waiter_behind(store: &Store) {
     // 120 rounds with eight clients cause about a thousand collisions. The servers that keep whole records share their
     // code, so each of them needs fewer rounds.
@@ -221,7 +221,7 @@ struct Holder {
     code: Option<i32>,
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, crowd)]
 fn a_holder_whose_key_file_was_deleted_never_exits_with_success() {
     const SPAN: Duration = Duration::from_secs(4);
     let store = Store::new();

@@ -78,7 +78,7 @@ fn kill_holders(
     assert_shorter!(median, handover, "{delays:?}");
 }
 
-#[test(quick(file, redis), ci(every_store, pooler))]
+#[test(quick(file, redis), ci(every_store, pooler), calm)]
 fn the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts(store: &Store) {
     // One process ignores SIGTERM. Its time to end is a third of the lease.
     let end = if store.beats() { TTL.max(store.least_ttl()) + store.grain() } else { TTL / 3 };
@@ -87,7 +87,7 @@ fn the_process_tree_of_a_killed_dlock_dies_before_the_next_command_starts(store:
     kill_holders(store, &SHORT, "dlock", dlock, handover, |holder| holder.dlock.finish().died_of(SIGKILL));
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn a_command_can_clean_up_if_dlock_is_killed(store: &Store) {
     let (cleaned, locked) = (store.path("cleaned"), store.path("locked"));
     let script =
@@ -100,7 +100,7 @@ fn a_command_can_clean_up_if_dlock_is_killed(store: &Store) {
     assert!(locked.exists());
 }
 
-#[test(quick(file, redis), ci(every_store, pooler))]
+#[test(quick(file, redis), ci(every_store, pooler), calm)]
 fn the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts(store: &Store) {
     let guardian = |holder: &Tree| Pid::from_raw(child_of(holder.dlock.pid().as_raw()));
     // dlock survives and releases the key.
@@ -111,7 +111,7 @@ fn the_process_tree_of_a_killed_guardian_dies_before_the_next_command_starts(sto
     });
 }
 
-#[test(quick(file, redis), ci(every_store))]
+#[test(quick(file, redis), ci(every_store), calm)]
 fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_killed(store: &Store) {
     let started = store.path("started");
     // The background process starts before `alone` takes its lock, so only the main process counts as an overlap.
@@ -137,7 +137,7 @@ fn the_command_dies_before_the_next_one_starts_if_dlock_and_its_guardian_are_kil
     holder.finish().died_of(SIGKILL);
 }
 
-#[test(quick(file, redis), ci(every_store))]
+#[test(quick(file, redis), ci(every_store), calm)]
 fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then(store: &Store) {
     let tree = store.holding_tree(&SHORT);
     tree.dlock.freeze();
@@ -158,7 +158,7 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
     next.dlock.signal(SIGKILL);
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; echo $DLOCK_FENCE", store.alone());
@@ -190,7 +190,7 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     assert_rule!(done.stdout.trim_end().parse::<u64>().is_ok_and(|fence| fence > last), "{done:#?}");
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn the_command_never_survives_a_dlock_killed_at_any_moment(store: &Store) {
     let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
     let script = format!("{}; sleep 60; :", store.alone());
@@ -217,7 +217,7 @@ fn background_processes_survive_a_normal_exit_of_the_command(store: &Store) {
     assert!(survived && still_alive);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
     let holder = store.holding_tree(&["--max-run", "0.3", "-k", "0.3"]);
     let mut waiter = store.tree(&[]);
@@ -227,7 +227,7 @@ fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
     holder.dlock.finish().says(124, &["'k'", "ran for 300ms"]);
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let start = Instant::now();
     let stubborn = ["run", "--max-run", "0.1", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
@@ -244,7 +244,7 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     assert_within!(start, Duration::from_secs(20), "dlock waited although the command had ended");
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
     let start = Instant::now();
     let script = "exec 2>&-; trap 'echo asked' TERM; echo ready; while :; do sleep 0.02; done";
@@ -278,7 +278,7 @@ fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
     assert_eq!(steps, ["write", "unlock", "close", "report", "write", "unlock"], "{calls}");
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     let holder = store.holding_tree(&["--max-run", "1", "-k", "0.3"]);
     let start = Instant::now();
@@ -328,7 +328,7 @@ fn dlock_dies_of_sigquit_without_a_core_dump() {
     assert!(!done.status.core_dumped(), "{done:#?}");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_tree_of_400_processes_is_killed_quickly() {
     let store = Store::new();
     // Child processes inherit ignored signals.

@@ -228,7 +228,7 @@ fn age(path: &Path, days: u64) {
     fs::File::open(path).and_then(|file| file.set_modified(time)).expect("it is ours");
 }
 
-#[test]
+#[test(calm)]
 fn the_first_release_of_a_day_makes_the_files_of_free_keys_small() {
     // All steps have to happen on one day in UTC.
     wait_for("a time that is not close to midnight", || {
@@ -256,7 +256,7 @@ fn the_first_release_of_a_day_makes_the_files_of_free_keys_small() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(calm)]
 fn only_files_of_free_keys_are_deleted_for_their_age() {
     let store = Store::new();
     let holder = store.hold("held");
@@ -307,7 +307,7 @@ fn a_mutex_that_is_never_released_times_out() {
     store.run(&RUN).is(0, "", "");
 }
 
-#[test]
+#[test(calm)]
 fn a_key_file_deleted_during_the_mutex_wait_is_not_locked() {
     let store = used_store();
     let mutex = store.keep_mutex("k");
@@ -338,7 +338,7 @@ pub(crate) fn with_mounts(store: &Store, script: &str) -> Option<Done> {
     Some(finish(&mut shell))
 }
 
-#[test]
+#[test(calm)]
 fn a_full_file_system_refuses_new_keys_and_serves_existing_ones() {
     let store = Store::new();
     fs::create_dir(store.path("full")).expect("a folder");

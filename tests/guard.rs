@@ -81,7 +81,7 @@ fn guard_remembers_a_fence_however_the_command_ends() {
     is_refused(&guarded(&store, 5, "echo in"), 5, 6);
 }
 
-#[test]
+#[test(calm)]
 fn a_guard_killed_at_any_moment_remembers_its_fence_and_leaves_no_process() {
     const MOMENTS: u32 = 90;
     let store = Store::new();
@@ -127,7 +127,7 @@ fn a_guarded_command_dies_with_its_guardian() {
     is_refused(&guarded(&store, 1, "echo in"), 1, 2);
 }
 
-#[test]
+#[test(crowd)]
 fn concurrent_guards_run_one_at_a_time_in_fence_order() {
     const PROCESSES: u64 = 8;
     const TIMES: u64 = 25;
@@ -161,7 +161,7 @@ fn concurrent_guards_run_one_at_a_time_in_fence_order() {
     assert!(ran > 10 && ran < PROCESSES * TIMES, "{ran} ran: some pass and some are refused");
 }
 
-#[test]
+#[test(calm)]
 fn a_guard_with_a_stale_fence_is_refused_at_once_or_at_its_turn() {
     let store = Store::new();
     let holder = hold(&store, 5);

@@ -196,7 +196,7 @@ impl Fixture {
     }
 }
 
-#[test]
+#[test(calm)]
 fn a_heartbeat_keeps_a_lease_beyond_its_ttl() {
     let fixture = Fixture::new();
     let lease = fixture.kept_lease();
@@ -211,7 +211,7 @@ fn a_heartbeat_keeps_a_lease_beyond_its_ttl() {
     assert_eq!(lease.release(None).expect("memory answers"), Released::Freed);
 }
 
-#[test]
+#[test(calm)]
 fn a_lease_survives_a_short_silence_of_the_store() {
     let fixture = Fixture::new();
     let _lease = fixture.kept_lease();
@@ -223,7 +223,7 @@ fn a_lease_survives_a_short_silence_of_the_store() {
     fixture.await_renewal();
 }
 
-#[test]
+#[test(calm)]
 fn a_silent_store_ends_the_lease_in_time_to_stop_the_command() {
     let fixture = Fixture::new();
     let _lease = fixture.kept_lease();
@@ -238,7 +238,7 @@ fn a_silent_store_ends_the_lease_in_time_to_stop_the_command() {
     assert_shorter!(now.since(stop_at), KILL_AFTER, "the loss is reported before the deadline");
 }
 
-#[test]
+#[test(calm)]
 fn a_rejected_renewal_is_reported_as_a_loss_at_once() {
     let fixture = Fixture::new();
     let lease = fixture.kept_lease();
@@ -251,7 +251,7 @@ fn a_rejected_renewal_is_reported_as_a_loss_at_once() {
     assert_eq!(lease.release(None).expect("memory answers"), Released::NotYours);
 }
 
-#[test]
+#[test(calm)]
 fn the_holder_learns_of_a_revocation_within_a_second() {
     let fixture = Fixture::new();
     let lease = fixture.kept_lease();
@@ -262,7 +262,7 @@ fn the_holder_learns_of_a_revocation_within_a_second() {
     assert_within!(start, Duration::from_secs(1));
 }
 
-#[test]
+#[test(calm)]
 fn a_lost_reply_does_not_lock_out_the_caller() {
     let fixture = Fixture::new();
     fixture.memory.loses_a_reply.store(true, Ordering::SeqCst);
@@ -288,7 +288,7 @@ fn releasing_a_revoked_lease_reports_not_yours_after_a_failed_attempt() {
     assert_eq!(lease.release(None).expect("memory answers"), Released::Freed);
 }
 
-#[test]
+#[test(calm)]
 fn a_waiter_that_gives_up_leaves_the_queue() {
     let fixture = Fixture { ttl: LONG_TTL, ..Fixture::new() };
     let first: LeaseId = fixture.lease().id();
@@ -300,7 +300,7 @@ fn a_waiter_that_gives_up_leaves_the_queue() {
     assert_eq!(fixture.record().queue, []);
 }
 
-#[test]
+#[test(calm)]
 fn a_release_gives_up_on_a_silent_store_after_two_seconds() {
     let fixture = Fixture::new();
     let lease = fixture.lease();

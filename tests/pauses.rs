@@ -29,7 +29,7 @@ fn a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended(store: 
     store.run(&["resume", "job/*"]).says(1, &["'job/*' is not paused"]);
 }
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     store.run(&["pause", "new/*", "exact", "--for", "1h"]).is(0, "", "");
     assert!(store.run(&["status", "new/never"]).stdout.contains("paused"));
@@ -50,7 +50,7 @@ fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_pause_ends_by_itself(store: &Store) {
     let left = store.least_ttl().max(Duration::from_secs(1));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -183,7 +183,7 @@ fn a_record_that_cannot_be_read_does_not_keep_others_paused(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_pattern_pauses_a_key_whatever_its_past(store: &Store) {
     store.run(&["pause", "resumed", "--for", "1h"]).is(0, "", "");
     store.run(&["resume", "resumed"]).is(0, "", "");
@@ -224,7 +224,7 @@ fn resume_does_not_claim_to_end_a_part_of_a_pause(store: &Store) {
     store.run(&["run", "-n", "night/a", "--", "true"]).says(75, &["is paused"]);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_run_that_waits_for_a_further_key_gives_a_paused_one_back(store: &Store) {
     for (pattern, releases_at_once) in [("a", true), ("*", false)] {
         let mut holder = Some(store.hold("b"));

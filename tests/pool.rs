@@ -57,7 +57,7 @@ fn a_paused_key_is_passed_over_until_it_is_resumed(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_key_is_taken_when_its_holder_has_died_or_its_min_hold_is_over(store: &Store) {
     let (a, b) = (store.holding("a", &["--ttl", "3s"], "echo ready; cat >/dev/null"), store.hold("b"));
     let run = waiting(store, &["--min-hold", "2s"]);
@@ -68,7 +68,7 @@ fn a_key_is_taken_when_its_holder_has_died_or_its_min_hold_is_over(store: &Store
     b.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_frozen_waiter_does_not_keep_a_key_from_the_pool(store: &Store) {
     let [a, b] = ["a", "b"].map(|key| store.hold(key));
     let frozen = store.waiting("a", &[], "true");
@@ -169,7 +169,8 @@ fn has_run_alone(job: Running) {
 }
 
 /// Each job uses its device until the test removes its file. So the test sees whether a free device is taken again.
-// Several of these tests at once leave the servers of a small machine no time for the heartbeats.
+///
+/// Several of these tests at once leave the servers of a small machine no time for the heartbeats.
 #[test(ci(file, redis, postgres, mysql, nats, etcd, cluster, ring, quorum), alone)]
 fn sixty_jobs_share_five_devices_while_one_is_paused(store: &Store) {
     const DEVICES: [&str; 5] = ["d1", "d2", "d3", "d4", "d5"];
@@ -205,7 +206,7 @@ fn sixty_jobs_share_five_devices_while_one_is_paused(store: &Store) {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn a_wait_outlasts_a_short_outage_and_ends_with_a_long_one() {
     use crate::support::redis::{REDIS, Server};
     if crate::support::has(REDIS) {
@@ -221,7 +222,7 @@ fn a_wait_outlasts_a_short_outage_and_ends_with_a_long_one() {
 }
 
 #[cfg(feature = "postgres")]
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn waiting_runs_leave_the_connections_of_a_database_to_others() {
     use crate::support::postgres::{Server, has_postgres};
     if has_postgres() {

@@ -87,7 +87,7 @@ fn a_nested_run_reenters_by_store_identity_and_not_by_path() {
     store.run(&["run", "k", "--", "sh", "-c", &same]).is(0, "in\n", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     let start = Instant::now();
     store.run(&["run", "--min-hold", "2s", "k", "--", "true"]).is(0, "", "");
@@ -106,7 +106,7 @@ fn min_hold_keeps_the_key_taken_after_dlock_exits(store: &Store) {
     assert_shorter!(taken, Duration::from_secs(4));
 }
 
-#[test(quick(file, redis), ci(every_store))]
+#[test(quick(file, redis), ci(every_store), calm)]
 fn min_hold_applies_if_the_holder_is_killed(store: &Store) {
     let start = Instant::now();
     // Longer than the lease, including the delay with which others see its end.

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::support::Store;
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn history_and_metrics_tell_of_the_last_refusal(store: &Store) {
     let holder = store.hold("k");
     let refused = || store.run(&["run", "-n", "k", "--note", "nightly", "--", "report"]).says(75, &["is held by"]);

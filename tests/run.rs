@@ -67,7 +67,7 @@ fn a_signal_after_the_end_of_the_command_does_not_change_the_exit_status(store: 
     assert_eq!(done.stderr, "");
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_blocked_stderr_does_not_keep_dlock_from_stopping_the_command(store: &Store) {
     let mut dlock =
         store.dlock(&["run", "--max-run", "0.3", "-k", "0.2", "k", "--", "sh", "-c", "trap '' TERM; yes >&2"]);

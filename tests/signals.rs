@@ -106,7 +106,7 @@ fn only_a_signal_that_asks_for_the_end_spoils_a_success(store: &Store) {
     }
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_signal_to_the_whole_process_group_reaches_the_command_once() {
     if !has("perl") {
         return;
@@ -208,7 +208,7 @@ fn the_command_decides_what_a_signal_does(store: &Store) {
     end(dlock, listener);
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_signal_at_any_moment_ends_the_run(store: &Store) {
     for moment in 0..MOMENTS {
         let dlock = Running::start(&mut job(store, &["sleep", "60"]));
@@ -370,7 +370,7 @@ fn a_command_that_ignores_the_stop_does_not_stop_dlock() {
     end(dlock, listener);
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn timeout_ends_a_run_and_its_command() {
     let store = Store::new();
     let script = format!("exec timeout 0.3 '{DLOCK}' run k -- sh -c \"$0; sleep 60; :\"");
@@ -380,7 +380,7 @@ fn timeout_ends_a_run_and_its_command() {
     store.run(&["run", "-n", "k", "--", "sh", "-c", &store.alone()]).is(0, "", "");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn dlock_works_as_the_first_process_of_a_pid_namespace() {
     for proc in [&[][..], &["--mount-proc"]] {
         let store = Store::new();

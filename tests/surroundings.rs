@@ -94,7 +94,7 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
     unshared
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     if !may_unshare() || !has("sudo") {
         return;
@@ -137,7 +137,7 @@ fn a_waiter_ends_if_its_streams_have_lost_their_other_ends() {
     check_that_a_waiter_ends_with_its_streams("");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_waiter_ends_if_its_streams_lose_their_other_ends_while_it_joins_the_queue() {
     if Store::new().under_strace(&[], &["--version"]).is_some() {
         // A waiter starts a thread right after its first request.

@@ -49,7 +49,7 @@ fn no_command_starts_if_the_guardian_cannot_guard_it(store: &Store) {
     is_not_started(done, "start");
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails(store: &Store) {
     let cases = [
         ("timerfd_settime", "the guardian cannot set its timer"),
@@ -84,7 +84,7 @@ fn a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails(store: &Stor
     });
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_guardian_without_dlock_reports_its_own_failure(store: &Store) {
     let (holder, guardian, job) = stubborn(store, "k", &[], "");
     let Some(_injection) = Injection::start(guardian, "timerfd_settime", "EINVAL") else { return };
@@ -105,7 +105,7 @@ fn a_waiter_without_a_timer_warns_and_still_gives_up_in_time(store: &Store) {
     assert_eq!(done.status.code(), Some(75), "{done:#?}");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_guardian_that_cannot_list_processes_kills_the_command_and_says_so() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "sleep 1000 >/dev/null 2>&1 &");
@@ -127,7 +127,7 @@ fn a_guardian_that_is_killed_before_its_first_report_is_reported() {
     assert_eq!(done.stderr, "dlock: 'k': the guardian was killed, and the command with it\n");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_guardian_that_cannot_read_its_signals_stops_the_command() {
     let store = Store::new();
     let (holder, guardian, job) = stubborn(&store, "k", &[], "");
@@ -150,7 +150,7 @@ fn a_guardian_that_cannot_report_stops_the_processes_of_a_killed_command() {
     assert!(done.stderr.starts_with("dlock: the guardian cannot send a message: out of memory;"), "{done:#?}");
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_process_that_a_security_module_protects_is_named() {
     let store = Store::new();
     // dlock names only one process, so the command has no others.
@@ -199,7 +199,7 @@ fn a_run_that_cannot_hear_its_guardian_counts_as_started() {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis), ci(redis))]
+#[test(quick(redis), ci(redis), calm)]
 fn a_lease_that_is_over_before_the_start_is_no_fault_of_the_guardian() {
     crate::support::redis::on_the_usual_servers(|store| {
         let delay = ["-e", "inject=sendmsg:delay_enter=1500000:when=1"];

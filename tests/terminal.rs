@@ -12,7 +12,7 @@ use crate::support::{DLOCK, Store, command, finish, has};
 const LISTENER: &str =
     r#"$SIG{$_} = sub { syswrite STDOUT, "<$_[0]>" } for qw(INT USR1); syswrite STDOUT, "rea" . "dy"; sleep 1 while 1"#;
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn ctrl_c_reaches_the_command_once() {
     if !has("perl") {
         return;
@@ -57,7 +57,7 @@ fn a_command_can_read_from_the_terminal_and_change_its_settings() {
     assert!(terminal.ends().success());
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_command_gets_one_signal_for_each_terminal_resize() {
     if !has("perl") {
         return;

@@ -8,12 +8,12 @@ use nix::unistd::Pid;
 
 use crate::support::{Store, await_number, child_of, is_alive, wait_for};
 
-// Behind a pooler, the holder polls, which takes most of the second.
-
 /// A script that ignores SIGTERM, with a child in another session that ignores it, too.
 const STUBBORN: &str = "trap '' TERM; setsid sleep 1000 & echo $! >pid; echo ready; while :; do sleep 0.05; done";
 
 /// The time within which a holder must learn that it was unlocked.
+///
+/// Behind a pooler, the holder polls, which takes most of this time. So the tests with this limit run alone.
 const SOON: Duration = Duration::from_secs(1);
 
 #[test(quick(file, redis), all(every_store, pooler), alone)]

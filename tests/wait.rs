@@ -27,7 +27,7 @@ fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
     waiter.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn it_returns_when_a_holder_dies_or_a_pause_ends(store: &Store) {
     // No run has used the key, so only the list of pauses knows this one.
     store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
@@ -60,7 +60,7 @@ fn leaves_connections(store: &Store) {
 }
 
 #[cfg(feature = "postgres")]
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn it_leaves_the_connections_of_postgres_to_others() {
     use crate::support::postgres::{Server, has_postgres};
     if has_postgres() {
@@ -81,7 +81,7 @@ fn it_listens_for_changes_while_postgres_has_room() {
 }
 
 #[cfg(feature = "mysql")]
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn it_leaves_the_connections_of_mysql_to_others() {
     use crate::support::mysql::{Server, has_mysql};
     if has_mysql() {

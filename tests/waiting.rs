@@ -24,7 +24,7 @@ const POLL_DELAY: Duration = Duration::from_secs(22);
 /// How long a test observes that nothing happens. Longer than the TTL of `SHORT` and than `OFFER`.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
 
-/// A short TTL that a loaded machine can still renew in time.
+/// A short TTL that a calm machine can still renew in time.
 const SHORT: [&str; 2] = ["--ttl", "1s"];
 
 fn names(count: usize) -> Vec<String> {
@@ -36,7 +36,7 @@ fn queue_up(store: &Store, journal: &Journal, names: &[String]) -> Vec<Running> 
     names.iter().map(|name| store.waiting("k", &[], &journal.stay(name))).collect()
 }
 
-#[test(quick(file, redis), ci(each_kind, pooler))]
+#[test(quick(file, redis), ci(each_kind, pooler), calm)]
 fn fifty_waiters_get_the_key_in_order_of_arrival(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -50,8 +50,9 @@ fn fifty_waiters_get_the_key_in_order_of_arrival(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
-// An overloaded server ends the leases of waiters that renew late, and they lose their places.
-// On S3 and Kubernetes all waiters are in one record, so the cost of a waiter is not constant.
+/// An overloaded server ends the leases of waiters that renew late, and they lose their places.
+///
+/// On S3 and Kubernetes all waiters are in one record, so the cost of a waiter is not constant.
 #[test(ci(file, redis), all(postgres, mysql, nats, etcd), alone)]
 fn three_hundred_waiters_get_the_key_at_a_constant_cost_each(store: &Store) {
     const WAITERS: usize = 300;
@@ -83,7 +84,7 @@ fn three_hundred_waiters_get_the_key_at_a_constant_cost_each(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_handover_wakes_at_most_two_waiters() {
     const WAITERS: usize = 24;
     const HAND_OVERS: usize = 5;
@@ -118,7 +119,7 @@ fn a_handover_wakes_at_most_two_waiters() {
 }
 
 /// The kernel searches the locks of all waiters whenever a descriptor of the file is closed.
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_waiter_has_the_file_of_its_key_open_once() {
     let store = Store::new();
     let _holder = store.hold("k");
@@ -134,7 +135,7 @@ fn woken(before: &[Activity], after: &[Activity]) -> Vec<usize> {
     (0..before.len()).filter(|at| before[*at] != after[*at]).collect()
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn idle_holders_and_waiters_use_no_cpu_time() {
     let store = Store::new();
     let inside = "echo ready; cat >/dev/null";
@@ -166,7 +167,7 @@ fn idle_holders_and_waiters_use_no_cpu_time() {
     assert_eq!(before, after);
 }
 
-#[test(quick(file, redis), ci(each_kind, pooler))]
+#[test(quick(file, redis), ci(each_kind, pooler), calm)]
 fn a_waiting_writer_goes_before_later_readers(store: &Store) {
     let journal = Journal::new(store);
     let first = store.holding("k", &["-s"], "echo ready; cat >/dev/null");
@@ -189,7 +190,7 @@ fn a_waiting_writer_goes_before_later_readers(store: &Store) {
     assert_eq!(journal.most_at_once(), 4);
 }
 
-#[test(quick(file, redis), ci(every_store, pooler))]
+#[test(quick(file, redis), ci(every_store, pooler), calm)]
 fn a_killed_waiter_is_skipped(store: &Store) {
     // Some stores notice the death at once. On the others, the dead waiter is offered the key, and the next one waits
     // until the offer ends.
@@ -220,7 +221,7 @@ fn a_killed_waiter_is_skipped(store: &Store) {
     journal.assert_order(&[&names[dead], &names[dead + 2]]);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum, pooler))]
+#[test(quick(file, redis), ci(each_kind, quorum, pooler), calm)]
 fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -242,7 +243,7 @@ fn a_signal_ends_a_waiter_at_once_and_removes_it_from_the_queue(store: &Store) {
     assert_eq!(journal.entered(), [""; 0]);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_signal_before_the_grant_keeps_the_command_from_starting(store: &Store) {
     /// The signal and the grant arrive almost together, so a few attempts show whether the order matters.
     const TRIES: usize = 30;
@@ -265,7 +266,7 @@ fn a_signal_before_the_grant_keeps_the_command_from_starting(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), ci(every_store, pooler))]
+#[test(quick(file, redis), ci(every_store, pooler), calm)]
 fn a_signal_during_the_handover_loses_neither_the_signal_nor_the_key(store: &Store) {
     const TRIES: u32 = 30;
     for attempt in 0..TRIES {
@@ -283,7 +284,7 @@ fn a_signal_during_the_handover_loses_neither_the_signal_nor_the_key(store: &Sto
     }
 }
 
-#[test(quick(file, redis), ci(every_store, pooler))]
+#[test(quick(file, redis), ci(every_store, pooler), calm)]
 fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -307,7 +308,7 @@ fn a_frozen_waiter_is_skipped_after_a_second_and_queues_again(store: &Store) {
     assert_eq!(journal.most_at_once(), 1);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum, pooler))]
+#[test(quick(file, redis), ci(each_kind, quorum, pooler), calm)]
 fn a_waiter_leaves_the_queue_after_its_timeout(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -330,7 +331,7 @@ fn a_waiter_leaves_the_queue_after_its_timeout(store: &Store) {
     journal.assert_order(&["w1", "w2"]);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_waiter_keeps_its_place_beyond_its_ttl(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.holding("k", &SHORT, "echo ready; cat >/dev/null");
@@ -376,7 +377,7 @@ fn a_frozen_holder_keeps_the_key_and_continues_when_thawed() {
     other.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), ci(each_kind))]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn frozen_waiters_at_the_head_of_the_queue_delay_the_others_for_a_limited_time(store: &Store) {
     let holder = store.hold("k");
     let mut frozen = Vec::new();

@@ -39,7 +39,7 @@ fn assert_taken_until_the_end(store: &Store, line: &str) {
     wait_for("the end of the keeper", || keepers(store).is_empty());
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &Store) {
     for (line, signal) in [
         ("sh work", Signal::SIGTERM),
@@ -123,7 +123,7 @@ fn a_command_counts_that_has_begun_since_the_keeper_last_looked() {
     }
 }
 
-#[test]
+#[test(calm)]
 fn a_trap_does_not_release_the_key_beside_a_command_that_has_only_just_begun() {
     let store = Store::new();
     install_work(&store);
@@ -137,7 +137,7 @@ fn a_trap_does_not_release_the_key_beside_a_command_that_has_only_just_begun() {
     assert_taken_until_the_end(&store, work);
 }
 
-#[test]
+#[test(calm)]
 fn a_job_that_looks_like_a_command_only_delays_a_release_and_is_not_stopped() {
     let store = Store::new();
     let line = format!(
@@ -154,7 +154,7 @@ fn a_job_that_looks_like_a_command_only_delays_a_release_and_is_not_stopped() {
     }
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn a_command_counts_that_a_killed_program_has_only_polled() {
     if !has("python3") {
         return;
@@ -199,7 +199,7 @@ fn assert_free_beside_the_work(store: &Store, line: &str) {
     wait_for("the end of the work and of the keeper", || !is_alive(work) && keepers(store).is_empty());
 }
 
-#[test]
+#[test(calm)]
 fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
     let store = Store::new();
     for line in [
@@ -216,7 +216,7 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
     }
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn unlock_stops_the_command_of_a_killed_script(store: &Store) {
     install_work(store);
     let mut script = script(store, &format!("{ACQUIRE}; echo ready; sh work; :"));
@@ -227,7 +227,7 @@ fn unlock_stops_the_command_of_a_killed_script(store: &Store) {
     assert!(!is_alive(work));
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_release() {
     let store = Store::new();
     install_work(&store);
@@ -244,7 +244,7 @@ fn the_command_of_a_killed_script_is_replaced_while_its_trap_goes_on_after_a_rel
     assert_rule!(!is_alive(work));
 }
 
-#[test(quick(redis), ci(redis))]
+#[test(quick(redis), ci(redis), calm)]
 #[cfg(feature = "redis")]
 fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_lease(store: &Store) {
     install_work(store);
@@ -258,7 +258,7 @@ fn the_command_of_a_killed_script_is_stopped_if_its_trap_outlasts_a_revoked_leas
     assert_rule!(!is_alive(work));
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, calm)]
 fn background_work_of_a_killed_script_holds_no_key() {
     let store = Store::new();
     let line = "sh work | cat & while :; do :; done";
@@ -270,7 +270,7 @@ fn background_work_of_a_killed_script_holds_no_key() {
     assert_free_beside_the_work(&store, line);
 }
 
-#[test]
+#[test(calm)]
 fn a_job_holds_no_key_once_its_script_has_gone_on_after_a_wait() {
     let store = Store::new();
     for job in ["echo | sh work", "timeout 100 sh work", "sh work <work"] {
@@ -284,7 +284,7 @@ fn a_job_holds_no_key_once_its_script_has_gone_on_after_a_wait() {
     }
 }
 
-#[test]
+#[test(calm)]
 fn background_work_holds_no_key() {
     let store = Store::new();
     for line in [

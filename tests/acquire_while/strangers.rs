@@ -28,7 +28,7 @@ fn only_its_own_script_can_share_or_release_the_lease_by_the_name_of_the_owner(s
     script.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Store) {
     let process = process();
     let id = finish(&mut acquire_for(store, &process, &["--ttl", "5m"])).stdout;
@@ -48,7 +48,7 @@ fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Stor
     process.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn a_script_in_the_next_container_gets_a_keeper_of_its_own(store: &Store) {
     if !may_unshare() {
         return;
