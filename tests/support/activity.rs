@@ -19,16 +19,20 @@ pub(crate) struct Activity {
     switches: BTreeMap<String, u64>,
     /// Processor time in ticks.
     ticks: u64,
+    /// Whether a thread has work, and runs or waits for a processor or a disk.
+    is_busy: bool,
 }
 
 impl Activity {
     #[track_caller]
     pub(crate) fn of(pid: i32) -> Self {
         let mut switches = BTreeMap::new();
+        let mut is_busy = false;
         for entry in fs::read_dir(format!("/proc/{pid}/task")).expect("the process is there") {
             let entry = entry.expect("its threads can be listed");
             // A thread may end at any time.
             let Ok(status) = fs::read_to_string(entry.path().join("status")) else { continue };
+            is_busy |= status.contains("State:\tR") || status.contains("State:\tD");
             let counts = status.lines().filter(|line| line.contains("ctxt_switches:"));
             let count = |line: &str| line.split_whitespace().last().and_then(|n| n.parse::<u64>().ok());
             switches.insert(entry.file_name().to_string_lossy().into_owned(), counts.filter_map(count).sum());
@@ -37,7 +41,7 @@ impl Activity {
         let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
         // utime and stime, which include threads that have ended (proc_pid_stat(5)).
         let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
-        Self { switches, ticks }
+        Self { switches, ticks, is_busy }
     }
 
     pub(crate) fn threads(&self) -> usize {
@@ -53,7 +57,7 @@ pub(crate) fn at_rest(pids: &[i32]) -> Vec<Activity> {
     wait_for("processes at rest", || {
         thread::sleep(IDLE_TIME);
         let before = std::mem::replace(&mut now, measure());
-        before == now
+        before == now && !now.iter().any(|activity| activity.is_busy)
     });
     now
 }
