@@ -130,9 +130,12 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     assert_eq!(blocks.len(), 7);
     // Lines that set variables are skipped, because they name a store that does not exist here.
     let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with(['0', '*']));
+    // The test runs at any time of the day, and the job must not become due meanwhile.
+    let hour = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).hour();
+    let schedule = format!("--schedule '0 {} * * *'", (hour + 12) % 24);
     for job in lines.map(job).filter(|job| job.contains("dlock run")) {
         let store = Store::new();
-        // The test runs at any time of the day.
+        let job = job.replace("--schedule '0 3 * * *'", &schedule);
         let job = &job.replace("--start-within 3h", "--start-within 26h").replace(" >/srv/report.txt", "");
         run(&store, job).is(0, "ran\n", "");
         // These wait for their turn.
@@ -167,7 +170,7 @@ fn the_collector_crontab_line_replaces_its_file_only_as_a_whole() {
 #[test]
 fn the_alert_rules_use_existing_metrics() {
     let store = Store::new();
-    store.run(&["run", "k", "--once-per", "day", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", &crate::schedule::yearly(), "--", "true"]).is(0, "", "");
     let metrics = store.run(&["metrics"]).stdout;
     let rules = blocks("yaml").concat();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';

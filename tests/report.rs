@@ -196,7 +196,7 @@ fn a_signal_before_the_command_starts_is_reported(store: &Store) {
 fn a_failure_to_start_the_command_is_reported(store: &Store) {
     let cases: [(&[&str], i32, &str); 5] = [
         (&["", "--", "true"], 64, ""),
-        (&["k", "--ttl", "1ms", "--", "true"], 64, "k"),
+        (&["k", "--ttl", "0", "--", "true"], 64, "k"),
         (&["k", "--store-timeout", "0", "--", "true"], 64, "k"),
         (&["k", "-S", "gopher:x", "--", "true"], 78, "k"),
         (&["k", "-S", "file:/proc/none", "--", "true"], 73, "k"),
@@ -255,7 +255,7 @@ fn a_run_does_not_start_if_its_report_cannot_be_written(store: &Store) {
 fn a_killed_dlock_leaves_the_old_report_unchanged(store: &Store) {
     let (_, before) = reported(store, &["k", "--note", "the old one", "--", "true"]);
     let file = store.path("report.json");
-    let run = store.holding("k", &["--report", path(&file), "--ttl", "1s"], "echo ready; cat >/dev/null");
+    let run = store.holding("k", &["--report", path(&file)], "echo ready; cat >/dev/null");
     let guardian = child_of(run.pid().as_raw());
     run.signal(Signal::SIGKILL);
     wait_for("the end of the guardian", || !is_alive(guardian));

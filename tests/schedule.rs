@@ -9,7 +9,9 @@ mod turn;
 mod warnings;
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::SystemTime;
 
 use serde_json::Value;
@@ -20,8 +22,9 @@ use crate::support::{DLOCK, Done, Running, Store, finish};
 
 /// Returns the option of a job that is due once a year. Its last time is long past, and its next one is far away.
 pub(crate) fn yearly() -> String {
-    let month = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).month();
-    format!("--schedule=0 0 1 {} *", (month + 5) % 12 + 1)
+    // The schedule must stay the same if a month ends during a test.
+    static MONTH: LazyLock<i8> = LazyLock::new(|| jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).month());
+    format!("--schedule=0 0 1 {} *", (*MONTH + 5) % 12 + 1)
 }
 
 /// Returns a run of the yearly job with further options.
@@ -38,6 +41,20 @@ fn run_job(store: &Store, key: &str, options: &str, script: &str) -> Done {
 /// Returns the shift that sets the wall clock of a process to `time`.
 fn shift_to(time: jiff::Timestamp) -> i64 {
     time.as_second() - SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs().cast_signed()
+}
+
+/// Starts a command on a host whose clock shows `time`. [`set_clock`] changes that clock.
+fn start_at(store: &Store, time: &str, command: &mut Command) -> Running {
+    let clock = WallClock::new(store);
+    set_clock(store, time);
+    Running::start(clock.shift(command, 0).env(WallClock::LINK, store.path("shift")))
+}
+
+/// Sets the clock of the commands that [`start_at`] has started.
+fn set_clock(store: &Store, time: &str) {
+    let new = store.path("new-shift");
+    symlink(shift_to(time.parse().expect("a time")).to_string(), &new).expect("a link");
+    fs::rename(new, store.path("shift")).expect("it is ours");
 }
 
 /// Runs dlock on a host whose clock shows `time`. The words of `line` are separated by blanks, and '_' stands for one.
@@ -67,12 +84,11 @@ fn only_a_scheduled_success_keeps_later_runs_out(store: &Store) {
 // S3 refuses the signature of a host whose clock is months wrong.
 #[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn a_run_that_waits_is_for_the_time_at_which_it_gets_the_key(store: &Store) {
-    let (clock, holder) = (WallClock::new(store), store.hold("k"));
-    let shift = shift_to("2025-05-01T11:59:58Z".parse().expect("a time"));
+    let holder = store.hold("k");
     let mut run = store.dlock(&["run", "-q", "k", "--once-per", "hour", "--", "printenv", "DLOCK_SCHEDULED"]);
-    let waiter = Running::start(clock.shift(&mut run, shift));
+    let waiter = start_at(store, "2025-05-01T11:59:40Z", &mut run);
     store.await_waiting("k", 1);
-    crate::support::wait_for("noon", || shift_to("2025-05-01T12:00:00Z".parse().expect("a time")) <= shift);
+    set_clock(store, "2025-05-01T12:00:00Z");
     holder.finish().is(0, "", "");
     let missed =
         "dlock: 'k' has missed 1 scheduled time: it has had no success since it was due at 2025-05-01T11:00:00+00:00\n";
@@ -164,10 +180,13 @@ fn each_word_of_once_per_is_the_start_of_its_period_in_the_zone() {
 #[test]
 fn the_zone_comes_from_the_flag_the_config_file_the_crontab_or_the_machine() {
     let store = Store::new();
+    let clock = WallClock::new(&store);
     let config = store.path("config.toml");
     let in_crontab = |key: &str, options: &[&str], cron_tz: &str| {
         let mut run = store.dlock(&["run", key, "--once-per", "day"]);
         run.args(options).args(["--", "sh", "-c", "echo ${DLOCK_SCHEDULED#*T}"]);
+        // No day ends at this time in any of the zones.
+        clock.shift(&mut run, shift_to("2025-05-01T10:00Z".parse().expect("a time")));
         finish(run.env("TZ", "Asia/Tokyo").env("CRON_TZ", cron_tz).env("DLOCK_CONFIG", &config))
     };
     let offset = |key: &str, options: &[&str]| in_crontab(key, options, "America/Lima");
@@ -192,8 +211,9 @@ fn a_machine_without_zone_files_gets_an_error_and_can_use_utc() {
     let without_zones = |options: &str| {
         let script = format!(
             "mount -t tmpfs none /usr/share/zoneinfo && mount -t tmpfs none /etc && unset TZ && \
-             exec '{DLOCK}' run -S {} k --once-per day {options} -- true",
-            store.url()
+             exec '{DLOCK}' run -S {} k '{}' {options} -- true",
+            store.url(),
+            yearly()
         );
         finish(crate::support::command("unshare").args(["-rm", "sh", "-c", &script]))
     };

@@ -98,7 +98,7 @@ fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
     acquire(store, "1h");
     let on_term = journal.visit("stopping", "sleep 0.5");
     let script = format!("stop() {{ {on_term}; exit; }}; trap stop TERM; echo ready; sleep 600 & wait");
-    let inside = store.holding("k", &["--owner", "pr"], &script);
+    let inside = store.holding("k", &["--owner", "pr", "-k", "10s"], &script);
     let next = join(store, &journal, "next", &[]);
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     inside.finish().says(76, &["'k' was unlocked by"]);

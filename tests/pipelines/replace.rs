@@ -242,7 +242,8 @@ fn the_highest_of_shuffled_builds_finishes_and_none_overlap(store: &Store) {
             let number = number.to_string();
             // The command outlasts the request to stop, so that a run which starts too early shows in the journal.
             let script = format!("trap '' TERM; {}", journal.visit(&number, "sleep 0.1"));
-            let mut run = store.dlock(&["run", "-q", "k", "--replace", "--sequence", &number, "-c", &script]);
+            let mut run =
+                store.dlock(&["run", "-q", "k", "--replace", "-k", "10s", "--sequence", &number, "-c", &script]);
             let run = run.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("dlock starts");
             // This spreads the builds over the time of several commands.
             store.status("k");

@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use super::{job, run_at, run_job, yearly};
+use super::{job, run_at, run_job, set_clock, start_at, yearly};
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Running, Store, wait_for};
@@ -59,13 +59,11 @@ fn a_waiter_learns_that_the_last_attempt_has_succeeded(store: &Store) {
 
 #[test(quick(file, redis))]
 fn a_window_that_closes_during_a_wait_keeps_the_run_out(store: &Store) {
-    let clock = WallClock::new(store);
     store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
-    let shift = super::shift_to("2025-05-01T00:09:55Z".parse().expect("a time"));
     let mut run = store.dlock(&["run", "-q", "k", "--once-per", "day", "--start-within", "10m", "--", "echo", "late"]);
-    let waiter = Running::start(clock.shift(&mut run, shift));
+    let waiter = start_at(store, "2025-05-01T00:09:40Z", &mut run);
     store.await_waiting("k", 1);
-    wait_for("the end", || super::shift_to("2025-05-01T00:10:01Z".parse().expect("a time")) <= shift);
+    set_clock(store, "2025-05-01T00:10:01Z");
     store.run(&["resume", "k"]).is(0, "", "");
     waiter.finish().is(75, "", "");
 }

@@ -23,7 +23,7 @@ fn a_second_job_on_a_key_is_reported_once(store: &Store) {
 fn a_file_that_the_shell_has_emptied_is_reported_once() {
     let store = Store::new();
     let dump = |redirection: &str| {
-        let line = format!("'{DLOCK}' run -q -E 0 --schedule @yearly dump -- echo data {redirection}");
+        let line = format!("'{DLOCK}' run -q -E 0 '{}' dump -- echo data {redirection}", yearly());
         finish(store.dlock_of("sh", &["-c", &line]).current_dir(store.dir.path()))
     };
     dump(">db.sql").is(0, "", "");
