@@ -89,7 +89,7 @@ fn clear(terminal: &mut Terminal) {
 /// Calls `work` with each installed shell.
 fn in_each_shell(work: impl Fn(&str)) {
     for (shell, ..) in SHELLS {
-        if has(shell) {
+        if has(shell) && has("clear") {
             work(shell);
         }
     }

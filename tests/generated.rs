@@ -29,6 +29,9 @@ fn completions_are_up_to_date_and_valid() {
 
 #[test]
 fn bash_completes_verbs_and_options() {
+    if !has("bash") {
+        return;
+    }
     let script = r#"
         . "$1"
         complete_words() { COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); COMPREPLY=(); _dlock dlock "${!#}" x; echo "${COMPREPLY[*]}"; }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use dlock::message_code::MessageCode;
 use dlock::store::FindingId;
 
-use crate::support::{DLOCK, Store, command, finish, has};
+use crate::schedule::{has_zones, yearly};
+use crate::support::{DLOCK, Store, command, finish, has, skipped};
 
 /// A page of the manual.
 struct Page {
@@ -79,6 +80,9 @@ fn the_shell_examples_succeed() {
 
 #[test]
 fn the_steps_of_a_bash_function_run_under_the_lock() {
+    if !has("bash") {
+        return;
+    }
     let blocks = blocks_in(&page("scripts"), "bash");
     let [block] = &blocks[..] else { panic!("one script, and not {}", blocks.len()) };
     let store = Store::new();
@@ -126,6 +130,9 @@ fn job(line: &str) -> &str {
 
 #[test]
 fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
+    if !has_zones() {
+        return;
+    }
     let blocks = blocks("crontab");
     assert_eq!(blocks.len(), 7);
     // Lines that set variables are skipped, because they name a store that does not exist here.
@@ -170,7 +177,7 @@ fn the_collector_crontab_line_replaces_its_file_only_as_a_whole() {
 #[test]
 fn the_alert_rules_use_existing_metrics() {
     let store = Store::new();
-    store.run(&["run", "k", &crate::schedule::yearly(), "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", &yearly(), "--", "true"]).is(0, "", "");
     let metrics = store.run(&["metrics"]).stdout;
     let rules = blocks("yaml").concat();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -309,7 +316,11 @@ fn all_findings_and_message_codes_are_explained() {
 fn a_build_needs_the_glibc_that_the_manual_names() {
     let system = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let is_named = system.contains("ID=debian") && system.contains("VERSION_ID=\"12\"") && cfg!(target_arch = "x86_64");
-    if !is_named || !has("objdump") {
+    if !is_named {
+        skipped("the manual names the glibc only for Debian 12 on x86-64");
+        return;
+    }
+    if !has("objdump") {
         return;
     }
     let symbols = finish(command("objdump").args(["-T", crate::support::DYNAMIC_DLOCK])).stdout;
@@ -342,8 +353,16 @@ fn tests_named_in(text: &str) -> Vec<String> {
 
 #[test]
 fn every_test_named_in_the_table_of_promises_exists() {
-    // A build without a kind of store lacks its tests.
-    if !cfg!(all(feature = "etcd", feature = "nats", feature = "postgres", feature = "redis")) {
+    if !cfg!(all(
+        feature = "etcd",
+        feature = "kubernetes",
+        feature = "mysql",
+        feature = "nats",
+        feature = "postgres",
+        feature = "redis",
+        feature = "s3"
+    )) {
+        skipped("a build without a kind of store lacks its tests");
         return;
     }
     let tests = crate::support::runner::all_tests();

@@ -10,6 +10,7 @@ mod warnings;
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 use std::time::SystemTime;
@@ -18,13 +19,19 @@ use serde_json::Value;
 
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Done, Running, Store, finish};
+use crate::support::{DLOCK, Done, Running, Store, finish, install, skipped};
 
 /// Returns the option of a job that is due once a year. Its last time is long past, and its next one is far away.
 pub(crate) fn yearly() -> String {
     // The schedule must stay the same if a month ends during a test.
     static MONTH: LazyLock<i8> = LazyLock::new(|| jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).month());
     format!("--schedule=0 0 1 {} *", (*MONTH + 5) % 12 + 1)
+}
+
+/// Returns whether the files of the time zones are installed. If they are not, the test is reported as skipped.
+pub(crate) fn has_zones() -> bool {
+    let is_there = || Path::new("/usr/share/zoneinfo/Europe/Berlin").exists();
+    is_there() || (install("tzdata") && is_there()) || skipped("tzdata is not installed")
 }
 
 /// Returns a run of the yearly job with further options.
@@ -121,6 +128,9 @@ fn replicas_tell_a_success_from_a_timeout_and_a_pause(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn another_schedule_or_zone_is_reported_once(store: &Store) {
+    if !has_zones() {
+        return;
+    }
     let run = |options: &[&str]| finish(store.dlock(&["run", "-q", "-E", "0", "k"]).args(options).args(["--", "true"]));
     run(&["--schedule", "@yearly"]).is(0, "", "");
     run(&["--once-per", "year", "--time-zone", "Etc/UTC"]).is(0, "", "");
@@ -162,6 +172,9 @@ fn a_success_that_is_far_ahead_of_the_clock_of_a_directory_is_ignored_and_report
 
 #[test]
 fn each_word_of_once_per_is_the_start_of_its_period_in_the_zone() {
+    if !has_zones() {
+        return;
+    }
     let store = Store::new();
     let clock = WallClock::new(&store);
     for (word, start) in [
@@ -179,6 +192,9 @@ fn each_word_of_once_per_is_the_start_of_its_period_in_the_zone() {
 
 #[test]
 fn the_zone_comes_from_the_flag_the_config_file_the_crontab_or_the_machine() {
+    if !has_zones() {
+        return;
+    }
     let store = Store::new();
     let clock = WallClock::new(&store);
     let config = store.path("config.toml");
@@ -219,7 +235,7 @@ fn a_machine_without_zone_files_gets_an_error_and_can_use_utc() {
     };
     let utc = without_zones("--time-zone UTC");
     if utc.stderr.contains("unshare:") || utc.stderr.contains("mount:") {
-        crate::support::skipped("this machine allows no mount namespace");
+        skipped("this machine allows no mount namespace");
         return;
     }
     utc.is(0, "", "");
@@ -229,6 +245,9 @@ fn a_machine_without_zone_files_gets_an_error_and_can_use_utc() {
 
 #[test]
 fn a_bad_schedule_gets_one_line_that_names_the_field() {
+    if !has_zones() {
+        return;
+    }
     let store = Store::new();
     for (options, words) in [
         (&["--schedule", "60 3 * * *"][..], "invalid minute '60'"),

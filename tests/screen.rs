@@ -362,6 +362,9 @@ mod watched_by_programs {
 
     #[test(quick(file, redis), all(every_store))]
     fn status_watch_json_ends_when_its_reader_closes_the_pipe(store: &Store) {
+        if !crate::support::has("bash") {
+            return;
+        }
         let _holder = store.hold("k");
         let mut command = crate::support::command("bash");
         let script =

@@ -355,7 +355,7 @@ fn findings_of_the_doctor(store: &Store) {
     }
     #[cfg(feature = "etcd")]
     if std::env::var_os("DLOCK_TEST_ETCD").is_some() && store.url().starts_with("etcd") {
-        // Other versions and several members have other findings.
+        crate::support::skipped("the servers of DLOCK_TEST_ETCD have other findings than the snapshot");
         return;
     }
     let kind = match store.url().split_once("://") {

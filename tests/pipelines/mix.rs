@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
+use crate::directory::with_mounts;
 use crate::support::{DLOCK, Running, Store, command, wait_for};
 use crate::users::is_root;
 
@@ -94,12 +95,14 @@ fn no_two_commands_overlap(store: &Store) {
     fs::write(store.path("work"), WORK).expect("a file");
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));
     let mut below = |count: usize| random.next_u32() as usize % count;
+    // In a container, even root may lack the right to create namespaces.
+    let has_containers = is_root() && with_mounts(store, ":").is_some();
     let mut rounds = Vec::new();
     for (number, (lines, disturbance)) in
         HOLDERS.iter().flat_map(|lines| DISTURBANCES.map(|it| (*lines, it))).enumerate()
     {
-        let first = Script { lines, is_in_container: below(3) == 0 && is_root() };
-        let second = Script { lines: HOLDERS[below(HOLDERS.len())], is_in_container: below(3) == 0 && is_root() };
+        let first = Script { lines, is_in_container: below(3) == 0 && has_containers };
+        let second = Script { lines: HOLDERS[below(HOLDERS.len())], is_in_container: below(3) == 0 && has_containers };
         rounds.push(Round { key: format!("k{number}"), first, second, disturbance });
     }
     let play = |rounds: &[Round]| rounds.iter().map(|round| round.play(store)).collect::<Vec<_>>();

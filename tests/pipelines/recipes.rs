@@ -29,8 +29,11 @@ struct Step {
     store_id: Option<String>,
 }
 
-/// Returns the steps of each recipe that contains these words, or `None` if YAML cannot be parsed here.
+/// Returns the steps of each recipe that contains these words, or `None` if bash or the YAML parser is missing.
 fn recipes(words: &str) -> Option<Vec<Vec<Step>>> {
+    if !has("bash") {
+        return None;
+    }
     let (text, mut recipes) = (page("ci"), Vec::new());
     for block in blocks_in(&text, "yaml").iter().filter(|block| block.contains(words)) {
         let to_json = "import json, sys, yaml; json.dump(list(yaml.safe_load(sys.stdin).items()), sys.stdout)";
@@ -169,6 +172,9 @@ fn a_cancelled_job_does_not_deploy(store: &Store) {
 
 #[test(quick(redis))]
 fn no_other_pipeline_comes_between_the_steps() {
+    if !has(REDIS) {
+        return;
+    }
     let Some(recipes) = recipes("smoke-test") else { return };
     assert_eq!(recipes.len(), 2);
     for recipe in recipes {
@@ -185,6 +191,9 @@ fn no_other_pipeline_comes_between_the_steps() {
 
 #[test(quick(redis))]
 fn a_pull_request_keeps_its_system_over_many_pushes() {
+    if !has(REDIS) {
+        return;
+    }
     let Some(recipes) = recipes("pull_request") else { return };
     let store = Store::on(Server::start(REDIS, &[]));
     let event = |request: u32, number: u32, comparison: &str| {
@@ -208,6 +217,9 @@ fn a_pull_request_keeps_its_system_over_many_pushes() {
 
 #[test(quick(redis))]
 fn the_legs_of_a_matrix_do_not_share_a_lease() {
+    if !has(REDIS) {
+        return;
+    }
     let Some(recipes) = recipes("github.run_id") else { return };
     let (store, steps) = (Store::on(Server::start(REDIS, &[])), &recipes[0]);
     assert_eq!(steps[0].run(&store, 1).0, Some(0));
@@ -221,6 +233,9 @@ fn the_legs_of_a_matrix_do_not_share_a_lease() {
 
 #[test(quick(redis))]
 fn gitlab_deploys_only_the_default_branch_and_never_without_its_store() {
+    if !has(REDIS) {
+        return;
+    }
     let Some(recipes) = recipes("CI_PIPELINE_IID") else { return };
     let (store, step) = (Store::on(Server::start(REDIS, &[])), &recipes[0][0]);
     assert_eq!(step.condition, "$CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH");
@@ -254,6 +269,9 @@ fn a_block_of_flock_holds_its_key_in_the_background() {
 
 #[test]
 fn a_block_of_flock_holds_its_key_for_its_command_after_a_kill() {
+    if !has("bash") {
+        return;
+    }
     let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
     let store = Store::new();
     let block = block.replace("dlock ", &format!("{DLOCK} ")).replace("report", "echo \"$pid\"; cat");
@@ -283,6 +301,9 @@ fn actionlint_accepts_the_workflows() {
 
 #[test(quick(redis))]
 fn a_standby_outlives_an_outage_of_the_store() {
+    if !has(REDIS) {
+        return;
+    }
     let unit = blocks_in(&page("ci"), "ini").remove(0);
     let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/dlock ")).expect("a command");
     let mut store = Store::on(Server::start(REDIS, &[]));

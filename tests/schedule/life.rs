@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use super::shift_to;
+use super::{has_zones, shift_to};
 use crate::support::wall_clock::WallClock;
 use crate::support::{Running, Store, finish, wait_for};
 
@@ -116,6 +116,9 @@ impl Year {
 
 #[test(all)]
 fn a_job_keeps_its_limits_and_the_alarm_tells_the_truth_in_a_simulated_year() {
+    if !has_zones() {
+        return;
+    }
     let store = Store::new();
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));
     let mut year = Year { clock: WallClock::new(&store), store, random };

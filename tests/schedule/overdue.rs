@@ -6,7 +6,7 @@ use dlock::store::FileBackend;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::{run_at, run_job, yearly};
+use super::{has_zones, run_at, run_job, yearly};
 use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, wait_for};
@@ -80,6 +80,9 @@ fn the_grace_counts_from_the_oldest_time_without_a_success() {
 
 #[test]
 fn status_and_metrics_show_the_last_success_and_the_next_time() {
+    if !has_zones() {
+        return;
+    }
     let store = Store::new();
     let clock = WallClock::new(&store);
     let at = |line: &str| run_at(&store, &clock, "2025-03-01T03:20:00Z", line);

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use super::shift_to;
+use super::{has_zones, shift_to};
 use crate::support::wall_clock::WallClock;
 use crate::support::{DLOCK, Done, Running, Store, finish, wait_for};
 
@@ -139,6 +139,9 @@ fn in_berlin(wall: jiff::civil::DateTime) -> Timestamp {
 
 #[test(all)]
 fn a_daily_job_succeeds_once_a_night_in_a_simulated_year() {
+    if !has_zones() {
+        return;
+    }
     let nights = date(2025, 1, 1).series(Span::new().days(1)).take(365);
     // On this day the clock jumps from two to three.
     let start = |day: jiff::civil::Date| {
@@ -151,6 +154,9 @@ fn a_daily_job_succeeds_once_a_night_in_a_simulated_year() {
 // S3 refuses the signature of a host whose clock is months wrong.
 #[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn a_monthly_job_succeeds_once_a_month(store: &Store) {
+    if !has_zones() {
+        return;
+    }
     let months: Vec<Timestamp> = (1..=12).map(|month| in_berlin(date(2025, month, 1).into())).collect();
     simulate(store, "--once-per month", &months, &(time("2025-06-30T12:00Z")..time("2025-07-03T12:00Z")));
 }
@@ -158,6 +164,9 @@ fn a_monthly_job_succeeds_once_a_month(store: &Store) {
 // S3 refuses the signature of a host whose clock is months wrong.
 #[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum))]
 fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
+    if !has_zones() {
+        return;
+    }
     let hours = |start| time(start).series(Span::new().hours(1)).take(6);
     // The hour before the second change is the last one that is missed.
     let times: Vec<Timestamp> = hours("2025-03-29T22:00Z").chain(hours("2025-10-25T22:00Z")).collect();
@@ -166,6 +175,9 @@ fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
 
 #[test]
 fn the_line_of_the_readme_runs_each_night_once() {
+    if !has_zones() {
+        return;
+    }
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
     let line = readme.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -c "));
     let (line, _) = line.expect("the README has a line for many hosts");
