@@ -143,7 +143,7 @@ fn await_offer(store: &Store, words: &[&str], keys: &[&str]) {
 }
 
 // A debug build is too slow for completions on a cluster.
-#[test(quick(file, redis), all(each_kind))]
+#[test(quick(file, redis), all(each_kind), calm)]
 fn unlock_completes_held_keys_and_other_verbs_complete_all_keys(store: &Store) {
     store.run(&["run", "free", "--", "true"]).is(0, "", "");
     let _one = store.hold("held/one");
@@ -159,7 +159,7 @@ fn unlock_completes_held_keys_and_other_verbs_complete_all_keys(store: &Store) {
     }
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn completion_uses_the_store_named_on_the_command_line(store: &Store) {
     let other = other_store(store, 1);
     store.run(&["-S", &other, "run", "other", "--", "true"]).is(0, "", "");
@@ -173,7 +173,7 @@ fn completion_uses_the_store_named_on_the_command_line(store: &Store) {
     });
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn every_shell_completes_keys(store: &Store) {
     for key in ["alpha", "beta:1", "beta:2"] {
         store.run(&["run", key, "--", "true"]).is(0, "", "");
@@ -202,7 +202,7 @@ fn every_shell_completes_keys(store: &Store) {
     });
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn every_shell_quotes_special_characters_in_keys(store: &Store) {
     let urls: Vec<String> = (0..SPECIAL_KEYS.len()).map(|number| other_store(store, number)).collect();
     let fences = urls.iter().zip(SPECIAL_KEYS).map(|(url, key)| {
@@ -237,7 +237,7 @@ fn offers_nothing(store: &Store, line: &str) {
     });
 }
 
-#[test]
+#[test(calm)]
 fn an_empty_or_invalid_store_offers_no_keys() {
     let store = Store::new();
     offers_nothing(&store, "dlock unlock ");
@@ -251,7 +251,7 @@ fn an_empty_or_invalid_store_offers_no_keys() {
     await_offer(&store, &["--", "dlock", "fence", ""], &["k"]);
 }
 
-#[test]
+#[test(calm)]
 fn a_key_with_invisible_characters_is_not_offered() {
     let store = Store::new();
     for key in ["a\u{202e}b", "plain"] {
@@ -260,14 +260,14 @@ fn a_key_with_invisible_characters_is_not_offered() {
     await_offer(&store, &["--", "dlock", "fence", ""], &["plain"]);
 }
 
-#[test]
+#[test(calm)]
 fn completion_does_not_wait_for_a_silent_pipe() {
     let store = Store::new();
     mkfifo(&store.path("url"), Mode::S_IRWXU).expect("a pipe that nobody writes to");
     let url = store.path("url").display().to_string();
     let mut keys = command(DLOCK);
     keys.args(["keys", "--", "dlock", "--store-file", &url, "unlock", ""]);
-    assert!(fastest_of_three(&mut keys) < Duration::from_secs(1));
+    assert_shorter!(fastest_of_three(&mut keys), Duration::from_secs(1));
 }
 
 /// Returns the shortest of three run times of a `dlock keys` that prints nothing. A loaded machine may delay a run.
@@ -290,7 +290,7 @@ fn the_shell_completes_commands_and_files_after_the_dashes() {
     });
 }
 
-#[test]
+#[test(calm)]
 fn fish_completes_keys_without_a_terminal() {
     let store = Store::new();
     store.run(&["run", "a b", "--", "true"]).is(0, "", "");
@@ -311,7 +311,7 @@ mod redis {
     use super::{await_offer, fastest_of_three, offers_nothing};
     use crate::support::redis::{REDIS, on_a_server};
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn completion_returns_within_a_second_if_the_server_is_silent() {
         on_a_server(REDIS, |store| {
             store.run(&["run", "alpha", "--", "true"]).is(0, "", "");
@@ -319,14 +319,14 @@ mod redis {
             store.server().freeze();
             for verb in ["unlock", "fence"] {
                 let time = fastest_of_three(&mut store.dlock(&["keys", "--", "dlock", verb, ""]));
-                assert!(time < Duration::from_secs(1), "{time:?}");
+                assert_shorter!(time, Duration::from_secs(1), "{verb}");
             }
             offers_nothing(store, "dlock fence ");
             store.server().thaw();
         });
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn completion_offers_at_most_500_keys_with_the_first_and_the_last() {
         on_a_server(REDIS, |store| {
             let mut add = redis::cmd("ZADD");

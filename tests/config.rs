@@ -88,7 +88,7 @@ fn messages_name_the_source_of_a_duration() {
     run_with_config(&store, config, &["run", "--ttl", "60", "k", "--", "true"]).is(0, "", "");
 }
 
-#[test]
+#[test(calm)]
 fn the_config_file_sets_kill_after() {
     let store = Store::new();
     let start = Instant::now();
@@ -120,7 +120,7 @@ fn the_config_file_sets_the_ttl() {
 }
 
 #[cfg(feature = "redis")]
-#[test]
+#[test(calm)]
 fn the_config_file_sets_the_store_timeout() {
     let store = Store::new();
     let start = Instant::now();

@@ -16,8 +16,6 @@ use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Done, Store, command, finish};
 use crate::users::{ALICE, BOB, TEAM, as_user, is_root, shared};
 
-// The other stores need no set-up, so they get the key of the trial.
-
 /// Parses the output of `doctor --json`, and checks that the exit code matches the findings.
 #[track_caller]
 pub(crate) fn read(done: &Done) -> Value {
@@ -61,6 +59,7 @@ fn doctor_measures_the_latency_and_the_clock_offset_of_the_store(store: &Store) 
     assert!(offset.abs() <= bound + 1, "{report:#}");
 }
 
+// The other stores need no set-up, so they get the key of the trial.
 #[test(quick(file), all(postgres, mysql, nats, ring))]
 fn doctor_does_not_set_up_the_store(store: &Store) {
     read(&doctor(store));
@@ -102,7 +101,7 @@ fn doctor_shows_the_source_of_each_setting() {
     assert_eq!((&*flags["store"], &*flags["store_timeout"]), ("--store", "--store-timeout"));
 }
 
-#[test]
+#[test(calm)]
 fn doctor_finds_nothing_wrong_with_a_directory_on_disk() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on a disk");
     let store = Store::new();

@@ -102,7 +102,7 @@ fn history_shows_who_unlocked_a_holder(store: &Store) {
     assert!(by(1).is_some() && by(4).is_some() && by(2).is_none(), "{json:#}");
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn history_shows_a_killed_holder_as_expired(store: &Store) {
     let holder = store.holding("k", &["--ttl", "1s"], "echo ready; cat >/dev/null");
     holder.signal(Signal::SIGKILL);
@@ -134,8 +134,10 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
         return assert_eq!(held[1], due[1]);
     }
     // On such a store, a hold ends when a client notices that the lease has expired, which may be a little later.
-    let in_time = |held: Duration, due: Duration| held >= due && held < due + store.grain() + Duration::from_secs(1);
-    assert!(held.iter().zip(due).all(|(held, due)| in_time(*held, due)), "{held:?}");
+    for (held, due) in held.into_iter().zip(due) {
+        assert!(held >= due, "{held:?} instead of {due:?}");
+        assert_shorter!(held, due + store.grain() + Duration::from_secs(1));
+    }
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]

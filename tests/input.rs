@@ -274,7 +274,7 @@ fn with_descriptors(store: &Store, limit: u32, script: &str) -> Done {
     finish(shell.env("DLOCK_STORE", format!("file:{}", store.path("locks").display())).stdin(Stdio::null()))
 }
 
-#[test(quick, ci)]
+#[test(quick, ci, crowd)]
 fn too_few_file_descriptors_are_reported_and_leak_no_lease() {
     /// More descriptors than any verb needs. With this limit, each command ends as without one.
     const ENOUGH: u32 = 18;

@@ -206,7 +206,7 @@ fn the_example_config_file_is_valid() {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn the_redis_examples_succeed() {
     use crate::support::redis::{REDIS, on_a_server};
     on_a_server(REDIS, |store| {
@@ -272,7 +272,7 @@ fn the_example_query_on_the_table_of_mysql_returns_the_holder() {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis))]
+#[test]
 fn the_documented_redis_acl_rules_are_the_tested_ones() {
     let mut blocks = blocks("acl");
     let expected = format!("ACL SETUSER dlock on >PASSWORD {}\n", crate::redis::access::RULE);

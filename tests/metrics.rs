@@ -114,7 +114,7 @@ fn a_command_that_exits_with_0_after_a_signal_is_the_last_success() {
     assert!(values(&text(&store, &[]), "k").contains_key("dlock_last_success_timestamp_seconds"));
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn metrics_omit_unknown_times(store: &Store) {
     let success = || values(&text(store, &[]), "k").get("dlock_last_success_timestamp_seconds").cloned();
     store.run(&["run", "k", "--", "false"]).is(1, "", "");
@@ -141,7 +141,7 @@ fn is_quorum(store: &Store) -> bool {
     store.url().starts_with("redis+quorum")
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn metrics_count_expired_and_evicted_leases(store: &Store) {
     store.run(&["acquire", "k", "--ttl", "500ms"]);
     wait_for("the end of the lease", || store.status("k")["held"] == false);

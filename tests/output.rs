@@ -82,7 +82,7 @@ fn json_logs_have_one_object_per_line() {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis))]
+#[test(calm)]
 fn json_logs_report_an_unreachable_server() {
     let store = Store::new();
     let url = format!("redis://:secret@{}:1", crate::support::redis::new_host());
@@ -98,7 +98,7 @@ fn json_logs_report_an_unreachable_server() {
     assert!(objects[0].1.contains("trying again") && !done.stderr.contains("secret"), "{objects:?}");
 }
 
-#[test]
+#[test(calm)]
 fn quiet_and_verbose_work_alike_in_text_and_json() {
     let store = Store::new();
     let _holder = store.hold("k");

@@ -76,7 +76,7 @@ fn a_report_says_how_the_command_ended(store: &Store) {
     assert!(report["held_ms"].as_u64() >= Some(200), "{report:#}");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_busy_run_reports_the_holders_of_the_key(store: &Store) {
     let holder = store.holding("k", &["--note", "mine"], "echo ready; cat >/dev/null");
     for (options, code) in [(&["-n"][..], 75), (&["-n", "-q", "-E", "0"], 0), (&["-w", "0.3"], 75)] {
@@ -136,7 +136,7 @@ fn loss(store: &Store) -> String {
     format!("rm '{}'", store.key_file("k").display())
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_lost_lease_is_reported_even_if_the_command_continues(store: &Store) {
     let stopped = format!("{}; exec sleep 60", loss(store));
     let (done, report) = reported(store, &["k", "--ttl", "1500ms", "--", "sh", "-c", &stopped]);
@@ -367,7 +367,7 @@ mod on_redis {
         });
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn a_lease_that_cannot_be_renewed_is_reported_as_lost() {
         on_both(|store| {
             let file = store.path("report.json");

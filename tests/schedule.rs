@@ -102,7 +102,7 @@ fn a_run_that_waits_is_for_the_time_at_which_it_gets_the_key(store: &Store) {
     waiter.finish().is(0, "2025-05-01T12:00:00+00:00\n", missed);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn replicas_tell_a_success_from_a_timeout_and_a_pause(store: &Store) {
     let options = |wait: &str| {
         let report = store.path("report");

@@ -61,7 +61,7 @@ fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     terminal.await_screen(is_complete);
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     let holder = store.hold("k");
     // The wait ends with a signal, with its time limit, and with the grant of the key.
@@ -174,7 +174,7 @@ fn await_table(terminal: &mut Terminal, condition: impl Fn(&str) -> bool) {
     });
 }
 
-#[test(quick(file, redis), all(ordered_stores))]
+#[test(quick(file, redis), all(ordered_stores), calm)]
 fn status_watch_updates_its_table(store: &Store) {
     let mut terminal = on_terminal(store, 160, &["status", "--watch"]);
     await_table(&mut terminal, |screen| screen == "no key is held");
@@ -259,7 +259,7 @@ mod watched_by_programs {
         }
     }
 
-    #[test(quick(file, redis), all(every_store, pooler))]
+    #[test(quick(file, redis), all(every_store, pooler), calm)]
     fn status_watch_json_prints_one_object_per_change(store: &Store) {
         let mut watcher = Running::start(&mut store.dlock(&["status", "--watch", "--json"]));
         assert_eq!(next(&mut watcher)["keys"], serde_json::json!([]), "it begins with how it is");
@@ -399,7 +399,7 @@ mod without_a_server {
         terminal.await_screen(|screen| screen.contains("other"));
     }
 
-    #[test(quick(redis))]
+    #[test(quick(redis), calm)]
     fn status_watch_reports_a_silent_store() {
         if !crate::support::has(REDIS) {
             return;
@@ -414,7 +414,7 @@ mod without_a_server {
         terminal.await_screen(|screen| screen.starts_with("KEY") && screen.contains("exclusive"));
     }
 
-    #[test(quick(redis))]
+    #[test(quick(redis), calm)]
     fn status_watch_exits_with_69_if_the_store_stays_unreachable() {
         if !crate::support::has(REDIS) {
             return;

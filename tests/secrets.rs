@@ -119,7 +119,7 @@ fn a_short_token_is_not_revealed_by_hiding_other_words() {
     assert!(done.stderr.contains("'dump@x'"), "{done:#?}");
 }
 
-#[test(all(redis, postgres, mysql, nats, etcd))]
+#[test(all(redis, postgres, mysql, nats, etcd), crowd)]
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 fn a_refused_login_reads_the_same_with_a_short_or_ordinary_password() {
     use crate::support::{etcd, mysql, nats, postgres, redis};
@@ -185,7 +185,7 @@ fn a_password_on_the_command_line_is_hidden_from_the_process_list() {
     holder.finish().is(0, "", "");
 }
 
-#[test]
+#[test(calm)]
 fn errors_do_not_quote_the_content_of_files() {
     let store = Store::new();
     let lines = |kind: &str, end: &str| format!("-----BEGIN {kind}-----{end}{MARKER}{end}-----END {kind}-----{end}");

@@ -26,12 +26,12 @@ const SHRINK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time for each of the two rounds of shrinking. The test has to report its result within the limit of the harness.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 
-#[test(quick(file, redis), ci(each_kind, ring, quorum))]
+#[test(quick(file, redis), ci(each_kind, ring, quorum), crowd)]
 fn any_sequence_of_subcommands_follows_the_rules(store: &Store) {
     try_sequences(store, Abilities::of(store));
 }
 
-#[test(quick(file, redis), ci(each_kind, ring, quorum))]
+#[test(quick(file, redis), ci(each_kind, ring, quorum), crowd)]
 fn any_sequence_with_options_for_pipelines_follows_the_rules(store: &Store) {
     try_sequences(store, Abilities::of(store).with_terms());
 }

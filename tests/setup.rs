@@ -48,7 +48,7 @@ fn setup_print_only_prints_the_manual_steps(store: &Store) {
     assert!(store.is_untouched());
 }
 
-#[test]
+#[test(calm)]
 fn a_store_that_cannot_be_used_cannot_be_set_up() {
     let store = Store::new();
     std::fs::create_dir(store.path("locks")).expect("a directory");

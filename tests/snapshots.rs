@@ -212,7 +212,7 @@ fn status_watch_as_json(store: &Store) {
     assert_matches_snapshot!(store, "status_watch_json", lines.join("\n"));
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn messages_about_a_busy_key(store: &Store) {
     let _scene = scene(store);
     let say = |args: &[&str]| masked_line(store, &store.run(args).stderr);
@@ -232,7 +232,7 @@ fn messages_about_a_busy_key(store: &Store) {
 fn messages_about_the_end_of_a_run(store: &Store) {
     let unlocked = store.hold("k");
     store.run(&["unlock", "--yes", "k"]).is(0, "", "");
-    let forced = store.holding("k", &["--ttl", "1s"], "echo ready; exec sleep 1000");
+    let forced = store.holding("k", &[], "echo ready; exec sleep 1000");
     store.await_listening(&forced);
     store.run(&["unlock", "--yes", "--force", "k"]).is(0, "", "");
     let say = |args: &[&str]| store.run(args).stderr;
@@ -262,7 +262,7 @@ fn messages_about_leases_of_scripts(store: &Store) {
     assert_matches_snapshot!(store, "words_about_leases", said.concat());
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn the_progress_line_of_a_waiter(store: &Store) {
     let _scene = scene(store);
     let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["run", "deploy/prod", "--", "true"]), 24, 250);
@@ -336,7 +336,7 @@ fn reports_of_runs(store: &Store) {
     assert_matches_snapshot!(store, "reports", [ran, report()].join("\n"));
 }
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn findings_of_the_doctor(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     #[cfg(feature = "nats")]

@@ -99,7 +99,7 @@ mod on_redis {
     use crate::support::redis::{Cluster, REDIS, Server, ServerList, Setup};
     use crate::support::{Running, Store, has};
 
-    #[test(all(redis))]
+    #[test(ci(redis))]
     fn a_waiter_does_not_run_on_a_server_that_has_lost_its_data() {
         if !has(REDIS) {
             return;
@@ -130,7 +130,7 @@ mod on_redis {
         ring(&[2, 3]).run(&["setup"]).store_id();
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn each_master_of_a_cluster_has_the_id_for_its_own_keys() {
         if !has(REDIS) {
             return;
@@ -157,7 +157,7 @@ mod on_redis {
         with_id(&store, "test", &["overdue"]).is(0, "", "");
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn a_quorum_keeps_its_id_while_nodes_are_replaced_and_a_ring_notices_that() {
         if !has(REDIS) {
             return;

@@ -125,7 +125,7 @@ fn play(night: &Night) -> Running {
     running
 }
 
-#[test]
+#[test(calm)]
 fn the_readme_shows_the_timeline_of_a_night() {
     let night = Night::new();
     let _running = play(&night);

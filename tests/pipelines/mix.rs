@@ -90,7 +90,7 @@ impl Round {
     }
 }
 
-#[test(quick(file, redis), ci(file, redis))]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn no_two_commands_overlap(store: &Store) {
     fs::write(store.path("work"), WORK).expect("a file");
     let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &harness::seed().to_le_bytes().repeat(4));

@@ -7,7 +7,7 @@ use crate::support::journal::Journal;
 use crate::support::schema::assert_schema;
 use crate::support::{DLOCK, Running, Store};
 
-#[test(quick(file, redis), all(ordered_stores))]
+#[test(quick(file, redis), all(ordered_stores), calm)]
 fn urgent_runs_go_first_in_their_own_order(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -67,7 +67,7 @@ fn a_run_passes_the_pause_of_a_key_that_was_never_held(store: &Store) {
     store.run(&["run", "k", "-n", "--", "true"]).says(75, &["'k' is paused"]);
 }
 
-#[test(quick(file, redis), all(each_kind))]
+#[test(quick(file, redis), all(each_kind), calm)]
 fn a_pause_keeps_out_an_urgent_run(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");

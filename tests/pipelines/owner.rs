@@ -54,7 +54,7 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     assert_ne!(acquire(store, "1h"), lease);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
     let ttl = store.least_ttl().max(Duration::from_secs(3));
     let lease = acquire(store, &format!("{}s", ttl.as_secs()));
@@ -62,7 +62,7 @@ fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
     assert_eq!(acquire(store, "1h"), lease);
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn runs_of_one_owner_enter_one_at_a_time(store: &Store) {
     let journal = Journal::new(store);
     acquire(store, "1h");
@@ -106,7 +106,7 @@ fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
     assert_eq!((journal.entered(), journal.most_at_once()), (vec!["stopping".into(), "next".into()], 1));
 }
 
-#[test(quick(file, redis), ci(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn a_killed_run_leaves_the_lease_to_its_owner(store: &Store) {
     let lease = acquire(store, "1h");
     let inside = store.holding("k", &["--owner", "pr", "--ttl", "2s"], STAY);
@@ -144,7 +144,7 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
     all_succeed([run]);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
     let start = |script: &str| {
         let mut shell = command("sh");

@@ -148,7 +148,7 @@ fn each_recipe_deploys_only_the_newest_build(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), all(each_kind))]
+#[test(quick(file, redis), all(each_kind), calm)]
 fn a_cancelled_job_does_not_deploy(store: &Store) {
     let (Some(deployments), Some(tests)) = (recipes("deploy/prod"), recipes("smoke-test")) else { return };
     for (recipes, key) in [(&deployments, "deploy/prod"), (&tests, "staging")] {
@@ -215,7 +215,7 @@ fn a_pull_request_keeps_its_system_over_many_pushes() {
     assert_eq!((close(2, 8), push(1, 9)), (0, deploys(9)));
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn the_legs_of_a_matrix_do_not_share_a_lease() {
     if !has(REDIS) {
         return;
@@ -299,7 +299,7 @@ fn actionlint_accepts_the_workflows() {
     }
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn a_standby_outlives_an_outage_of_the_store() {
     if !has(REDIS) {
         return;

@@ -29,7 +29,7 @@ fn assert_not_stopped(store: &Store) {
     assert_rule!(!history.contains("replaced"), "{history}");
 }
 
-#[test(quick(file, redis), ci(ordered_stores))]
+#[test(quick(file, redis), ci(ordered_stores), calm)]
 fn a_run_starts_when_the_command_that_it_replaces_has_ended(store: &Store) {
     let (journal, mut holder) = (Journal::new(store), slow_holder(store, &[]));
     let earlier = [join(store, &journal, "plain", &[]), join(store, &journal, "urgent", &["--first"])];
@@ -143,7 +143,7 @@ fn all_holders_of_slots_are_replaced(store: &Store) {
     all_succeed([newer]);
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn a_run_whose_job_is_done_stops_no_holder(store: &Store) {
     let yearly = crate::schedule::yearly();
     let again = |option: &str| store.run(&["run", "k", "--replace", "-w", "1s", option, "-c", STAY]);
@@ -228,7 +228,7 @@ fn a_quorum_refuses_it() {
     }
 }
 
-#[test(ci(each_kind), alone)]
+#[test(ci(each_kind), crowd)]
 fn the_highest_of_shuffled_builds_finishes_and_none_overlap(store: &Store) {
     const BUILDS: usize = 100;
     let journal = Journal::new(store);

@@ -95,7 +95,7 @@ fn a_paused_build_does_not_supersede_one_that_passes_the_pause(store: &Store) {
     journal.assert_order(&["10", "11"]);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
     build(store, "4").is(0, "", "");
     let holder = store.hold("z");
@@ -105,7 +105,7 @@ fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
     build(store, "5").is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
 fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
     let holder = store.hold("z");
     let newest = |script| ["run", "-q", "k", "--also", "z", "--ttl", "4s", "--sequence", "9", "-c", script];
@@ -179,7 +179,7 @@ fn a_build_number_concerns_the_first_key(store: &Store) {
     store.run(&["run", "a", "--sequence", "1", "--", "true"]).says(75, &["superseded by build 5"]);
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn only_the_newest_build_runs_that_waits_for_a_further_key(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("a");

@@ -31,7 +31,7 @@ fn the_command_starts_as_often_as_attempts_allows(store: &Store) {
     alarm().is(0, "", "");
 }
 
-#[test(quick(file, redis), ci(every_store))]
+#[test(quick(file, redis), ci(every_store), calm)]
 fn twelve_racing_runs_whose_winner_is_killed_start_the_command_once(store: &Store) {
     let starts = store.path("starts");
     // The parent of the command is the guardian, and the parent of the guardian is dlock.

@@ -114,7 +114,7 @@ impl Year {
     }
 }
 
-#[test(all)]
+#[test(all, crowd)]
 fn a_job_keeps_its_limits_and_the_alarm_tells_the_truth_in_a_simulated_year() {
     if !has_zones() {
         return;

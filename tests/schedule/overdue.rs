@@ -21,7 +21,7 @@ fn overdue(store: &Store, patterns: &[&str]) -> Value {
     jobs.iter().map(|job| json!([job["key"], attempt(job, "result"), attempt(job, "exit")])).collect()
 }
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn a_job_is_overdue_with_its_last_attempt_until_it_succeeds(store: &Store) {
     store.run(&["overdue"]).is(0, "", "");
     store.run(&["pause", "b/*", "--for", "1h"]).is(0, "", "");

@@ -67,7 +67,7 @@ fn two_broken_hosts_make_way_for_a_third(store: &Store) {
     finish(&mut hosts.run("web3", "-n", "echo $DLOCK_ATTEMPT")).is(0, "3\n", "");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), calm)]
 fn a_host_that_waits_has_asked(store: &Store) {
     let hosts = Hosts::of(store);
     let broken = hosts.failing("web1");
