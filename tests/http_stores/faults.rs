@@ -4,6 +4,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::{assert_turns, note, start_runs, take_turns};
+use crate::schedule::yearly;
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::journal::Journal;
 use crate::support::{Running, Store};
@@ -172,7 +173,7 @@ fn a_scheduled_run_obeys_retry_after_before_its_wait(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let proxy = faulty(store, Fate::RetryAfter(4), |write| write == 1);
     let started = Instant::now();
-    let job = store.holding("k", &["-S", &proxy.url, "--once-per", "day"], "echo ready");
+    let job = store.holding("k", &["-S", &proxy.url, &yearly()], "echo ready");
     assert!(started.elapsed() >= Duration::from_secs(4));
     job.finish().is(0, "", "");
 }
@@ -197,7 +198,7 @@ fn a_passing_error_in_a_long_listing_is_retried_for_its_request(store: &Store) {
         if reads % 5 == 0 { Fate::Refuse(500) } else { Fate::Forward }
     });
     for verb in [&["metrics"][..], &["overdue"], &["pause", "*", "--for", "1h"]] {
-        let done = store.run(&[verb, &["-S", &proxy.url, "--store-timeout", "3s"]].concat());
+        let done = store.run(&[verb, &["-S", &proxy.url]].concat());
         assert!(done.status.success(), "{done:#?}");
     }
     store.run(&["run", "-n", "11", "--", "true"]).says(75, &["is paused"]);

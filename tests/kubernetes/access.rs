@@ -48,7 +48,7 @@ fn runs_of_plugin(store: &Store) -> usize {
 #[test(all(kubernetes))]
 fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates() {
     on_a_share(|store| {
-        if !crate::users::is_root() {
+        if !crate::users::is_root() || crate::directory::with_mounts(store, "true").is_none() {
             return;
         }
         let place = store.kubernetes();

@@ -47,6 +47,13 @@ fn three_replicas_migrate_once_and_all_start() {
 fn a_cron_job_in_two_clusters_runs_once() {
     on_a_share(|store| {
         let pod = &accepted(store, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"];
-        assert_eq!(runs_of(store, &pod["containers"][0], 2), 1);
+        let mut container = pod["containers"][0].clone();
+        let words = container["command"].as_array_mut().expect("a list");
+        let schedule = words.iter_mut().find(|word| word.as_str() == Some("0 3 * * *")).expect("a schedule");
+        // The job would be due again if its time came during the test.
+        if matches!(jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).hour(), 2 | 3) {
+            *schedule = "0 15 * * *".into();
+        }
+        assert_eq!(runs_of(store, &container, 2), 1);
     });
 }

@@ -230,6 +230,11 @@ fn over_tls(server: &Server, ca: &str, more: &str) -> Store {
 }
 
 fn try_run(store: &Store) -> Done {
+    store.run(&["run", "k", "-n", "--", "echo", "in"])
+}
+
+/// Tries a run with a short timeout, for errors that dlock retries.
+fn try_briefly(store: &Store) -> Done {
     store.run(&["run", "k", "-n", "--store-timeout", "2", "--", "echo", "in"])
 }
 
@@ -242,7 +247,7 @@ fn tls_accepts_only_servers_with_a_valid_certificate() {
         let server = tls_server(program, None, "no");
         works(&over_tls(&server, "ca.pem", ""));
         let without_tls = Store::new().at(&format!("redis://{}:{TLS_PORT}", server.host));
-        try_run(&without_tls).says(69, &["if it uses TLS, write 'rediss'"]);
+        try_briefly(&without_tls).says(69, &["if it uses TLS, write 'rediss'"]);
         try_run(&over_tls(&server, "other.pem", "")).says(77, &["not from a trusted authority", "'?ca=FILE'"]);
         let system = Store::new().at(&format!("rediss://{}:{TLS_PORT}", server.host));
         let done = try_run(&system);
@@ -301,11 +306,11 @@ fn a_mismatch_of_tls_and_plain_text_is_reported_in_one_line() {
     for program in with_tls() {
         let server = tls_server(program, None, "no");
         let plain = Store::new().at(&format!("redis://{}:{TLS_PORT}", server.host));
-        try_run(&plain).says(69, &["redis at"]);
+        try_briefly(&plain).says(69, &["redis at"]);
         let ca = server.path("ca.pem");
         let tls =
             Store::new().at(&format!("rediss://{}:{}?ca={}", server.host, crate::support::redis::PORT, ca.display()));
-        try_run(&tls).says(69, &["redis at"]);
+        try_briefly(&tls).says(69, &["redis at"]);
     }
 }
 
@@ -379,7 +384,8 @@ fn no_message_contains_a_password_from_a_file() {
         ];
         for (code, text) in files {
             fs::write(store.path("url"), &text).expect("a file");
-            let mut dlock = from_file(&store, true, &["-v", "--store-timeout", "0.3"]);
+            let timeout = if code == 69 { "0.3" } else { "30" };
+            let mut dlock = from_file(&store, true, &["-v", "--store-timeout", timeout]);
             let done = finish(dlock.args(["run", "k", "-n", "--", "echo", "in"]));
             assert_eq!((done.status.code(), &*done.stdout), (Some(code), ""), "{text}: {done:#?}");
             assert!(done.stderr.starts_with("dlock: ") && !done.stderr.contains(SECRET), "{text}: {done:#?}");

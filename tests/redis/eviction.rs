@@ -89,7 +89,8 @@ fn a_server_at_its_memory_limit_grants_no_key_twice() {
 #[test(ci(redis))]
 fn a_master_with_sentinels_evicts_no_locks() {
     if has(REDIS) {
-        let group = Sentinels::start(REDIS, &Setup { server: &LIMIT, ..Setup::default() });
+        let setup = Setup { server: &LIMIT, down_after: Duration::from_secs(60), ..Setup::default() };
+        let group = Sentinels::start(REDIS, &setup);
         check_eviction(&Store::new().at(&group.url()), &[group.master()]);
     }
 }

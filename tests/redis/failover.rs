@@ -126,10 +126,7 @@ fn kill_masters(program: &'static str, replicas: &str) {
             let limit = Duration::from_secs(if replicas == "0" { 3 + 2 * PROCESSES as u64 } else { 8 });
             // On a busy machine, the sentinels may replace the new master as well.
             let failovers = 1 + u32::from(group.master_number() != new);
-            assert!(
-                took < limit * failovers,
-                "{took:?} for {failovers} failovers, the first of which took {failover:?}"
-            );
+            assert_shorter!(took, limit * failovers, "{failovers} failovers, the first of which took {failover:?}");
             group.servers[old].start_again();
             group.await_replicas();
         }

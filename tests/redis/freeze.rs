@@ -63,10 +63,16 @@ fn kill_holders(server: &Server) -> Vec<Duration> {
     late
 }
 
+/// Checks that one of three measurements is below `limit`. The machine may be busy during the other two.
+#[track_caller]
+fn assert_once_shorter(limit: Duration, what: &str, measure: impl Fn() -> Duration) {
+    let took = (0..2).map(|_| measure()).find(|took| *took < limit).unwrap_or_else(&measure);
+    assert_shorter!(took, limit, "{what}");
+}
+
 /// Checks that the next command starts soon after the end of a killed holder's lease.
 ///
-/// One of three attempts must succeed, because the machine may be busy. The server checks its clock only once a second,
-/// and clients must not wait for that.
+/// The server checks its clock only once a second, and clients must not wait for that.
 #[expect(clippy::print_stderr, reason = "the user wants to see the times")]
 fn check_hand_over(program: &'static str) {
     const LIMIT: Duration = Duration::from_millis(50);
@@ -74,12 +80,11 @@ fn check_hand_over(program: &'static str) {
         return;
     }
     let server = Server::start(program, &["--hz", "1"]);
-    let in_time = (0..3).any(|_| {
+    assert_once_shorter(LIMIT, "the next command starts soon after the end of a lease", || {
         let late = kill_holders(&server);
         eprintln!("from the end of a lease to the start of the next command, {program}: {late:?}");
-        late[2] < LIMIT
+        late[2]
     });
-    assert!(in_time, "the next command starts within {LIMIT:?} of the end of a lease");
 }
 
 #[test(all(redis), alone)]
@@ -121,9 +126,8 @@ fn kill_first_waiter(store: &Store) -> Duration {
 #[test(all(redis), alone)]
 fn a_waiter_that_is_killed_after_an_offer_is_skipped_within_a_second() {
     on_both(|store| {
-        // Try again if the machine was too busy.
-        let in_time = (0..3).any(|_| kill_first_waiter(store) < Duration::from_millis(1100));
-        assert!(in_time, "the next one starts 1.1 s after the offer at the latest");
+        let limit = Duration::from_millis(1100);
+        assert_once_shorter(limit, "the next waiter starts soon after the offer", || kill_first_waiter(store));
     });
 }
 

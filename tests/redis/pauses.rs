@@ -6,9 +6,12 @@ use crate::support::{Store, has, wait_for};
 
 /// Returns the exit code of a run that does not wait, once the store can tell.
 fn try_key(store: &Store, key: &str) -> Option<i32> {
+    // A restarted node of a quorum does not vote until the longest lease has ended.
+    let is_quorum = store.url().starts_with("redis+quorum:");
+    let options: &[&str] = if is_quorum { &["--ttl", "2", "--store-timeout", "1"] } else { &[] };
     let mut code = None;
     wait_for("nodes that may vote", || {
-        code = store.run(&["run", "-n", "--ttl", "2", "--store-timeout", "1", key, "--", "true"]).status.code();
+        code = store.run(&[&["run", "-n", key], options, &["--", "true"]].concat()).status.code();
         code != Some(69)
     });
     code

@@ -369,8 +369,8 @@ fn error_messages_of_the_server_are_escaped() {
 }
 
 /// Runs dlock, and returns the result and its peak memory in KiB.
-fn peak(store: &Store) -> (Done, u64) {
-    let mut dlock = store.dlock(&["run", "k", "-n", "--store-timeout", SHORT_TIMEOUT, "--", "echo", "in"]);
+fn peak(store: &Store, timeout: &str) -> (Done, u64) {
+    let mut dlock = store.dlock(&["run", "k", "-n", "--store-timeout", timeout, "--", "echo", "in"]);
     let mut running = Running::start(dlock.stdin(Stdio::null()));
     let mut most = 0;
     while running.child.try_wait().expect("the process is a child").is_none() {
@@ -401,10 +401,11 @@ fn an_endless_reply_takes_little_memory_and_time() {
     ];
     in_parallel(endless, |(name, start, rest)| {
         let server = Fake::without_end(start, rest);
+        let (code, timeout) = if name == "a text of no length" { (78, LONG_TIMEOUT) } else { (69, SHORT_TIMEOUT) };
         let begun = Instant::now();
-        let (done, most) = peak(&Store::new().at(&server.url()));
+        let (done, most) = peak(&Store::new().at(&server.url()), timeout);
         let took = begun.elapsed();
-        check(&done, if name == "a text of no length" { 78 } else { 69 }, &["redis at 127.0.0.1"]);
+        check(&done, code, &["redis at 127.0.0.1"]);
         assert!(most < MEMORY_KIB, "{name}: {most} KiB");
         assert_shorter!(took, TIME_LIMIT, "{name}");
     });

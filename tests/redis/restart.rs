@@ -113,7 +113,7 @@ fn a_flushall_ends_the_run() {
 fn waiters_keep_their_order_in_a_restart_of_a_server_with_its_data() {
     on_both_with(&DURABLE, |store| {
         let journal = Journal::new(store);
-        let (holder, _) = hold(store, &["--ttl", "9"]);
+        let (holder, _) = hold(store, &[]);
         let names = ["first", "second", "third"];
         let waiters = names.map(|name| store.waiting("k", &BOUNDED, &journal.visit(name, ":")));
         restart(store);

@@ -64,6 +64,11 @@ fn hold(store: &Store, keys: impl IntoIterator<Item = String>) -> BTreeMap<Strin
 }
 
 fn try_run(store: &Store, key: &str) -> Done {
+    store.run(&["run", "-n", key, "--", "echo", "in"])
+}
+
+/// Tries a run with a short timeout, for a ring with a node that is down or closed.
+fn try_briefly(store: &Store, key: &str) -> Done {
     store.run(&["run", "-n", "--store-timeout", "300ms", key, "--", "echo", "in"])
 }
 
@@ -112,9 +117,9 @@ fn a_failed_node_affects_only_its_own_keys() {
     let keys = key_on_each(&store, &nodes.0);
     nodes.0[1].kill();
     let dead = format!("node 2 ({}): connection refused", nodes.name(1));
-    try_run(&store, &keys[1]).says(69, &[&dead, "gave up after 300ms"]);
+    try_briefly(&store, &keys[1]).says(69, &[&dead, "gave up after 300ms"]);
     for key in [&keys[0], &keys[2]] {
-        try_run(&store, key).says(75, &["is held"]);
+        try_briefly(&store, key).says(75, &["is held"]);
         assert!(store.run(&["unlock", key, "--yes"]).status.success());
         store.run(&["run", "-n", key, "--", "echo", "in"]).is(0, "in\n", "");
     }
@@ -128,7 +133,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     // A node that has lost its data gets the node list from the others. All of them must be reachable for that.
     nodes.0[1].ask(&["FLUSHALL"]);
     nodes.0[2].kill();
-    try_run(&store, &keys[1]).says(69, &[&format!("node 3 ({}): connection refused", nodes.name(2))]);
+    try_briefly(&store, &keys[1]).says(69, &[&format!("node 3 ({}): connection refused", nodes.name(2))]);
     nodes.0[2].start_again();
     try_run(&store, &keys[1]).is(0, "in\n", "");
     try_run(&store, &keys[2]).is(0, "in\n", "");
@@ -149,10 +154,10 @@ fn a_pause_works_without_the_failed_nodes() {
     for dead in 0..3 {
         nodes.0[dead].kill();
         // A new key on a live node is paused, and any other key works, whichever node is dead.
-        let mut new = (0..20).map(|number| try_run(&store, &format!("new{dead}-{number}")));
+        let mut new = (0..20).map(|number| try_briefly(&store, &format!("new{dead}-{number}")));
         assert!(new.all(|done| done.stderr.contains("is paused") || done.status.code() == Some(69)));
         for (_, key) in keys.iter().enumerate().filter(|(index, _)| *index != dead) {
-            try_run(&store, key).is(0, "in\n", "");
+            try_briefly(&store, key).is(0, "in\n", "");
         }
         nodes.0[dead].start_again();
         store.run(&["pause", "new*", "--for", "1h"]).is(0, "", "");
@@ -299,7 +304,8 @@ fn keys_stay_exclusive_while_setup_changes_the_node_list() {
         new.run(&["setup"]).store_id();
         let refused = ran[1].load(Ordering::Relaxed);
         wait_for("clients with the old node list", || ran[1].load(Ordering::Relaxed) > refused);
-        fs::write(&url, new.url()).expect("a file");
+        // A client must never read an empty file.
+        fs::write(old.path("next"), new.url()).and_then(|()| fs::rename(old.path("next"), &url)).expect("a file");
         more(20);
         over.store(true, Ordering::Relaxed);
     });
@@ -324,7 +330,7 @@ fn rings_that_move_k() -> (Store, Store) {
 /// Starts a `dlock setup` that waits for a holder. Returns once all nodes are closed for new leases.
 fn waiting_setup(new: &Store, old: &Store) -> Running {
     let setup = Running::start(&mut new.dlock(&["setup", "-w", "1h"]));
-    wait_for("all nodes to be closed", || try_run(old, "free").stderr.contains("it is being set up"));
+    wait_for("all nodes to be closed", || try_briefly(old, "free").stderr.contains("it is being set up"));
     setup
 }
 
@@ -352,7 +358,7 @@ fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     let mut holder = old.holding("k", &["--ttl", "1"], "echo ready; cat >/dev/null");
     let setup = waiting_setup(&new, &old);
     for store in [&old, &new] {
-        try_run(store, "free").says(69, &["it is being set up", "gave up after 300ms"]);
+        try_briefly(store, "free").says(69, &["it is being set up", "gave up after 300ms"]);
     }
     // Renewals continue.
     super::await_beat(&old);
@@ -384,7 +390,7 @@ fn the_next_setup_completes_one_that_was_killed() {
     setup.signal(Signal::SIGKILL);
     setup.finish().died_of(Signal::SIGKILL);
     super::await_beat(&old);
-    try_run(&old, "free").says(69, &["if no 'dlock setup' is running any more, run it again"]);
+    try_briefly(&old, "free").says(69, &["if no 'dlock setup' is running any more, run it again"]);
     holder.finish().is(0, "", "");
     new.run(&["setup"]).store_id();
     try_run(&new, "k").is(0, "in\n", "");
@@ -491,7 +497,7 @@ fn a_slow_node_delays_only_its_own_keys() {
     nodes.0[0].freeze();
     let begun = std::time::Instant::now();
     for key in &keys[1..] {
-        try_run(&store, key).says(75, &["is held"]);
+        try_briefly(&store, key).says(75, &["is held"]);
     }
     assert_within!(begun, Duration::from_millis(500));
     let dead = format!("node 1 ({}): it did not answer in time", nodes.name(0));

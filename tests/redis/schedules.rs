@@ -1,14 +1,24 @@
 //! Redis keeps a key with a schedule until it is forgotten, also when nodes change.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use crate::schedule::yearly;
 use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{REDIS, Server, ServerList};
 use crate::support::{Done, Store, has, wait_for};
 
+/// Runs dlock with the words of a line. `YEARLY` stands for a schedule whose times are months away.
+fn run_line(store: &Store, line: &str) -> Done {
+    // The schedule must stay the same when a month ends.
+    static YEARLY: LazyLock<String> = LazyLock::new(yearly);
+    let words: Vec<&str> = line.split(' ').map(|word| if word == "YEARLY" { YEARLY.as_str() } else { word }).collect();
+    store.run(&words)
+}
+
 fn job(store: &Store, key: &str, command: &str) -> Done {
-    store.run(&["run", "-q", key, "--once-per", "year", "--", command])
+    run_line(store, &format!("run -q {key} YEARLY -- {command}"))
 }
 
 /// Returns whether the record and the events of a key expire.
@@ -96,12 +106,11 @@ fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     }
     let nodes = ServerList::start(REDIS, 3, &[]);
     let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
-    let run = |line: &str| store.run(&format!("run -q --ttl 3s {line}").split(' ').collect::<Vec<_>>());
+    let run = |line: &str| run_line(&store, &format!("run -q --ttl 3s {line}"));
     run("old --sequence 9 -- true").is(0, "", "");
     store.run(&["forget", "old", "--yes"]).is(0, "", "");
     run("old --sequence 5 -- true").is(0, "", "");
-    let lines =
-        ["done --once-per year", "recent --once-per 1d", "used --once-per year --attempts 1", "build --sequence 7"];
+    let lines = ["done YEARLY", "recent --once-per 1d", "used YEARLY --attempts 1", "build --sequence 7"];
     for line in lines {
         let code = line.starts_with("used");
         run(&format!("{line} -- {}", !code)).is(code.into(), "", "");
@@ -157,7 +166,7 @@ fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
     store.run(&["run", "build", "--sequence", "9", "--", "true"]).is(0, "", "");
     for (line, key, field) in [
         ("status --all", "k", "scheduled_success"),
-        ("run k --once-per year -- true", "k", "scheduled_success"),
+        ("run k YEARLY -- true", "k", "scheduled_success"),
         ("run build --sequence 5 -- true", "build", "sequence"),
     ] {
         // A busy machine may make the node later than the run waits for.
@@ -166,7 +175,7 @@ fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
             for _ in 0..20 {
                 far.inject("look", Fault::Late(Duration::from_millis(100)));
             }
-            store.run(&line.split(' ').collect::<Vec<_>>());
+            run_line(&store, line);
             has_field(&nodes.0[2], key, field)
         });
     }
@@ -179,10 +188,10 @@ fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_nu
     }
     let nodes = ServerList::start(REDIS, 3, &[]);
     let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
-    let run = |line: &str| store.run(&format!("run -q --ttl 3s {line}").split(' ').collect::<Vec<_>>());
+    let run = |line: &str| run_line(&store, &format!("run -q --ttl 3s {line}"));
     run("recent --once-per 1d -- true").is(0, "", "");
     run("build --sequence 7 -- true").is(0, "", "");
-    run("done --once-per year -- true").is(0, "", "");
+    run("done YEARLY -- true").is(0, "", "");
     for node in &nodes.0 {
         node.ask(&["FLUSHALL"]);
         run("build -- true").is(0, "", "");
@@ -199,7 +208,7 @@ fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_nu
     store.run(&["forget", "done", "--yes"]).is(0, "", "");
     nodes.0[2].ask(&["ACL", "SETUSER", "default", "+@all"]);
     store.run(&["status", "--all"]);
-    run("done --once-per year -- false").is(1, "", "");
+    run("done YEARLY -- false").is(1, "", "");
 }
 
 #[test(all(redis))]

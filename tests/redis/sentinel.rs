@@ -73,7 +73,8 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
 fn a_service_without_the_command_role_is_accepted() {
     on_each(|program| {
         let without_role = ["--rename-command", "ROLE", ""];
-        let group = Sentinels::start(program, &Setup { server: &without_role, ..Setup::default() });
+        let setup = Setup { server: &without_role, down_after: Duration::from_secs(60), ..Setup::default() };
+        let group = Sentinels::start(program, &setup);
         store(&group, "").run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
     });
 }
