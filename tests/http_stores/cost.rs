@@ -7,7 +7,7 @@ use super::{note, take_turns};
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::{Running, Store};
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
     let proxy = Proxy::before(store, |_| Fate::Forward);
     let count = |key| {
@@ -24,7 +24,7 @@ fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
     assert_eq!(of_known_key.zip(of_new_key), Some(expected));
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), crowd)]
 #[ignore = "it takes all processors"]
 fn a_hundred_runs_at_once_all_run(store: &Store) {
     let start = Instant::now();
@@ -32,7 +32,7 @@ fn a_hundred_runs_at_once_all_run(store: &Store) {
     note(store, &format!("100 runs took {:?}", start.elapsed()));
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), alone)]
 #[ignore = "it needs an idle machine"]
 fn the_time_of_a_hand_over_with_ten_waiting(store: &Store) {
     let times = store.path("times");

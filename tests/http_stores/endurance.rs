@@ -15,8 +15,9 @@ const LENGTH: Duration = Duration::from_secs(600);
 mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
     use crate::support::Store;
 
+    // Each start of an API server keeps the processors busy.
     #[cfg(feature = "kubernetes")]
-    #[test(all(kubernetes))]
+    #[test(all(kubernetes), alone)]
     #[ignore = "it takes ten minutes"]
     fn kubernetes() {
         use crate::support::kubernetes::{Server, is_installed};
@@ -28,7 +29,7 @@ mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
     }
 
     #[cfg(feature = "s3")]
-    #[test(all(s3))]
+    #[test(all(s3), calm)]
     #[ignore = "it takes ten minutes"]
     fn s3() {
         use crate::support::s3::{MINIO, Server};

@@ -82,7 +82,7 @@ fn a_release_that_is_sent_twice_counts_although_the_next_read_fails(store: &Stor
     take_turns(store, &proxy.url, 1, &[], ":");
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn runs_take_turns_with_a_delay_of_100_ms(store: &Store) {
     let proxy = Proxy::before(store, |_| Fate::Delay(Duration::from_millis(100)));
     take_turns(store, &proxy.url, 6, &["--ttl", "5"], "sleep 1.2");
@@ -94,7 +94,7 @@ fn a_server_that_takes_no_write_ends_a_run_in_time(store: &Store) {
     store.run(&["run", "-S", &proxy.url, "--store-timeout", "0.2", "k", "--", "true"]).says(69, &[]);
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn a_server_that_throttles_reads_is_asked_ever_less_often(store: &Store) {
     let (request, requests) = mpsc::channel();
     let proxy = Proxy::before(store, move |_| {
@@ -107,7 +107,7 @@ fn a_server_that_throttles_reads_is_asked_ever_less_often(store: &Store) {
     assert!((1..30).contains(&count), "{count}");
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn each_request_of_a_run_obeys_retry_after(store: &Store) {
     let (write, writes) = mpsc::channel();
     let mut is_refused = false;
@@ -129,7 +129,7 @@ fn each_request_of_a_run_obeys_retry_after(store: &Store) {
     assert!(times.chunks(2).all(|pair| pair[1] - pair[0] >= Duration::from_secs(2)), "{times:?}");
 }
 
-#[test(ci(kubernetes, s3))]
+#[test(ci(kubernetes, s3), calm)]
 fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
     let mut writes = 0;
     let proxy = Proxy::before(store, move |kind| {
@@ -146,7 +146,7 @@ fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
     assert!(store.run(&["history", "k"]).stdout.contains("released"), "the write has not arrived yet: {status}");
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn a_free_key_is_not_reported_as_busy_after_throttling(store: &Store) {
     let mut is_first = true;
     let proxy = Proxy::before(store, move |kind| match kind {
@@ -159,7 +159,7 @@ fn a_free_key_is_not_reported_as_busy_after_throttling(store: &Store) {
         .says(69, &["gave up after 2s"]);
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn a_waiter_that_is_throttled_when_it_leaves_ends_in_time(store: &Store) {
     assert!(store.run(&["acquire", "k"]).status.success());
     let proxy = faulty(store, Fate::Refuse(429), |write| write > 1);
@@ -178,7 +178,7 @@ fn a_scheduled_run_obeys_retry_after_before_its_wait(store: &Store) {
     job.finish().is(0, "", "");
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn a_holder_obeys_retry_after_only_while_its_lease_has_time(store: &Store) {
     let proxy = faulty(store, Fate::RetryAfter(3600), |write| write == 2);
     let holder = store.holding("k", &["-S", &proxy.url, "--ttl", "9"], "echo ready; cat");
@@ -204,7 +204,7 @@ fn a_passing_error_in_a_long_listing_is_retried_for_its_request(store: &Store) {
     store.run(&["run", "-n", "11", "--", "true"]).says(75, &["is paused"]);
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn a_waiter_that_was_throttled_once_joins_the_queue_of_a_short_lease(store: &Store) {
     // Its record is never quiet for long.
     let holder = store.holding("k", &["--ttl", "5"], "echo ready; cat");
@@ -223,7 +223,7 @@ fn hold_through(store: &Store, proxy: &Proxy, journal: &Journal, ttl: &str) -> R
     holder
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), alone)]
 fn waiters_leave_one_write_a_second_to_the_holder_and_time_out(store: &Store) {
     let (proxy, journal) = (limited(store), Journal::new(store));
     let holder = hold_through(store, &proxy, &journal, "8");
@@ -234,7 +234,7 @@ fn waiters_leave_one_write_a_second_to_the_holder_and_time_out(store: &Store) {
     assert_turns(store, &journal, 1);
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), alone)]
 #[ignore = "it takes four minutes"]
 fn twenty_waiters_all_run_at_one_write_a_second(store: &Store) {
     let (proxy, journal) = (limited(store), Journal::new(store));

@@ -45,7 +45,7 @@ fn runs_of_plugin(store: &Store) -> usize {
     fs::read_to_string(store.path("runs")).unwrap_or_default().lines().count()
 }
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates() {
     on_a_share(|store| {
         if !crate::users::is_root() || crate::directory::with_mounts(store, "true").is_none() {
@@ -201,7 +201,7 @@ fn a_plugin_works_if_the_caller_ignores_sigchld() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
     on_a_share(|store| {
         let script = r#"[ ! -e used ] || exec sleep 50; touch used
@@ -214,7 +214,7 @@ fn a_slow_plugin_that_refreshes_a_token_delays_no_heartbeat() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn a_plugin_gets_more_time_than_the_store_and_its_children_end_with_it() {
     on_a_share(|store| {
         let slow = url_with_plugin(store, r#"sleep 3; status="\"token\": \"$GOOD\"""#);

@@ -8,7 +8,7 @@ use super::{await_renewal, hold_at};
 use crate::support::kubernetes::on_a_share;
 use crate::support::{Running, finish, host_name};
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn kubectl_shows_the_holder_and_its_last_renewal() {
     on_a_share(|store| {
         let holder = hold_at(store, store.url());
@@ -73,7 +73,7 @@ fn a_late_write_does_not_bring_a_deleted_lease_back() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn holders_leave_room_for_a_pause() {
     on_a_share(|store| {
         let note = "x".repeat(1000);
@@ -84,7 +84,7 @@ fn holders_leave_room_for_a_pause() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(all(kubernetes), calm)]
 fn all_keys_take_one_list() {
     on_a_share(|store| {
         (0..10).for_each(|key| store.run(&["run", &key.to_string(), "--", "true"]).is(0, "", ""));

@@ -32,7 +32,7 @@ fn behind_nginx(store: &Store, seconds: i64, settings: &str) -> (Running, String
     (nginx, place.url_with(&format!("{host}.json"), &json!({ "server": format!("http://{host}:{PORT}") }), &json!({})))
 }
 
-#[test(ci(kubernetes))]
+#[test(ci(kubernetes), calm)]
 fn a_client_behind_a_proxy_with_a_wrong_clock_gets_no_key_and_stops_no_holder() {
     on_a_share(|store| {
         if !has("nginx") {

@@ -5,7 +5,7 @@ use dlock::store::{KubernetesAddress, KubernetesBackend, RecordStore};
 use crate::lock_rules::differential::{WITHIN, agree};
 use crate::support::kubernetes::on_a_share;
 
-#[test(ci(kubernetes))]
+#[test(ci(kubernetes), crowd)]
 fn leases_agree_with_the_model() {
     on_a_share(|store| {
         let address = KubernetesAddress::parse(store.url(), "/".as_ref()).expect("a URL");

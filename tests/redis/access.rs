@@ -136,7 +136,7 @@ fn use_all_operations_as(server: &Server, name: &str, rule: &[&str], db: u32) ->
     use_all_operations(&RedisStore::new(&address, WITHIN), &Key::parse(name).expect("a key"))
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
     on_both(|store| {
         let server = store.server();
@@ -163,7 +163,7 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
     });
 }
 
-#[test(all(redis))]
+#[test(all)]
 fn the_acl_rule_contains_all_commands_of_the_scripts() {
     let scripts =
         [include_str!("../../src/store/redis/lock.lua"), include_str!("../../src/store/redis/membership.lua")];
@@ -175,7 +175,7 @@ fn the_acl_rule_contains_all_commands_of_the_scripts() {
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&String>::new());
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_acl_rule_is_sufficient_on_the_oldest_redis() {
     if has(REDIS_6) {
         let rule: Vec<&str> = RULE.split_whitespace().collect();
@@ -238,7 +238,7 @@ fn try_briefly(store: &Store) -> Done {
     store.run(&["run", "k", "-n", "--store-timeout", "2", "--", "echo", "in"])
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn tls_accepts_only_servers_with_a_valid_certificate() {
     if !has("openssl") {
         return;
@@ -327,7 +327,7 @@ fn from_file(store: &Store, by_flag: bool, args: &[&str]) -> Command {
     dlock
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn no_other_process_sees_a_password_from_a_file() {
     on_both(|store| {
         store.server().ask(&["ACL", "SETUSER", "bob", "on", &format!(">{SECRET}"), "~*", "+@all"]);
@@ -396,7 +396,7 @@ fn no_message_contains_a_password_from_a_file() {
     }
 }
 
-#[test(all(redis))]
+#[test(all)]
 fn no_debug_output_contains_a_password() {
     let text = format!("redis://bob:{SECRET}@h/1?prefix=p");
     let url = Url::parse(&text, "/".as_ref()).expect("a URL");

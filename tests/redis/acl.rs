@@ -52,7 +52,7 @@ fn login(url: &str, parameters: &str) -> String {
     format!("{}?{parameters}", url.replace("://", &format!("://app:{SECRET}@")))
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_acl_rules_for_groups_are_sufficient_over_tls_and_after_a_failover() {
     if !has("openssl") {
         return;
@@ -109,7 +109,7 @@ fn the_acl_rules_for_groups_are_sufficient_over_tls_and_after_a_failover() {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn each_command_of_the_acl_rules_for_groups_is_needed() {
     if !has(crate::support::redis::REDIS) {
         return;

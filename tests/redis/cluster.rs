@@ -6,7 +6,7 @@ use super::await_beat;
 use crate::support::redis::{Cluster, PORT, REDIS, Server, Setup, on_each, shared_cluster};
 use crate::support::{Store, has, wait_for};
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn holders_keep_their_leases_while_a_slot_moves_slowly() {
     on_each(|program| {
         // A failover would end the move.
@@ -61,7 +61,7 @@ fn lease_end_by_asking(cluster: &Cluster, node: usize) -> u64 {
     end.split('"').next().and_then(|end| end.parse().ok()).expect("a number")
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn keys_in_all_slots_are_held_and_listed_and_braces_in_names_are_no_hash_tags() {
     if !has(REDIS) {
         return;
@@ -96,7 +96,7 @@ fn keys_in_all_slots_are_held_and_listed_and_braces_in_names_are_no_hash_tags() 
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_failed_shard_affects_only_its_own_keys() {
     on_each(|program| {
         let setup = Setup { server: &["--cluster-require-full-coverage", "no"], ..Setup::default() };
@@ -131,7 +131,7 @@ fn a_failed_shard_affects_only_its_own_keys() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_url_can_name_any_node_even_if_some_are_silent() {
     if !has(REDIS) {
         return;
@@ -166,7 +166,7 @@ fn servers_outside_of_a_cluster_grant_no_keys_as_one() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn holders_and_waiters_survive_the_failure_of_all_nodes_in_the_url() {
     on_each(|program| {
         let mut cluster = Cluster::start(program, &Setup::default());
@@ -185,7 +185,7 @@ fn holders_and_waiters_survive_the_failure_of_all_nodes_in_the_url() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_silent_node_hides_no_keys_of_other_nodes() {
     if !has(REDIS) {
         return;

@@ -83,7 +83,7 @@ fn info(connection: &mut Connection, section: &str) -> String {
     redis::cmd("INFO").arg(section).query(connection).expect("the server answers")
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn an_uncontended_run_takes_two_scripts_on_one_connection() {
     on_both(|store| {
         let server = store.server();
@@ -111,7 +111,7 @@ fn an_uncontended_run_takes_two_scripts_on_one_connection() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_holder_renews_and_listens_once_per_heartbeat() {
     on_both(|store| {
         let server = store.server();
@@ -199,12 +199,12 @@ fn wait_in_order(store: &Store, many: u32) {
     assert!(scripts - 1.0 <= 2.1, "{many} waiters: {scripts} scripts each, in {took:?}");
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn fifty_waiters_take_two_scripts_each_and_get_the_key_in_order() {
     on_both(|store| wait_in_order(store, 50));
 }
 
-#[test(all(redis))]
+#[test(all(redis), alone)]
 fn five_hundred_waiters_take_two_scripts_each_as_well() {
     if has(REDIS) {
         wait_in_order(&Store::on(Server::start(REDIS, &[])), 500);
@@ -219,7 +219,7 @@ fn commands(own: &mut Connection) -> u64 {
     others.filter_map(calls).sum()
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_sends_almost_no_requests() {
     const WAITERS: u32 = 20;
     // Waiters give two signs of life in this time.
@@ -245,7 +245,7 @@ fn a_waiter_sends_almost_no_requests() {
     drop(waiters);
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn status_shows_unusual_keys_and_notes_unchanged() {
     let long = "é{%}".repeat(40);
     let keys = [
@@ -306,7 +306,7 @@ fn status_shows_unusual_keys_and_notes_unchanged() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_million_other_keys_on_the_server_cause_no_extra_commands() {
     for program in installed([REDIS, VALKEY]) {
         let start = || Store::on(Server::start(program, &["--enable-debug-command", "yes"]));
@@ -325,7 +325,7 @@ fn a_million_other_keys_on_the_server_cause_no_extra_commands() {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn status_shows_all_held_keys_and_reads_no_others() {
     on_both(|store| {
         let server = store.server();
@@ -376,7 +376,7 @@ fn check_leftovers(server: &Server) {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn killed_waiters_leave_no_data_after_the_next_grant() {
     on_both(|store| {
         let mut own = store.server().connection();
@@ -417,7 +417,7 @@ fn run_once(store: &Store, number: usize) {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), alone)]
 fn hundreds_of_runs_leave_only_the_data_of_free_keys() {
     on_both(|store| {
         thread::scope(|scope| {

@@ -119,7 +119,7 @@ fn doctor_changes_only_the_key_of_its_trial() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_reports_an_unreachable_server_and_a_failed_login() {
     let url = format!("redis://{}:{PORT}", new_host());
     let done = Store::new().run(&["doctor", "--json", "-S", &url, "--store-timeout", "200ms"]);
@@ -134,7 +134,7 @@ fn doctor_reports_an_unreachable_server_and_a_failed_login() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_an_eviction_policy_that_affects_locks() {
     on_each(&["--maxmemory-policy", "volatile-lru"], |server| {
         let note = ["maxmemory-policy is 'volatile-lru'", "of free keys", "once maxmemory is set"];
@@ -151,7 +151,7 @@ fn doctor_finds_an_eviction_policy_that_affects_locks() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_a_server_at_its_memory_limit() {
     on_each(&[], |server| {
         server.ask(&["CONFIG", "SET", "maxmemory", "100mb"]);
@@ -376,7 +376,7 @@ pub(super) fn shift_time(time: &str, by: i64) -> String {
     lines.join("\r\n")
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_a_server_clock_that_differs() {
     on_each(&[], |server| {
         let clock = |fault, severity: &str, words: &str| {
@@ -396,7 +396,7 @@ fn doctor_finds_a_server_clock_that_differs() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_a_server_that_is_too_slow_for_renewals() {
     // The first request is not part of the measurement.
     let faults = [Fault::Late(Duration::ZERO), Fault::Late(Duration::from_millis(500))];

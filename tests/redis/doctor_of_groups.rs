@@ -79,7 +79,7 @@ fn allow<'a>(servers: impl IntoIterator<Item = &'a Server>, rule: &str) {
     ask_all(servers, &[&["ACL", "SETUSER", "app", "on", &secret], &rule[..]].concat());
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_settings_that_delay_or_prevent_a_failover() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA].concat();
@@ -144,7 +144,7 @@ fn info(server: &Server) -> String {
     redis::cmd("INFO").arg("replication").query(&mut server.connection()).expect("the server answers")
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_replicas_that_are_unfit_to_replace_the_master() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA].concat();
@@ -202,7 +202,7 @@ fn doctor_finds_replicas_that_are_unfit_to_replace_the_master() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_problems_of_single_cluster_nodes() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA, &PARTIAL_COVERAGE].concat();

@@ -14,7 +14,7 @@ fn finds_of(url: &str, severity: &str, nodes: &ServerList, number: usize, words:
     finds(&doctor(url), severity, &[&format!("node {} ({}): ", number + 1, nodes.name(number)), words])
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_names_the_ring_node_that_has_a_problem() {
     if !has(REDIS) {
         return;
@@ -53,7 +53,7 @@ fn doctor_names_the_ring_node_that_has_a_problem() {
     finds(&done, "error", &["connection refused"]);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_ring_nodes_that_are_the_same_server_and_clocks_that_differ() {
     if !has(REDIS) {
         return;
@@ -83,7 +83,7 @@ fn doctor_finds_ring_nodes_that_are_the_same_server_and_clocks_that_differ() {
     assert!(has_finding(&report, "warning", &words), "{report:#}");
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn doctor_finds_problems_of_quorum_nodes() {
     if !has(REDIS) {
         return;

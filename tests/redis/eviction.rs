@@ -95,7 +95,7 @@ fn a_master_with_sentinels_evicts_no_locks() {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn cluster_nodes_evict_no_locks() {
     if has(REDIS) {
         let group = Cluster::start(REDIS, &Setup { server: &LIMIT, ..Setup::default() });
@@ -127,7 +127,7 @@ fn quorum_nodes_keep_the_fence_of_a_key_that_was_just_released() {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn dlock_removes_the_ttl_that_an_older_version_gave_a_lock() {
     for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
         let store = Store::on(Server::start(program, &[]));

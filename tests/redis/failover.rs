@@ -134,17 +134,17 @@ fn kill_masters(program: &'static str, replicas: &str) {
     contention.check_results(&runs, replicas == "0");
 }
 
-#[test(all(redis))]
+#[test(all(redis), alone)]
 fn clients_keep_getting_the_key_while_masters_are_killed() {
     on_each(|program| kill_masters(program, "0"));
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), alone)]
 fn holders_never_overlap_while_masters_are_killed_if_a_replica_has_each_grant() {
     on_each(|program| kill_masters(program, "1"));
 }
 
-#[test(all(redis))]
+#[test(all(redis), alone)]
 fn clients_keep_getting_the_key_while_a_cluster_master_is_killed_and_its_slot_moves() {
     on_each(|program| {
         let mut cluster = Cluster::start(program, &Setup::default());

@@ -178,17 +178,17 @@ fn freeze_server(program: &'static str) {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_server_frozen_for_longer_than_the_ttl_ends_each_command_before_its_lease_on_redis() {
     freeze_server(REDIS);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_server_frozen_for_longer_than_the_ttl_ends_each_command_before_its_lease_on_valkey() {
     freeze_server(VALKEY);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_command_of_a_frozen_dlock_can_clean_up_before_its_lease_ends() {
     on_a_server(REDIS, |store| {
         let script = "exec 2>/dev/null; trap 'echo clean; exit' TERM; echo ready; while :; do sleep 0.05; done";
@@ -202,7 +202,7 @@ fn the_command_of_a_frozen_dlock_can_clean_up_before_its_lease_ends() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_server_frozen_for_less_than_the_lease_ends_no_command() {
     on_both(|store| {
         let holder = store.holding("k", &["--ttl", "3"], "echo ready; cat >/dev/null; exit 7");
@@ -216,7 +216,7 @@ fn a_server_frozen_for_less_than_the_lease_ends_no_command() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
     on_both(|store| {
         let tree = store.holding_tree(&["--ttl", "1"]);
@@ -237,7 +237,7 @@ fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_distu
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     on_a_server(REDIS, |store| {
         let journal = Journal::new(store);
@@ -263,7 +263,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_client_that_gave_up_on_a_frozen_server_blocks_no_others_when_it_resumes() {
     on_both(|store| {
         store.run(&["run", "other", "--", "true"]).is(0, "", "");
@@ -279,7 +279,7 @@ fn a_client_that_gave_up_on_a_frozen_server_blocks_no_others_when_it_resumes() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_that_times_out_on_a_frozen_server_is_told_that_the_key_is_held() {
     on_both(|store| {
         let _holder = store.hold("k");
@@ -292,7 +292,7 @@ fn a_waiter_that_times_out_on_a_frozen_server_is_told_that_the_key_is_held() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_lost_lease_is_blamed_on_the_silent_server_even_with_a_short_kill_timeout() {
     on_both(|store| {
         let holder = store.holding("k", &["--ttl", "2s", "-k", "10ms"], "echo ready; sleep 60");
@@ -302,7 +302,7 @@ fn a_lost_lease_is_blamed_on_the_silent_server_even_with_a_short_kill_timeout() 
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
     on_both(|store| {
         let tree = store.holding_tree(&["--ttl", "4"]);
@@ -317,7 +317,7 @@ fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_command_that_may_outlive_its_lease_continues_while_its_dlock_is_frozen() {
     on_both(|store| {
         let mut holder = store.holding("k", &["--ttl", "1", "--on-lost", "continue"], "echo ready; read x; echo $x");

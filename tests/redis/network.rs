@@ -22,7 +22,7 @@ fn behind(near: &Store) -> (Proxy, Store) {
     (proxy, far)
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn an_unreachable_server_is_reported_in_time_and_no_command_starts() {
     const PATIENCE: Duration = Duration::from_secs(1);
     let (nobody, silent, lossy) = (new_host(), new_host(), new_host());
@@ -72,7 +72,7 @@ fn check_with_fault(near: &Store, operation: &str, fault: Fault) {
     assert_eq!(near.status(&key)["held"], false, "{case}");
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn leases_that_were_renewed_while_others_were_acquired_do_not_stop_the_command() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -85,7 +85,7 @@ fn leases_that_were_renewed_while_others_were_acquired_do_not_stop_the_command()
     });
 }
 
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn a_build_with_a_further_key_does_not_count_if_it_is_cancelled_just_before_its_start() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -101,7 +101,7 @@ fn a_build_with_a_further_key_does_not_count_if_it_is_cancelled_just_before_its_
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_request_with_a_lost_late_or_torn_reply_is_repeated_without_side_effects() {
     on_both(|near| {
         thread::scope(|scope| {
@@ -114,7 +114,7 @@ fn a_request_with_a_lost_late_or_torn_reply_is_repeated_without_side_effects() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_grant_that_arrives_after_its_lease_starts_no_command() {
     on_both(|near| {
         let (proxy, far) = behind(near);
@@ -139,7 +139,7 @@ fn a_grant_that_arrives_after_its_lease_starts_no_command() {
     });
 }
 
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn a_long_wait_alone_is_no_reason_to_renew_a_new_lease() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -154,7 +154,7 @@ fn a_long_wait_alone_is_no_reason_to_renew_a_new_lease() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_lost_renewal_does_not_affect_the_command() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -179,7 +179,7 @@ fn a_lost_renewal_does_not_affect_the_command() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_holder_that_is_cut_off_for_longer_than_the_ttl_ends_its_command_before_the_lease() {
     on_both(|near| {
         let (proxy, far) = behind(near);
@@ -203,7 +203,7 @@ fn a_holder_that_is_cut_off_for_longer_than_the_ttl_ends_its_command_before_the_
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_command_gets_sigterm_before_its_lease_ends() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -221,7 +221,7 @@ fn a_command_gets_sigterm_before_its_lease_ends() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_keeps_its_place_when_its_connection_ends() {
     on_both(|near| {
         let (proxy, far) = behind(near);
@@ -253,7 +253,7 @@ fn a_waiter_keeps_its_place_when_its_connection_ends() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_that_misses_its_wake_up_checks_at_the_end_of_the_lease() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -269,7 +269,7 @@ fn a_waiter_that_misses_its_wake_up_checks_at_the_end_of_the_lease() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_waiter_that_misses_a_notification_notices_with_its_next_sign_of_life_that_all_before_it_are_dead() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -287,7 +287,7 @@ fn a_waiter_that_misses_a_notification_notices_with_its_next_sign_of_life_that_a
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_waiter_that_was_frozen_at_its_grant_starts_no_command_after_the_lease() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
@@ -315,7 +315,7 @@ fn a_waiter_that_was_frozen_at_its_grant_starts_no_command_after_the_lease() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_grant_brings_its_slot_and_a_refusal_its_reason_without_a_read() {
     on_a_server(REDIS, |near| {
         let (proxy, store) = behind(near);

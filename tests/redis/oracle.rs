@@ -160,27 +160,27 @@ fn votes_agree(program: &'static str) {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn lua_and_model_agree_on_votes() {
     votes_agree(REDIS);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn lua_and_model_agree_on_redis() {
     agree(REDIS);
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn lua_and_model_agree_on_redis_8() {
     agree(REDIS_8);
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn lua_and_model_agree_on_redis_6() {
     agree(REDIS_6);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn lua_and_model_agree_on_valkey() {
     agree(VALKEY);
 }

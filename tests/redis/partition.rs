@@ -44,7 +44,7 @@ mod a_replica_that_had_not_got_a_lock_ends_the_run_when_it_becomes_the_master {
         Cluster, DURABLE, Sentinels, Server, Setup, Store, a_grant_that_no_replica_has, on_each, stop_replication,
     };
 
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn sentinel() {
         on_each(|program| {
             let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -58,7 +58,7 @@ mod a_replica_that_had_not_got_a_lock_ends_the_run_when_it_becomes_the_master {
         });
     }
 
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn cluster() {
         on_each(|program| {
             let mut cluster = Cluster::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -90,7 +90,7 @@ fn isolate(master: &Server) {
     master.ask(&["CLIENT", "KILL", "USER", DEFAULT_USER]);
 }
 
-#[test(ci(redis), alone)]
+#[test(ci(redis), calm)]
 fn an_isolated_master_grants_only_leases_that_need_no_replica() {
     on_each(|program| {
         let group = Sentinels::start(program, &Setup::default());
@@ -144,7 +144,7 @@ fn isolate_node(reads: &str) {
     store.run(&["run", "k", "--store-timeout", "30", "--", "echo", "in"]).is(0, "in\n", "");
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn an_isolated_cluster_master_grants_no_keys_and_running_commands_end() {
     if has(REDIS) {
         // With one setting the node rejects dlock's requests, with the other the commands inside the lock script.

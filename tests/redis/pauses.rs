@@ -28,7 +28,7 @@ fn a_pause_includes_a_key_that_the_index_has_lost() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn resume_can_be_repeated_on_a_ring() {
     if !has(REDIS) {
         return;
@@ -68,7 +68,7 @@ fn a_node_of_a_ring_gets_the_pauses_again_after_a_restart() {
     assert_eq!((0..24).find(|key| try_key(&store, &key.to_string()) != Some(75)), None);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     if !has(REDIS) {
         return;
@@ -88,7 +88,7 @@ fn a_quorum_keeps_a_pause_while_its_nodes_restart_in_turn() {
     assert_eq!(["used", "unused", "out"].map(|key| try_key(&store, key)), [Some(75), Some(75), Some(0)]);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_node_of_a_quorum_that_restarts_during_a_run_gets_a_pause_from_the_next_one() {
     if !has(REDIS) {
         return;
@@ -107,7 +107,7 @@ fn a_node_of_a_quorum_that_restarts_during_a_run_gets_a_pause_from_the_next_one(
     wait_for("a run that corrects the node", || try_key(&store, "free") == Some(0) && is_held("dlock:pauses"));
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_node_of_a_quorum_that_missed_the_end_of_a_pause_does_not_bring_it_back() {
     if !has(REDIS) {
         return;

@@ -56,7 +56,7 @@ fn with_a_proxy(test: impl FnOnce(&mut ServerList, &Proxy, &Store)) {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_failure_of_a_minority_affects_no_client() {
     for count in [3, 5] {
         on_nodes(count, |nodes, store| {
@@ -81,7 +81,7 @@ fn the_failure_of_a_minority_affects_no_client() {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases() {
     for (disable, words) in
         [(Server::kill as fn(&mut Server), "connection refused"), (|server| server.freeze(), "did not answer")]
@@ -102,7 +102,7 @@ fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), alone)]
 fn restarted_nodes_without_data_grant_no_key_that_is_held() {
     for (program, count) in [(REDIS, 3), (VALKEY, 5)].into_iter().filter(|(program, _)| has(program)) {
         let mut nodes = ServerList::start(program, count, &[]);
@@ -126,7 +126,7 @@ fn restarted_nodes_without_data_grant_no_key_that_is_held() {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_node_without_its_data_does_not_vote_while_a_lease_that_it_granted_may_last() {
     with_a_proxy(|nodes, proxy, store| {
         // The third node never learns of this lease.
@@ -147,7 +147,7 @@ fn a_node_without_its_data_does_not_vote_while_a_lease_that_it_granted_may_last(
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_node_without_its_data_does_not_vote_before_all_nodes_have_reported_the_longest_lease() {
     on_nodes(3, |nodes, _| {
         let (second, third) = (Proxy::to(&nodes.0[1]), Proxy::to(&nodes.0[2]));
@@ -171,7 +171,7 @@ fn a_node_without_its_data_does_not_vote_before_all_nodes_have_reported_the_long
     });
 }
 
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn requests_that_a_frozen_node_received_are_undone_when_it_resumes() {
     on_nodes(3, |nodes, store| {
         let holder = store.hold("k");
@@ -186,7 +186,7 @@ fn requests_that_a_frozen_node_received_are_undone_when_it_resumes() {
     });
 }
 
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn a_holder_survives_a_restart_of_each_node() {
     on_nodes(3, |nodes, store| {
         let inner = format!("'{DLOCK}' run --ttl 2s k -- sh -c 'echo ready; cat >/dev/null; echo \"$DLOCK_FENCE\"'");
@@ -212,7 +212,7 @@ fn a_holder_survives_a_restart_of_each_node() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), alone)]
 fn fences_rise_in_the_order_of_grants_while_nodes_lose_leases() {
     const RUNS: usize = 125;
     on_nodes(3, |nodes, store| {
@@ -265,7 +265,7 @@ fn fences_rise_in_the_order_of_grants_while_nodes_lose_leases() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_second_node_list_gets_no_keys_while_leases_of_the_first_may_last() {
     on_nodes(5, |nodes, all| {
         let some = |numbers: &[usize]| Store::new().at(&nodes.url("quorum", numbers));
@@ -296,7 +296,7 @@ fn a_second_node_list_gets_no_keys_while_leases_of_the_first_may_last() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_holder_learns_of_an_unlock_from_any_node() {
     on_nodes(3, |nodes, store| {
         let holder = store.hold("k");
@@ -319,7 +319,7 @@ fn a_holder_learns_of_an_unlock_from_any_node() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_node_that_lacks_a_pause_gets_it_although_it_was_slow_when_a_run_read_the_list() {
     with_a_proxy(|nodes, proxy, store| {
         let has_pauses =
@@ -343,7 +343,7 @@ fn a_node_that_lacks_a_pause_gets_it_although_it_was_slow_when_a_run_read_the_li
     });
 }
 
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
     with_a_proxy(|nodes, proxy, store| {
         for fault in [Fault::Swallowed, Fault::Late(Duration::from_millis(1500))] {
@@ -363,7 +363,7 @@ fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_run_sends_two_requests_to_each_node() {
     on_nodes(3, |nodes, store| {
         wait_for("a run that has read the pauses on all nodes", || {
@@ -378,7 +378,7 @@ fn a_run_sends_two_requests_to_each_node() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn one_of_several_clients_that_do_not_wait_gets_a_free_key() {
     on_nodes(3, |nodes, store| {
         for round in 0..20 {
@@ -405,7 +405,7 @@ fn one_of_several_clients_that_do_not_wait_gets_a_free_key() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn all_racing_clients_get_the_key_one_at_a_time() {
     const TIMES: usize = 15;
     on_nodes(5, |_, store| {
@@ -425,7 +425,7 @@ fn all_racing_clients_get_the_key_one_at_a_time() {
     });
 }
 
-#[test(all(redis))]
+#[test(all)]
 fn unsupported_quorums_and_lock_modes_are_configuration_errors() {
     let store = Store::new();
     for (hosts, why) in [

@@ -17,7 +17,7 @@ fn restart_all(nodes: &mut ServerList) {
     nodes.0.iter_mut().for_each(Server::start_again);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn no_held_key_is_granted_after_a_restart_of_all_nodes_with_their_data() {
     const TTL: Duration = Duration::from_secs(4);
     if !has(REDIS) {
@@ -34,7 +34,7 @@ fn no_held_key_is_granted_after_a_restart_of_all_nodes_with_their_data() {
     assert!(taken.elapsed() >= TTL, "{:?}", taken.elapsed());
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_holder_learns_that_all_nodes_have_lost_its_lease() {
     if !has(REDIS) {
         return;

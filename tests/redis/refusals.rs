@@ -127,7 +127,7 @@ fn a_waiter_whose_user_is_deleted_reports_it() {
 }
 
 // An overloaded server answers too late for a lease of a second.
-#[test(all(redis), alone)]
+#[test(all(redis), calm)]
 fn a_holder_that_cannot_renew_reports_the_error_of_the_server() {
     on_both(|store| {
         let url = with_user(store, "h", &["+@all", "~*"]);
@@ -140,7 +140,7 @@ fn a_holder_that_cannot_renew_reports_the_error_of_the_server() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn dlock_waits_for_a_server_that_is_still_loading() {
     on_each(&["--key-load-delay", "4000", "--loading-process-events-interval-bytes", "1024"], |store| {
         store.server().ask(&["EVAL", "for at = 1, 400 do redis.call('SET', at, string.rep('x', 100)) end", "0"]);
@@ -152,7 +152,7 @@ fn dlock_waits_for_a_server_that_is_still_loading() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn temporary_errors_are_retried_for_the_store_timeout() {
     let all = [
         "LOADING the dataset is in memory soon",
@@ -173,7 +173,7 @@ fn temporary_errors_are_retried_for_the_store_timeout() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_replica_grants_no_locks() {
     for program in installed([REDIS, VALKEY]) {
         let master = Server::start(program, &["--repl-diskless-sync-delay", "0"]);
@@ -189,7 +189,7 @@ fn info(store: &Store, section: &str) -> String {
     redis::from_redis_value(store.server().ask(&["INFO", section])).expect("it is text")
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_server_without_memory_or_disk_is_reported_and_keeps_no_data() {
     on_each(&["--maxmemory", "100kb"], |store| {
         refused(store, 69, &["OOM"]);
@@ -208,7 +208,7 @@ fn a_server_without_memory_or_disk_is_reported_and_keeps_no_data() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_server_at_its_memory_limit_keeps_existing_locks() {
     on_both(|store| {
         let mut holder = store.holding("k", &["--ttl", "1s"], "echo ready; cat >/dev/null");
@@ -258,7 +258,7 @@ fn a_cluster_url_for_a_single_server_is_a_configuration_error() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_single_server_url_for_a_cluster_node_is_a_configuration_error() {
     for program in installed([REDIS, VALKEY]) {
         let cluster = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
@@ -327,7 +327,7 @@ fn an_invalid_record_is_a_configuration_error() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_server_that_is_not_redis_is_reported() {
     let closing = Fake::new(drop);
     let silent = Fake::new(|mut stream| while hear(&mut stream) {});
@@ -382,7 +382,7 @@ fn peak(store: &Store, timeout: &str) -> (Done, u64) {
     (running.finish(), most)
 }
 
-#[test(all(redis))]
+#[test(all(redis), crowd)]
 fn an_endless_reply_takes_little_memory_and_time() {
     let endless: [(&str, &[u8], &[u8]); 13] = [
         ("a text", b"$99999999999\r\n", b"xxxxxxxx"),

@@ -36,7 +36,7 @@ fn hold(store: &Store, options: &[&str]) -> (Running, u64) {
     (holder, fence)
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_run_survives_a_restart_of_a_server_with_its_data() {
     on_both_with(&DURABLE, |store| {
         let (holder, fence) = hold(store, &["--ttl", "6"]);
@@ -52,7 +52,7 @@ fn a_run_survives_a_restart_of_a_server_with_its_data() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_server_that_restarts_without_the_lease_ends_the_run_and_fences_still_rise() {
     on_both_with(&[], |store| {
         let (mut holder, fence) = hold(store, &["--ttl", "3"]);
@@ -63,7 +63,7 @@ fn a_server_that_restarts_without_the_lease_ends_the_run_and_fences_still_rise()
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
     on_both_with(&[], |store| {
         let earlier = next_fence(store);
@@ -78,7 +78,7 @@ fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_run_reports_at_its_end_that_the_server_lost_its_lease() {
     on_both_with(&[], |store| {
         let (holder, fence) = hold(store, &[]);
@@ -99,7 +99,7 @@ fn fences_still_rise_after_a_flushall() {
     });
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_flushall_ends_the_run() {
     on_both(|store| {
         let (mut holder, _) = hold(store, &["--ttl", "2"]);
@@ -109,7 +109,7 @@ fn a_flushall_ends_the_run() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn waiters_keep_their_order_in_a_restart_of_a_server_with_its_data() {
     on_both_with(&DURABLE, |store| {
         let journal = Journal::new(store);
@@ -126,7 +126,7 @@ fn waiters_keep_their_order_in_a_restart_of_a_server_with_its_data() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn all_waiters_get_the_key_after_a_restart_of_a_server_without_its_data() {
     on_both_with(&[], |store| {
         let journal = Journal::new(store);

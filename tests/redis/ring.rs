@@ -107,7 +107,7 @@ fn each_key_is_on_one_of_five_servers_and_all_are_listed() {
     assert_eq!(reordered.identity(), status["store"].as_str().expect("a text"));
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_failed_node_affects_only_its_own_keys() {
     if !has(REDIS) {
         return;
@@ -139,7 +139,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     try_run(&store, &keys[2]).is(0, "in\n", "");
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_pause_works_without_the_failed_nodes() {
     if !has(REDIS) {
         return;
@@ -255,7 +255,7 @@ fn setup_names_held_keys_that_would_move_and_keeps_the_leases_of_others() {
     assert_eq!(new.run(&["status", "--all", "--json"]).stdout.matches(&format!("\"{first}\"")).count(), 1);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn keys_stay_exclusive_while_setup_changes_the_node_list() {
     const KEYS: usize = 4;
     if !has(REDIS) {
@@ -334,7 +334,7 @@ fn waiting_setup(new: &Store, old: &Store) -> Running {
     setup
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn an_expired_lease_is_recorded_on_the_new_node_of_its_key() {
     if !has(REDIS) {
         return;
@@ -349,7 +349,7 @@ fn an_expired_lease_is_recorded_on_the_new_node_of_its_key() {
     assert!(new.run(&["history", "k"]).stdout.contains("expired"));
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     if !has(REDIS) {
         return;
@@ -379,7 +379,7 @@ fn holders_keep_their_keys_and_no_others_are_granted_during_a_setup() {
     try_run(&old, "k").says(78, &["it was removed from its ring, whose nodes are now '"]);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_next_setup_completes_one_that_was_killed() {
     if !has(REDIS) {
         return;
@@ -422,7 +422,7 @@ fn setup_repeats_requests_whose_replies_were_lost() {
     assert!(proxy.fault_occurred());
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn the_next_run_completes_a_first_run_that_was_killed_while_it_set_up_the_ring() {
     if !has(REDIS) {
         return;
@@ -486,7 +486,7 @@ fn dlock_uses_tls_with_all_ring_nodes() {
     try_run(&distrusted, "k").says(77, &["node ", "not from a trusted authority"]);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_slow_node_delays_only_its_own_keys() {
     if !has(REDIS) {
         return;

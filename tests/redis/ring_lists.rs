@@ -298,7 +298,7 @@ fn grants_all_keys(ring: &Ring) {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
     if !has(REDIS) {
         return;
@@ -339,7 +339,7 @@ fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), crowd)]
 fn concurrent_setups_never_let_two_lists_grant_the_same_key() {
     // Any two lists have a node in common. Lists without a common node would be two separate rings.
     const LISTS: [&str; 6] = ["abc", "bcd", "cde", "ade", "be", "abcde"];

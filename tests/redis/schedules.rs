@@ -99,7 +99,7 @@ fn schedules_move_with_their_keys_in_a_ring() {
     assert_eq!(overdue(&one), 0);
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     if !has(REDIS) {
         return;
@@ -131,7 +131,7 @@ fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
     assert!(alarm.lines().count() == 2 && alarm.contains("exit 1  1 of 1"), "{alarm}");
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_quorum_keeps_the_number_of_a_step_during_which_its_nodes_are_replaced() {
     if !has(REDIS) {
         return;
@@ -154,7 +154,7 @@ fn has_field(node: &Server, key: &str, field: &str) -> bool {
     node.try_ask(&["HEXISTS", &format!("dlock:{{{key}}}:record"), field]).ok() == Some(1)
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
     if !has(REDIS) {
         return;
@@ -181,7 +181,7 @@ fn one_listing_or_run_restores_a_replaced_node_that_answers_last() {
     }
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn a_restored_key_can_be_listed_and_forgotten_and_a_plain_run_keeps_its_build_number() {
     if !has(REDIS) {
         return;

@@ -25,7 +25,7 @@ fn hand_over(group: &Sentinels) -> usize {
     old
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn holders_and_waiters_follow_the_master_and_keep_their_order() {
     on_each(|program| {
         let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -80,7 +80,7 @@ fn a_service_without_the_command_role_is_accepted() {
 }
 
 // If only one sentinel answers in time, it may still name the old master.
-#[test(ci(redis), alone)]
+#[test(ci(redis), calm)]
 fn the_locks_of_a_returning_old_master_have_no_effect() {
     on_each(|program| {
         let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
@@ -104,8 +104,7 @@ fn the_locks_of_a_returning_old_master_have_no_effect() {
     });
 }
 
-// If only one sentinel answers in time, it may still name the old master.
-#[test(ci(redis), alone)]
+#[test(ci(redis), calm)]
 fn a_command_ends_before_the_last_lease_that_a_replica_confirmed() {
     on_each(|program| {
         let group = Sentinels::start(program, &Setup { down_after: Duration::from_secs(60), ..Setup::default() });
@@ -151,7 +150,7 @@ fn a_command_ends_before_the_last_lease_that_a_replica_confirmed() {
     });
 }
 
-#[test(all(redis))]
+#[test(all(redis), calm)]
 fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
     if !has(REDIS) {
         return;

@@ -12,7 +12,7 @@ fn job(store: &Store, ttl: &str) -> Running {
     store.holding("k", &["-q", "--once-per", "1h", "--ttl", ttl, "-k", "0.1"], "echo ready; cat >/dev/null")
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_success_that_comes_too_late_is_reported() {
     if !has(REDIS) {
         return;
@@ -50,7 +50,7 @@ fn a_success_is_repeated_after_a_refusal() {
     store.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_success_that_no_replica_has_is_reported() {
     if !has(REDIS) {
         return;
@@ -64,7 +64,7 @@ fn a_success_that_no_replica_has_is_reported() {
     job.finish().says(0, &[NOT_RECORDED, "replica"]);
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_success_that_only_one_node_of_a_quorum_has_is_reported() {
     if !has(REDIS) {
         return;

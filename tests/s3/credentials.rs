@@ -68,7 +68,7 @@ fn services(keys: [String; 3]) -> Front {
     })
 }
 
-#[test(all(s3))]
+#[test(all(s3), calm)]
 fn each_source_comes_before_the_later_ones_and_the_printed_policy_is_enough() {
     let Some(server) = shared_server() else { return };
     let store = Store::on_s3(server);
@@ -181,7 +181,7 @@ fn sts_with(answers: Vec<Vec<u8>>) -> Front {
     Front::start(move |_| lock(&answers).next().unwrap_or_else(|| error(400, "ExpiredTokenException")))
 }
 
-#[test(all(s3))]
+#[test(all(s3), calm)]
 fn passing_errors_of_the_source_are_retried_and_one_refusal_drops_no_credentials() {
     let refusals = Arc::new(Mutex::new(Vec::new()));
     let pending = Arc::clone(&refusals);

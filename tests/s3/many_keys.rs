@@ -20,7 +20,7 @@ fn fill(it: &Fronted, count: usize) {
     }
 }
 
-#[test(all(s3))]
+#[test(all(s3), calm)]
 fn many_keys_are_read_and_paused_in_parallel_with_a_bound_and_progress() {
     let (delay, most, open) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
     let (is_slow, peak) = (Arc::clone(&delay), Arc::clone(&most));

@@ -19,7 +19,7 @@ use crate::support::{Running, Store, finish};
 
 const RUN: [&str; 5] = ["run", "k", "--", "echo", "ran"];
 
-#[test(ci(s3))]
+#[test(ci(s3), crowd)]
 fn a_bucket_agrees_with_the_model() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let address = S3Address::parse(store.url(), "/".as_ref()).expect("a URL");
@@ -85,14 +85,14 @@ fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
     assert_eq!([checks("c"), checks("d")], [true, false]);
 }
 
-#[test(all(s3))]
+#[test(all(s3), calm)]
 fn the_doctor_finds_a_server_whose_conditions_fail_in_a_race() {
     let Some(server) = Server::start(SEAWEEDFS_4_09) else { return };
     let done = Store::on_s3(&server).run(&["doctor", "--json"]);
     assert!(done.status.code() == Some(78) && done.stdout.contains("that arrive at the same time"), "{done:#?}");
 }
 
-#[test(all(s3))]
+#[test(all(s3), crowd)]
 fn seaweedfs_keeps_runs_apart_and_passes_the_race() {
     let Some(server) = Server::start(SEAWEEDFS) else { return };
     let store = Store::on_s3(&server);
