@@ -39,7 +39,7 @@ fn take_turns(store: &Store, url: &str, count: usize, options: &[&str], body: &s
     assert_turns(store, &journal, count);
 }
 
-/// Prints a result of a test that runs by name.
+/// Prints a measurement of a test.
 fn note(store: &Store, line: &str) {
     let _ = writeln!(std::io::stderr(), "{}: {line}", store.url().split(':').next().unwrap_or_default());
 }

@@ -25,7 +25,6 @@ fn an_uncontended_run_takes_at_most_five_requests(store: &Store) {
 }
 
 #[test(all(kubernetes, s3), crowd)]
-#[ignore = "it takes all processors"]
 fn a_hundred_runs_at_once_all_run(store: &Store) {
     let start = Instant::now();
     take_turns(store, store.url(), 100, &[], ":");
@@ -50,7 +49,6 @@ fn the_time_of_a_hand_over_with_ten_waiting(store: &Store) {
 }
 
 #[test(all(kubernetes, s3))]
-#[ignore = "it takes two minutes"]
 fn the_requests_of_a_holder_and_a_waiter(store: &Store) {
     let proxies = [(); 3].map(|()| Proxy::before(store, |_| Fate::Forward));
     let start = |proxy: &Proxy, queued| {

@@ -1,4 +1,4 @@
-//! Ten minutes of faults. The tests need `DLOCK_TEST_LIMIT=15m`.
+//! Ten minutes of faults.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,7 +18,6 @@ mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
     // Each start of an API server keeps the processors busy.
     #[cfg(feature = "kubernetes")]
     #[test(all(kubernetes), alone)]
-    #[ignore = "it takes ten minutes"]
     fn kubernetes() {
         use crate::support::kubernetes::{Server, is_installed};
         let Some(mut server) = is_installed().then(Server::start) else { return };
@@ -30,7 +29,6 @@ mod no_holders_overlap_despite_kills_freezes_restarts_and_wrong_clocks {
 
     #[cfg(feature = "s3")]
     #[test(all(s3), calm)]
-    #[ignore = "it takes ten minutes"]
     fn s3() {
         use crate::support::s3::{MINIO, Server};
         let Some(mut server) = Server::start(MINIO) else { return };
@@ -74,6 +72,7 @@ fn endure(store: &Store, mut restart_server: impl FnMut()) {
             thread::sleep(Duration::from_secs(30) + jitter(Duration::from_secs(30)));
             restart_server();
             restarts += 1;
+            harness::finish_round();
         }
         clients.into_iter().map(|client| client.join().expect("a client")).sum()
     });

@@ -235,7 +235,6 @@ fn waiters_leave_one_write_a_second_to_the_holder_and_time_out(store: &Store) {
 }
 
 #[test(all(kubernetes, s3), alone)]
-#[ignore = "it takes four minutes"]
 fn twenty_waiters_all_run_at_one_write_a_second(store: &Store) {
     let (proxy, journal) = (limited(store), Journal::new(store));
     for (before, ttl) in ["30", "5"].into_iter().enumerate() {
@@ -248,6 +247,7 @@ fn twenty_waiters_all_run_at_one_write_a_second(store: &Store) {
         holder.finish().is(0, "", "");
         for waiter in waiters {
             waiter.finish().is(0, "", "");
+            harness::finish_round();
         }
         assert_turns(store, &journal, (before + 1) * 21);
         note(store, &format!("with a ttl of {ttl} s, {queued} had joined the queue; all ran in {:?}", begun.elapsed()));

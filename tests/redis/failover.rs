@@ -144,7 +144,7 @@ fn holders_never_overlap_while_masters_are_killed_if_a_replica_has_each_grant() 
     on_each(|program| kill_masters(program, "1"));
 }
 
-#[test(all(redis), alone)]
+#[test(ci(redis), alone)]
 fn clients_keep_getting_the_key_while_a_cluster_master_is_killed_and_its_slot_moves() {
     on_each(|program| {
         let mut cluster = Cluster::start(program, &Setup::default());
