@@ -1,6 +1,5 @@
 //! Redis keeps a key with a schedule until it is forgotten, also when nodes change.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::schedule::yearly;
@@ -11,9 +10,8 @@ use crate::support::{Done, Store, has, wait_for};
 
 /// Runs dlock with the words of a line. `YEARLY` stands for a schedule whose times are months away.
 fn run_line(store: &Store, line: &str) -> Done {
-    // The schedule must stay the same when a month ends.
-    static YEARLY: LazyLock<String> = LazyLock::new(yearly);
-    let words: Vec<&str> = line.split(' ').map(|word| if word == "YEARLY" { YEARLY.as_str() } else { word }).collect();
+    let yearly = yearly();
+    let words: Vec<&str> = line.split(' ').map(|word| if word == "YEARLY" { &yearly } else { word }).collect();
     store.run(&words)
 }
 

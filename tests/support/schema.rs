@@ -54,6 +54,8 @@ pub(crate) fn assert_schema(name: &str, json: &str) -> serde_json::Value {
             replies.read_line(&mut line).expect("the server answers");
         }
         assert_eq!(line, "[]\n", "{name}: {json}");
+    } else {
+        skipped("Python has no jsonschema");
     }
     value
 }

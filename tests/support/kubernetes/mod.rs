@@ -48,7 +48,7 @@ pub(crate) struct Server {
 }
 
 pub(crate) fn is_installed() -> bool {
-    has(API_SERVER) && has(usual_etcd()) && has("kubectl")
+    has(API_SERVER) && has(usual_etcd()) && has("kubectl") && has("openssl")
 }
 
 /// Runs a test on a namespace of the shared server, if that is installed.

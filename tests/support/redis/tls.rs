@@ -14,20 +14,9 @@ pub(crate) const PORT: u16 = 6391;
 pub(crate) fn with_tls() -> Vec<&'static str> {
     let speaks = |program: &&'static str| {
         let done = finish(command(program).args(["--port", "0", "--tls-port", "1"]));
-        done.stdout.contains("No tls-cert-file configured") || skipped_alone(program)
+        done.stdout.contains("No tls-cert-file configured") || skipped(&format!("{program} was built without TLS"))
     };
-    let found: Vec<_> = installed([REDIS, VALKEY]).filter(speaks).collect();
-    if found.is_empty() {
-        skipped("no server here speaks TLS");
-    }
-    found
-}
-
-/// Reports a server without TLS. This is no failure, because another server may support it. Always returns `false`.
-#[expect(clippy::print_stderr, reason = "the user sees which part is skipped")]
-fn skipped_alone(program: &str) -> bool {
-    eprintln!("skipped: this {program} was built without TLS");
-    false
+    installed([REDIS, VALKEY]).filter(speaks).collect()
 }
 
 /// Returns config lines that make a server use TLS with its clients and its group. `dir` contains the files of

@@ -65,7 +65,7 @@ impl Server {
 
     /// Starts a server with a certificate from the authority in [`Self::file`] `ca.pem`.
     pub(crate) fn start_with_tls() -> Option<Self> {
-        (has(MINIO) && has("curl")).then(|| Self::launch(MINIO, "https"))
+        (has(MINIO) && has("curl") && has("openssl")).then(|| Self::launch(MINIO, "https"))
     }
 
     fn launch(program: &'static str, scheme: &'static str) -> Self {
