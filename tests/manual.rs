@@ -193,7 +193,8 @@ fn the_example_config_file_is_valid() {
     let store = Store::new();
     let blocks = blocks("toml");
     assert_eq!(blocks.len(), 1);
-    fs::write(store.path("config.toml"), &blocks[0]).expect("a config file");
+    let example = blocks[0].replace("lab.example", &crate::support::address::new_host());
+    fs::write(store.path("config.toml"), example).expect("a config file");
     fs::write(store.path("prod.url"), store.url()).expect("a URL file");
     let mut dlock = command(DLOCK);
     dlock.args(["run", "k", "--", "echo", "in"]).env("DLOCK_CONFIG", store.path("config.toml"));

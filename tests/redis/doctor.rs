@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use super::access::{EXAMINE, RULE};
@@ -15,7 +16,8 @@ use crate::doctor::{finds, read};
 use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{PORT, REDIS, REDIS_6, REDIS_8, Server, VALKEY, new_host};
-use crate::support::{Done, Running, Store, command, finish, skipped, wait_for};
+use crate::support::schema::has_module;
+use crate::support::{Done, Running, Store, command, finish, has, skipped, wait_for};
 
 /// Options of a server that loses no lock in a restart.
 pub(super) const SOUND: [&str; 6] =
@@ -260,25 +262,31 @@ fn doctor_names_missing_permissions_and_its_acl_rule_is_sufficient() {
     check_finding(&["--rename-command", "CONFIG", ""], "warning", &["refuses 'config get' ('ERR unknown command"]);
 }
 
-/// Returns an address of this machine that is not a loopback address.
-fn external_address() -> Option<IpAddr> {
-    // Connecting a UDP socket only looks up the route. It sends nothing.
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    let address = socket.connect("198.51.100.1:9").and_then(|()| socket.local_addr()).ok()?;
-    (!address.ip().is_loopback()).then_some(address.ip())
+/// Moves this thread into a network of its own, and returns an address there that is not a loopback address.
+fn enter_private_network() -> Option<&'static str> {
+    const ADDRESS: &str = "198.51.100.1";
+    if !has("busybox") {
+        return None;
+    }
+    if unshare(CloneFlags::CLONE_NEWNET).is_err() {
+        skipped("this user may not make a network namespace");
+        return None;
+    }
+    let script = format!("busybox ip link set lo up && busybox ip address add {ADDRESS}/32 dev lo");
+    finish(command("sh").args(["-c", &script])).is(0, "", "");
+    Some(ADDRESS)
 }
 
 #[test(all(redis))]
 fn doctor_finds_a_reachable_server_without_a_password() {
-    let Some(ip) = external_address() else {
-        skipped("this machine has no address but those of its own");
-        return;
-    };
-    for program in installed([REDIS, VALKEY]) {
+    // An installation needs the network of the machine.
+    let programs: Vec<&str> = installed([REDIS, VALKEY]).collect();
+    let Some(ip) = has_module("jsonschema").then(enter_private_network).flatten() else { return };
+    for program in programs {
         let free = TcpListener::bind((ip, 0)).and_then(|listener| listener.local_addr()).expect("a free port");
         let dir = tempfile::tempdir().expect("a directory for the server");
         let mut server = command(program);
-        server.args(["--bind", &ip.to_string(), "--port", &free.port().to_string(), "--save", "", "--logfile", "log"]);
+        server.args(["--bind", ip, "--port", &free.port().to_string(), "--save", "", "--logfile", "log"]);
         server.args(["--protected-mode", "no"]).args(SOUND).current_dir(dir.path());
         let _server = Running::start(&mut server);
         wait_for("the server to listen", || TcpStream::connect(free).is_ok());
