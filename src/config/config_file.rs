@@ -216,7 +216,7 @@ pub(super) fn default_paths(var: impl Fn(&str) -> Option<OsString>) -> impl Iter
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> ExitError {
-    config(format!("cannot read the config file '{}': {}", path.display(), sys::words(error)))
+    secret_file::read_error(&format!("cannot read the config file '{}'", path.display()), error)
 }
 
 fn location(path: &Path, line: usize) -> String {

@@ -6,11 +6,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use nix::errno::Errno;
 use nix::unistd::{Gid, Group};
 
+use super::config;
+use crate::exit::ExitError;
 use crate::message_code::log_warn;
 use crate::secret::Secret;
-use crate::user_file;
+use crate::{sys, user_file};
 
 /// The mode bits that let the group and all other users read a file.
 const GROUP_READ: u32 = 0o040;
@@ -46,6 +49,16 @@ pub(super) fn read(path: &Path) -> io::Result<Text> {
         _ => None,
     };
     Ok(Text { contents: Secret::new(contents.text().map_err(io::Error::other)?), readers })
+}
+
+/// Returns the error for a file that [`read`] could not read. `message` names the file.
+///
+/// The code is 71 if the machine has run out of descriptors or memory, because the settings may be right. Else it is 78.
+pub(super) fn read_error(message: &str, error: &io::Error) -> ExitError {
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => ExitError::os(message, error),
+        _ => config(format!("{message}: {}", sys::words(error))),
+    }
 }
 
 impl Text {

@@ -12,7 +12,6 @@ use super::{absolute, config, directory, pipe, secret_file};
 use crate::cli;
 use crate::exit::ExitError;
 use crate::store::StoreUrl;
-use crate::sys;
 
 /// The variables that name the store: by its URL or name, or by a file that holds the URL.
 const URL_VARIABLE: &str = "DLOCK_STORE";
@@ -273,7 +272,7 @@ fn by_name(name: &str, source: &str, file: &File) -> Result<StoreUrl, ExitError>
 /// directory is.
 fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
     let text = secret_file::read(file).map_err(|error| {
-        config(format!("cannot read the store's URL from '{}': {}", file.display(), sys::words(&error)))
+        secret_file::read_error(&format!("cannot read the store's URL from '{}'", file.display()), &error)
     })?;
     let invalid = |why: &str| config(format!("'{}': {why}", file.display()));
     // Some editors write a byte order mark at the start of a file.
