@@ -14,7 +14,7 @@ use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 
 use super::world::{Operation, Transition};
-use super::{PROCESSES, RequestParams, Simulation, Step, params, pause_step, rules, target};
+use super::{PROCESSES, RequestParams, Simulation, Step, Target, params, pause_step, rules, target};
 
 /// Build numbers that differ in length, and two that are equal as floating-point numbers.
 const NUMBERS: [u64; 7] = [0, 2, 9, 9, 10, u64::MAX - 1, u64::MAX];
@@ -379,24 +379,51 @@ fn a_replacement_starts_after_the_holders_have_ended(t: &Transition) -> bool {
     !is_replacement || leases(&t.after).all(|holder| !holder.revoked)
 }
 
-/// The build numbers that were granted, and were neither forgotten nor taken back.
+/// A build number that counts for the key.
+struct Counted {
+    number: u64,
+    /// The levels that may take the number back: the granted level, and the tentative levels that it has confirmed.
+    levels: Vec<LevelId>,
+}
+
+/// The build numbers that were granted.
 #[derive(Default)]
-struct Granted(Vec<(LevelId, u64)>);
+struct Granted {
+    /// The numbers that were neither forgotten nor taken back.
+    counted: Vec<Counted>,
+    /// The levels whose number counts only when a re-entry confirms it.
+    tentative: Vec<(LevelId, u64)>,
+}
 
 impl Granted {
     /// Notes a transition. Returns `false` if it has granted a lower number than an earlier one, or would allow that.
     fn never_fall(&mut self, t: &Transition) -> bool {
         match t.operation {
-            Operation::Forget(_, true) => self.0.clear(),
-            Operation::Withdraw(level) | Operation::Pause(_, Some(level)) => self.0.retain(|(id, _)| *id != level),
+            Operation::Forget(_, true) => self.counted.clear(),
+            Operation::Withdraw(level) | Operation::Pause(_, Some(level)) => {
+                self.counted.retain(|counted| !counted.levels.contains(&level));
+            }
             _ => {}
         }
-        let highest = self.0.iter().map(|(_, number)| *number).max();
-        let new = grant(t).and_then(|(request, terms)| Some((request.level, terms.sequence?)));
-        if grant(t).is_some_and(|(_, terms)| !terms.tentative) {
-            self.0.extend(new);
+        let highest = self.counted.iter().map(|counted| counted.number).max();
+        if sequence(&t.after) < highest {
+            return false;
         }
-        sequence(&t.after) >= highest && new.is_none_or(|(_, number)| Some(number) >= highest)
+        let Some((request, Terms { sequence: Some(number), tentative, .. })) = grant(t) else { return true };
+        if tentative {
+            self.tentative.push((request.level, number));
+        } else {
+            let mut levels = vec![request.level];
+            // Only the first re-entry confirms a number. A later re-entry is a run of its own.
+            if Some(number) > highest
+                && let Some(holder) = t.current.hold(request.lease)
+            {
+                let inside = holder.levels.iter().map(|level| level.id);
+                levels.extend(inside.filter(|level| self.tentative.contains(&(*level, number))));
+            }
+            self.counted.push(Counted { number, levels });
+        }
+        Some(number) >= highest
     }
 }
 
@@ -440,14 +467,56 @@ fn a_build_number_stays_if_one_of_two_grants_is_taken_back() {
     assert_eq!((simulation.record.holders.len(), sequence(&simulation.record)), (1, Some(5)));
 }
 
+/// Returns an index for a list with one item.
+fn sole() -> Index {
+    any::<Index>().new_tree(&mut TestRunner::deterministic()).expect("an index").current()
+}
+
+/// Returns the build number of a key whose tentative holder, build 5, is taken back after re-entries with these numbers.
+fn number_after_giving_up(owner: Option<&str>, reentries: &[u64]) -> Option<u64> {
+    let ttl = Duration::from_millis(1);
+    let of_build = |number| Terms { sequence: Some(number), owner: owner.map(String::from), ..Terms::default() };
+    let terms = Terms { tentative: true, is_for_owner: owner.is_some(), ..of_build(5) };
+    let mut steps = vec![Step::Acquire(0, RequestParams { terms, ..RequestParams::default() })];
+    for &number in reentries {
+        let params =
+            RequestParams { ttl: Some(ttl), max_reentry: 1, terms: of_build(number), ..RequestParams::default() };
+        // The repeated request removes the expired level from the record.
+        steps.extend([Step::Reenter(sole(), params), Step::Advance(ttl), Step::Acquire(0, RequestParams::default())]);
+    }
+    assert_eq!(sequence(&check(&steps).expect("all enter").record), reentries.last().copied());
+    steps.push(Step::Withdraw(Target::Live(sole())));
+    let record = check(&steps).expect("no rule is broken").record;
+    assert!(record.holders.is_empty());
+    sequence(&record)
+}
+
+#[test]
+fn a_build_that_gives_up_takes_back_the_number_that_it_has_confirmed() {
+    assert_eq!(number_after_giving_up(None, &[5]), None);
+}
+
+#[test]
+fn a_tentative_lease_of_an_owner_takes_back_the_number_that_a_step_has_confirmed() {
+    assert_eq!(number_after_giving_up(Some(OWNERS[0]), &[5]), None);
+}
+
+#[test]
+fn a_build_that_gives_up_leaves_the_numbers_of_other_runs_in_its_lease() {
+    for owner in [None, Some(OWNERS[0])] {
+        assert_eq!(number_after_giving_up(owner, &[4, 5]), Some(4));
+        assert_eq!(number_after_giving_up(owner, &[5, 5]), Some(5));
+        assert_eq!(number_after_giving_up(owner, &[5, 6]), Some(6));
+    }
+}
+
 /// Returns the steps that give an owner a lease in this mode, and let a run of that owner enter it as this build.
 fn entering(mode: Mode, number: u64) -> [Step; 2] {
     let of_owner = Terms { owner: Some(OWNERS[0].into()), ..Terms::default() };
     let with = |terms| RequestParams { mode, max_reentry: 1, terms, ..RequestParams::default() };
-    let first = any::<Index>().new_tree(&mut TestRunner::deterministic()).expect("an index").current();
     [
         Step::Acquire(0, with(Terms { is_for_owner: true, ..of_owner.clone() })),
-        Step::Enter(first, with(Terms { sequence: Some(number), ..of_owner })),
+        Step::Enter(sole(), with(Terms { sequence: Some(number), ..of_owner })),
     ]
 }
 
