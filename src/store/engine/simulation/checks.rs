@@ -3,11 +3,17 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
 
 use super::memory::Stored;
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, OwnerInfo, Record, Terms, Timestamp, Waiter};
 use crate::store::engine::overflow;
+
+/// How long after a client the last waiter of a record may have come before the client may skip the overflow queue.
+///
+/// The engine's constant is not used here, so that a mistake in it breaks a rule.
+const MAX_OVERTAKING: Duration = Duration::from_secs(10);
 
 /// What has happened in a simulation.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -234,16 +240,18 @@ pub(super) fn write(before: &Stored, after: &Stored, now: Timestamp) {
     });
 }
 
+/// Returns whether the last other waiter without terms in a record came more than [`MAX_OVERTAKING`] after a client.
+fn is_far_behind(client: &InLine, record: &Record) -> bool {
+    let last = record.queue.iter().rfind(|it| it.lease != client.lease && *it.terms() == Terms::default());
+    last.is_some_and(|last| last.asked_at.since(client.asked_at) > MAX_OVERTAKING)
+}
+
 /// Checks that no client has passed a waiter without a right to do so.
 fn check_order(before: &Stored, after: &Record, new: &[InLine], now: Timestamp) {
     let old = line(before);
     let is_paused = after.pauses().next().is_some();
     // The waiter that has overtaken a client may have moved to the record in this very write.
-    let is_overtaken = |client: &InLine| {
-        let mut others = after.clone();
-        others.queue.retain(|waiter| waiter.lease != client.lease);
-        [&before.record, &others].into_iter().any(|record| overflow::is_overtaken(client.asked_at, record))
-    };
+    let is_overtaken = |client: &InLine| is_far_behind(client, &before.record) || is_far_behind(client, after);
     let place = |line: &[InLine], lease| line.iter().position(|it| it.lease == lease);
     for (was, waiter) in old.iter().enumerate().filter(|(_, it)| it.until.is_some_and(|until| until > now)) {
         let Some(ahead) = place(new, waiter.lease).filter(|at| new[*at].until.is_some()) else { continue };
