@@ -127,7 +127,7 @@ fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
     (steps, OUTCOME.take())
 }
 
-/// Runs simulations from the seed of the commit on: a million steps in all, or as many as `DLOCK_TEST_CASES` says.
+/// Runs simulations from [`harness::seed`] on: a million steps in all, or as many as `DLOCK_TEST_CASES` says.
 ///
 /// Returns the sum of their counts, or `None` if the variable has chosen their number.
 fn simulate_many(workload: Workload) -> Option<Counts> {
