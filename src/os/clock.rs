@@ -130,9 +130,11 @@ mod tests {
 
     #[test]
     fn the_current_time_is_the_uptime() {
+        // The clock is read first, so that a delay between the two readings does not count.
+        let now = BootInstant::now();
         let text = std::fs::read_to_string("/proc/uptime").expect("Linux has /proc/uptime, which counts BOOTTIME");
         let uptime: f64 = text.split(' ').next().and_then(|first| first.parse().ok()).expect("it begins with seconds");
-        let apart = BootInstant::now().since(BootInstant::since_boot(Duration::from_secs_f64(uptime)));
+        let apart = now.since(BootInstant::since_boot(Duration::from_secs_f64(uptime)));
         assert!(apart < Duration::from_secs(5), "{apart:?}");
     }
 }

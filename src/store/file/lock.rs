@@ -206,7 +206,8 @@ mod tests {
         let (stopped, busy) = (open(&file), open(&file));
         assert!(try_lock(&stopped, &TURNSTILE).expect("it works") && try_lock(&busy, &MUTEX).expect("it works"));
         thread::scope(|scope| {
-            let newcomer = scope.spawn(|| take_mutex(open(&file), true, Duration::from_secs(1)));
+            // The timeout has to run out at the turnstile, but it also limits the wait for the mutex. So it is not short.
+            let newcomer = scope.spawn(|| take_mutex(open(&file), true, Duration::from_secs(10)));
             await_blocked(&file, 1);
             drop(busy);
             assert!(newcomer.join().expect("it ends").expect("it works").is_some());

@@ -259,7 +259,7 @@ impl FileBackend {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
     use std::thread;
     use std::time::Duration;
 
@@ -291,24 +291,26 @@ pub(super) mod tests {
         let backend = FileBackend::open(folder.path(), true).expect("it is ours");
         let key = Key::parse("k").expect("a key");
         let done = AtomicBool::new(false);
+        let reads = AtomicU32::new(0);
         thread::scope(|scope| {
-            let reads = scope.spawn(|| {
-                let mut reads = 0;
+            let reader = scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
                     let Some(record) = backend.read(&key).expect("it is ours") else { continue };
                     let expired = record.events.iter().find(|event| event.kind == EventKind::Expired);
-                    assert_eq!(expired, None, "after {reads} reads");
-                    reads += 1;
+                    assert_eq!(expired, None, "after {reads:?} reads");
+                    reads.fetch_add(1, Ordering::Relaxed);
                 }
-                reads
             });
-            for number in 0..1_000_u32 {
+            // The scheduler decides how often the reader runs, so the writes go on until it has read enough.
+            let needs_more = || reads.load(Ordering::Relaxed) <= 100 && !reader.is_finished();
+            for number in (0..u32::MAX).take_while(|number| *number < 1_000 || needs_more()) {
                 let lease = LeaseId::new(u128::from(number).to_be_bytes());
                 backend.transact(&key, Some(lease), None, |record, clock| record.acquire(clock, &ask(lease, None)))?;
                 backend.transact(&key, Some(lease), None, |record, clock| record.release(clock, lease, None))?;
             }
             done.store(true, Ordering::Relaxed);
-            assert!(reads.join().expect("no read saw one expire") > 100);
+            reader.join().expect("no read saw one expire");
+            assert!(reads.load(Ordering::Relaxed) > 100);
             Ok::<_, StoreError>(())
         })
         .expect("it is ours");
