@@ -1,4 +1,4 @@
-//! The public Rust items of version 0.3.0, as a program can use them. `tests/released/write-api` has generated this file.
+//! The public Rust items of version 0.4.0, as a program can use them. `tests/released/write-api` has generated this file.
 //!
 //! If it no longer compiles, then neither does the program of a user. Do not edit it: undo the change of the item.
 
@@ -1530,8 +1530,6 @@ fn struct_model_record() {
     let _: fn(&mut model::Record, &dyn model::Clock, model::LevelId, Option<model::CommandExit>) -> model::Released =
         <model::Record>::release;
     let _: fn(&mut model::Record, &dyn model::Clock, model::LeaseId) -> model::Released = <model::Record>::withdraw;
-    let _: fn(&mut model::Record, &dyn model::Clock, &[model::LeaseId], bool, &model::OwnerInfo) -> model::Unlocked =
-        <model::Record>::unlock;
     let _: fn(&mut model::Record, model::LevelId, model::Fence) -> model::FenceCheck = <model::Record>::pass;
     let _: fn(model::Record, &dyn model::Clock) -> model::Record = <model::Record>::seen;
     let _: fn(&model::Record, model::LevelId) -> Option<(model::Ticket, model::Role, model::Mode)> =
@@ -1573,6 +1571,8 @@ fn struct_model_record() {
     let _: fn(&model::Record) -> u64 = <model::Record>::refusals;
     let _: fn(&mut model::Record, &model::Schedule) = <model::Record>::set_schedule;
     let _: for<'this> fn(&'this model::Record) -> Option<&'this model::Event> = <model::Record>::last_success;
+    let _: fn(&mut model::Record, &dyn model::Clock, &[model::LeaseId], bool, &model::OwnerInfo) -> model::Unlocked =
+        <model::Record>::unlock;
     implements!(model::Record: Clone + PartialEq + Send + Sync + serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug);
 }
 

@@ -197,6 +197,33 @@ const LINES_0_3_0: &[(i32, &str)] = &[
     (0, "dlock run a/b -- dlock status 'a/*'"),
 ];
 
+/// Lines for what version 0.4.0 has added or changed.
+const LINES_0_4_0: &[(i32, &str)] = &[
+    // Schedules.
+    (75, "dlock run --schedule @yearly --attempts 1 k -- false; dlock run --schedule @yearly --attempts 1 k -- true"),
+    (2, "for _ in 1 2; do dlock run --schedule @yearly --attempts 2 k -c 'exit $DLOCK_ATTEMPT'; done"),
+    (0, "dlock run --schedule @yearly --start-within 400d k -- true"),
+    (75, "dlock run --schedule @yearly --start-within 1ms k -- true"),
+    (64, "dlock run --attempts 1 k -- true"),
+    (64, "dlock run --start-within 1h k -- true"),
+    (0, "CRON_TZ=Asia/Tokyo dlock run --schedule @daily k -- printenv DLOCK_SCHEDULED | grep -q 'T00:00:00+09:00$'"),
+    (1, "dlock overdue unknown"),
+    // Replacements.
+    (0, "dlock acquire --ttl 1h k >id && dlock run --replace k -- true"),
+    (76, "id=$(dlock acquire --ttl 1h k) && dlock acquire --replace k && dlock check k $id"),
+    (75, "dlock acquire --ttl 1h --sequence 7 k >id && dlock run --replace --sequence 6 k -- true"),
+    // Histories.
+    (0, "dlock run a/k --also b -- true && dlock history && dlock history 'a/*' b --since 1h | grep -q a/k"),
+    (0, "dlock run a/k -- true && dlock history --timeline | grep -q a/k"),
+    // The id of a store.
+    (0, "id=$(dlock setup) && DLOCK_STORE_ID=$id dlock run k -- true"),
+    (0, "DLOCK_STORE_ID=Ours_1.a-b dlock setup && dlock setup | grep -qx Ours_1.a-b"),
+    (78, "dlock setup || exit 9; DLOCK_STORE_ID=other dlock run k -- true"),
+    (78, "DLOCK_STORE_ID= dlock run k -- true"),
+    (78, "id=$(dlock setup) && dlock resume dlock:id || exit 9; DLOCK_STORE_ID=$id dlock run k -- true"),
+    (0, "echo 'store_id = \"ours\"' >config.toml && dlock --config config.toml setup | grep -qx ours"),
+];
+
 /// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
 const SERVER_LINES: &[(bool, i32, &str)] = &[
     (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
@@ -221,7 +248,7 @@ const SERVER_LINES: &[(bool, i32, &str)] = &[
 pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
     let old = LINES_0_1_0.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
     let servers = SERVER_LINES.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
-    old.chain(LINES_0_2_0).chain(LINES_0_3_0).copied().chain(servers)
+    old.chain(LINES_0_2_0).chain(LINES_0_3_0).chain(LINES_0_4_0).copied().chain(servers)
 }
 
 /// Runs a script in a new directory, where `dlock` is this binary.

@@ -4,7 +4,7 @@ use dlock::exit::Code;
 use dlock::message_code::MessageCode;
 use dlock::store::FindingId;
 
-/// The codes of `--log-format json` in version 0.3.0. It has all those of earlier versions.
+/// The codes of `--log-format json` in versions 0.3.0 and 0.4.0. They have all those of earlier versions.
 const MESSAGE_CODES: &str = "\
     usage unreachable bug system-error cannot-create busy lost refused config max-run cannot-execute not-found \
     waiting done acquired released not-released revoked killed guardian-killed not-stopped renewal-failed retry \
@@ -15,7 +15,7 @@ const MESSAGE_CODES: &str = "\
     certificate-not-checked damaged-record unreadable-record foreign-entry not-notified node-closed \
     superseded removed other-schedule forgotten";
 
-/// The ids of the findings of `dlock doctor` in version 0.3.0. It has all those of earlier versions.
+/// The ids of the findings of `dlock doctor` in versions 0.3.0 and 0.4.0. They have all those of earlier versions.
 const FINDING_IDS: &str = "\
     unreachable held-up refused not-set-up unfit untrusted system-error unread-config hidden-store state-home \
     clock-off clock-differs slow-answers unreadable-records old-version untested-version not-encrypted almost-full \

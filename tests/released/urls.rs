@@ -130,10 +130,20 @@ const URLS_0_3_0: &[(&str, &str)] = &[
     ("k8s://?kubeconfig=config&context=c&prefix=team", "kubernetes://usual?server=https://k.example:6443&prefix=team"),
 ];
 
+/// The parameters and values that version 0.4.0 has added.
+const URLS_0_4_0: &[(&str, &str)] = &[
+    ("s3://bucket?endpoint=https://s3.example&sse=AES256", "s3://bucket/dlock?endpoint=https://s3.example"),
+    ("s3://bucket?endpoint=https://s3.example&sse=aws:kms", "s3://bucket/dlock?endpoint=https://s3.example"),
+    ("s3://bucket?endpoint=https://s3.example&kms_key=alias/locks", "s3://bucket/dlock?endpoint=https://s3.example"),
+    ("k8s://?kubeconfig=config&context=u@k", "kubernetes://other?server=https://k.example:6443&prefix=dlock"),
+];
+
 /// The file `config` of these URLs.
 const KUBECONFIG: &str = "
 current-context: c
-contexts: [{name: c, context: {cluster: k, user: u, namespace: usual}}]
+contexts:
+- {name: c, context: {cluster: k, user: u, namespace: usual}}
+- {name: u@k, context: {cluster: k, user: u, namespace: other}}
 clusters: [{name: k, cluster: {server: 'https://k.example:6443'}}]
 users: [{name: u, user: {token: t}}]
 ";
@@ -153,7 +163,7 @@ fn released_urls_keep_their_identities() {
         |identity: &str| features.iter().all(|(scheme, is_there)| *is_there || !identity.starts_with(scheme));
     let here = tempfile::tempdir().expect("a directory");
     std::fs::write(here.path().join("config"), KUBECONFIG).expect("a file");
-    let all = URLS_0_1_0.iter().chain(URLS_0_2_0).chain(URLS_0_3_0);
+    let all = URLS_0_1_0.iter().chain(URLS_0_2_0).chain(URLS_0_3_0).chain(URLS_0_4_0);
     for (url, identity) in all.filter(|(_, identity)| is_known(identity)) {
         let identity = identity.replace("/here", here.path().to_str().expect("UTF-8"));
         let parsed = StoreUrl::parse(url, here.path()).unwrap_or_else(|error| panic!("{url}: {error}"));
