@@ -52,7 +52,8 @@ fn each_released_flag_is_tested_in_a_command_line() {
 }
 
 /// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
-/// hold time, for pauses, refusals and successes, for schedules, builds and owners, and for runs.
+/// hold time, for pauses, refusals and successes, for schedules, builds and owners, for runs, for attempts and
+/// replacements, and for a store with an id.
 const DOCUMENTS: &str = "
     dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
     dlock acquire --json --note n held
@@ -92,10 +93,19 @@ const DOCUMENTS: &str = "
     dlock run --report old --log-format json --sequence 6 build -- true 2>&1; cat old
     dlock history --json build
     dlock run --report pool build --or spare --slots 2 -- true; cat pool
+    dlock run --schedule @yearly --attempts 1 --start-within 400d spent -- false
+    dlock run --report spent --log-format json --schedule @yearly --attempts 1 spent -- true 2>&1; cat spent
+    dlock run --report closed --log-format json --schedule @yearly --start-within 1ms closed -- true 2>&1; cat closed
+    dlock overdue --json spent unknown
+    dlock status --json spent closed
+    dlock acquire --ttl 1h --sequence 1 replaced >id
+    dlock run --report newer --replace --sequence 2 replaced -- dlock status --json replaced; cat newer
+    dlock history --json --since 1h replaced spent closed
+    DLOCK_STORE_ID=$(dlock setup) dlock doctor --json
 ";
 
 /// The number of documents that this script prints.
-const DOCUMENT_COUNT: usize = 33;
+const DOCUMENT_COUNT: usize = 43;
 
 /// The fields whose values are fixed words.
 const WORDS: [&str; 9] = ["code", "event", "id", "level", "mode", "outcome", "reason", "result", "severity"];
@@ -147,6 +157,7 @@ fn all_released_metrics_still_exist() {
         done.stdout.lines().filter_map(name).collect::<BTreeSet<_>>()
     });
     assert!(old.iter().any(|name| name.contains("reason=\"held\"")), "{old:#?}");
+    assert!(old.iter().any(|name| name.starts_with("dlock_missed_times_total")), "{old:#?}");
     assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
 }
 

@@ -85,6 +85,15 @@ impl Version<'_> {
         holder
     }
 
+    /// Holds a key. When the command is asked to stop, it prints `stopping` and stays until stdin is closed.
+    fn hold_and_stop_slowly(self, key: &str, options: &[&str]) -> Running {
+        let script = "trap 'echo stopping; read line; exit' TERM; echo ready; sleep 600 & wait";
+        let mut holder = self.start(key, &[&["--ttl", "2m", "-k", "1m"], options].concat(), script);
+        holder.await_line("ready");
+        self.store.await_listening(&holder);
+        holder
+    }
+
     /// Waits in the queue of a key, and prints `in` once it has the key.
     fn wait(self, key: &str, options: &[&str]) -> Running {
         let waiter = self.start(key, options, "echo in");
@@ -213,14 +222,41 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
 #[test(ci(ordered_stores))]
 fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
-    let old = Version { store, binary };
-    let holder = old.hold("k", &["--sequence", "1"]);
-    store.await_listening(&holder);
-    let waiter = old.wait("k", &[]);
-    store.run(&["run", "k", "--replace", "--sequence", "2", "--", "echo", "newer"]).is(0, "newer\n", "");
-    holder.finish().says(76, &["was unlocked by"]);
+    check_replacement(Version { store, binary }, Version { store, binary: DLOCK });
+}
+
+#[test(ci(ordered_stores))]
+fn a_holder_of_the_new_version_is_replaced(store: &Store) {
+    let Some(binary) = released() else { return };
+    check_replacement(Version { store, binary: DLOCK }, Version { store, binary });
+}
+
+/// Checks that a build of `second` stops a holder of `first`, and waits for its end ahead of the queue.
+fn check_replacement(first: Version, second: Version) {
+    let mut holder = first.hold_and_stop_slowly("k", &["--sequence", "1"]);
+    let waiter = first.wait("k", &[]);
+    let newer = second.wait("k", &["--replace", "--sequence", "2"]);
+    holder.await_line("stopping");
+    assert_eq!(first.store.queue("k"), [newer.pid().as_raw(), waiter.pid().as_raw()]);
+    holder.finish().says(76, &["replaced", &format!("pid {}", newer.pid())]);
+    newer.finish().is(0, "in\n", "");
     waiter.finish().is(0, "in\n", "");
-    assert!(old.run(&["history", "k"]).stdout.contains("unlocked by"));
+    for version in [first, second] {
+        assert!(version.run(&["history", "k"]).stdout.contains("replaced by"));
+    }
+}
+
+#[test(ci(ordered_stores))]
+fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
+    both_ways(store, |first, second, key| {
+        let mut holder = second.hold_and_stop_slowly(key, &[]);
+        let earlier = first.wait(key, &["--replace"]);
+        holder.await_line("stopping");
+        let later = second.wait(key, &["--replace"]);
+        earlier.finish().says(75, &["superseded by a later run with '--replace'"]);
+        holder.finish().says(76, &["replaced"]);
+        later.finish().is(0, "in\n", "");
+    });
 }
 
 #[test(ci(every_store))]
@@ -232,6 +268,16 @@ fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
         assert!(lines.len() == 2 && lines[0] == lines[1] && done.stderr.is_empty(), "{done:#?}");
         assert_eq!(done.status.code(), Some(0));
     });
+}
+
+#[test(ci(each_kind))]
+fn both_versions_name_the_same_server_to_nested_runs(store: &Store) {
+    let Some(binary) = released() else { return };
+    let args = ["run", "k", "-c", "printf %s \"$DLOCK_RESOLVED\""];
+    let old = Version { store, binary }.run(&args);
+    let is_resolved = ["s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme));
+    assert_eq!(!old.stdout.is_empty(), is_resolved, "{old:#?}");
+    store.run(&args).is(0, &old.stdout, "");
 }
 
 #[test(ci(every_store))]
@@ -275,9 +321,9 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
 
 #[test(ci(every_store))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
+    let yearly = crate::schedule::yearly();
     both_ways(store, |first, second, key| {
-        let job =
-            |version: Version, program| version.run(&["run", "-q", key, &crate::schedule::yearly(), "--", program]);
+        let job = |version: Version, program| version.run(&["run", "-q", key, &yearly, "--", program]);
         job(first, "false").is(1, "", "");
         assert_eq!(second.json(&["overdue", "--json", key])["jobs"][0]["key"], key);
         job(first, "true").is(0, "", "");
@@ -299,17 +345,64 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
 }
 
 #[test(ci(every_store))]
+fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
+    let yearly = crate::schedule::yearly();
+    both_ways(store, |first, second, key| {
+        let job = |version: Version| {
+            version.run(&[
+                "run",
+                key,
+                &yearly,
+                "--attempts=2",
+                "--start-within=300d",
+                "-c",
+                "echo $DLOCK_ATTEMPT; exit 3",
+            ])
+        };
+        job(first).is(3, "1\n", "");
+        second.run(&["run", key, "--", "true"]).is(0, "", "");
+        for version in [first, second] {
+            let schedule = &version.json(&["status", "--json", key])["keys"][0]["schedule"];
+            let numbers = ["attempts", "max_attempts", "start_within_ms"].map(|name| schedule[name].as_u64());
+            assert_eq!(numbers, [1, 2, 300 * 86_400_000].map(Some), "{schedule}");
+        }
+        job(second).is(3, "2\n", "");
+        for version in [first, second] {
+            job(version).says(75, &["has had 2 attempts", "(exit 3 on "]);
+            assert_eq!(version.json(&["overdue", "--json", "--grace", "366d", key])["jobs"][0]["key"], key);
+        }
+        second.run(&["forget", key, "--yes"]).is(0, "", "");
+        job(first).is(3, "1\n", "");
+    });
+}
+
+#[test(ci(every_store))]
 fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
-    let Some(released) = released() else { return };
-    let old = |args: &[&str]| finish(store.dlock_of(released, args).env("DLOCK_STORE_ID", "other"));
-    let setup = store.run(&["setup"]);
-    old(&["status"]).is(1, "", "");
-    for args in
-        [&["run", "k", "--", "true"][..], &["pause", "*", "--for", "1h"], &["resume", "*"], &["setup"], &["overdue"]]
-    {
-        old(args).is(0, "", "");
+    let Some(binary) = released() else { return };
+    check_store_id(Version { store, binary: DLOCK }, Version { store, binary });
+}
+
+#[test(ci(every_store))]
+fn the_new_version_works_on_a_store_with_an_id_of_the_released_one_and_keeps_it(store: &Store) {
+    let Some(binary) = released() else { return };
+    check_store_id(Version { store, binary }, Version { store, binary: DLOCK });
+}
+
+/// Checks that `second` accepts only the id that `first` has given to the store, and keeps that id.
+fn check_store_id(first: Version, second: Version) {
+    let with_id = |version: Version, id: &str, args: &[&str]| {
+        finish(version.store.dlock_of(version.binary, args).env("DLOCK_STORE_ID", id))
+    };
+    let setup = first.run(&["setup"]);
+    let id = setup.store_id();
+    let run = ["run", "k", "--", "true"];
+    with_id(second, "other", &run).says(78, &[&format!("has the id '{id}', not 'other'")]);
+    with_id(second, id, &["status"]).is(1, "", "");
+    for args in [&run[..], &["pause", "*", "--for", "1h"], &["resume", "*"], &["overdue"]] {
+        with_id(second, id, args).is(0, "", "");
     }
-    finish(store.dlock(&["run", "k", "--", "true"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
+    assert_eq!(second.run(&["setup"]).store_id(), id);
+    with_id(first, id, &run).is(0, "", "");
 }
 
 #[cfg(feature = "redis")]
@@ -320,7 +413,7 @@ fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
     let nodes = ServerList::start(REDIS, 3, &[]);
     let [before, after] = [&[0, 1][..], &[1, 2]].map(|numbers| Store::new().at_url(&nodes.url("ring", numbers)));
     let setup = before.run(&["setup"]);
-    finish(&mut after.dlock_of(released, &["setup"])).is(0, "", "");
+    assert_eq!(finish(&mut after.dlock_of(released, &["setup"])).store_id(), setup.store_id());
     assert_eq!(after.run(&["setup"]).store_id(), setup.store_id());
     finish(after.dlock(&["overdue"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
 }
@@ -329,7 +422,7 @@ fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
-        let holder = second.hold(&held, &["--ttl", "2s"]);
+        let holder = second.hold(&held, &["--ttl", "15s"]);
         first.run(&["pause", &pattern, &exact, "--for", "1h", "--note", "INC-42"]).says(0, &["is still held"]);
         let end = || {
             let status = store.status(&held);
@@ -406,9 +499,7 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {
     let Some(binary) = released() else { return };
     let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
-    // The old holder renews its lease several times a second, and would fail if it could not read the record.
-    let holder = old.hold("k", &["--ttl", "2s"]);
-    let before = store.status("k")["holders"][0]["until"].clone();
+    let holder = old.hold("k", &["--ttl", "15s"]);
     new.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
     new.run(&["run", "-w", "0.1", "k", "--", "true"]).says(75, &["'k' is held by"]);
     new.run(&["acquire", "-n", "k"]).says(75, &["'k' is held by"]);
@@ -421,6 +512,8 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     drop(killed);
     let waiter = new.wait("k", &[]);
     if store.beats() {
+        // The renewal would fail if the old holder could not read the record.
+        let before = store.status("k")["holders"][0]["until"].clone();
         wait_for("a renewal", || store.status("k")["holders"][0]["until"] != before);
     }
     holder.finish().is(0, "", "");
