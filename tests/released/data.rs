@@ -2,8 +2,8 @@
 //!
 //! `tests/released/data/VERSION/` contains a dump of one store of each kind. When it was taken, some keys were held, some
 //! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
-//! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Each dump also contains what the released binary
-//! printed then.
+//! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Since 0.4.0 there are attempts, replacements and
+//! the id of the store. Each dump also contains what the released binary printed then.
 
 mod dump;
 mod file;
@@ -17,18 +17,36 @@ use dlock::model::{Key, Record};
 use serde_json::{Value, json};
 
 use self::dump::{Clients, Dump, items, text};
-use crate::support::Store;
+use crate::support::{Store, finish};
 
 /// The latest released version.
-const LATEST: &str = "0.3.0";
+const LATEST: &str = "0.4.0";
 
 /// The keys whose histories are in the dumps of that version.
-const HISTORIES: [&str; 9] = ["past", "held", "readers", "cooling", "also", "night/used", "job", "deployed", "step"];
+const HISTORIES: [&str; 14] = [
+    "past",
+    "held",
+    "readers",
+    "cooling",
+    "also",
+    "night/used",
+    "job",
+    "deployed",
+    "step",
+    "tried",
+    "spent",
+    "closed",
+    "replaced",
+    "stopping",
+];
 
 /// The free keys that have a schedule or a build number in those dumps.
 const JOBS: [&str; 3] = ["job", "late", "deployed"];
 
-/// The options of their schedule.
+/// The jobs with `--attempts` or `--start-within` in those dumps.
+const LIMITED_JOBS: [&str; 3] = ["tried", "spent", "closed"];
+
+/// The options of the schedule of all jobs.
 const YEARLY: [&str; 4] = ["--schedule", "@yearly", "--time-zone", "UTC"];
 
 /// The fields of holders, waiters and pauses that change as time passes. In etcd, ends come from the remaining time.
@@ -187,6 +205,53 @@ impl Restored {
         run(&["owned", "--sequence", "7"]).is(0, "ran\n", "");
     }
 
+    /// Checks that the stored attempts and limits count. Afterwards, none of these jobs is due.
+    fn check_attempts(&self) {
+        let before = &self.told["limited_jobs"];
+        let now = self.json(&[&["status", "--json"], &LIMITED_JOBS[..]].concat());
+        assert!(contains_all(&now["keys"], before), "{before:#} {now:#}");
+        // Within the grace, a job is only overdue if its limits allow no further start.
+        let report = self.json(&["overdue", "--json", "--grace", "366d"]);
+        let overdue: Vec<&str> = items(&report["jobs"]).iter().map(|job| text(job, "key")).collect();
+        assert_eq!(overdue, ["spent"]);
+        let job = |key, limit| {
+            self.store.run(&[&["run", key, limit], &YEARLY[..], &["--", "printenv", "DLOCK_ATTEMPT"]].concat())
+        };
+        job("tried", "--attempts=2").is(0, "2\n", "");
+        job("spent", "--attempts=2").says(75, &["'spent' has had 2 attempts", "(exit 1 on "]);
+        job("spent", "--attempts=3").is(0, "3\n", "");
+        job("closed", "--start-within=1ms").says(75, &["'closed' had to start within"]);
+    }
+
+    /// Checks that the warning about a second job on a key is printed once, by either version.
+    fn check_warnings(&self) {
+        let job = |key| self.store.run(&[&["run", "-q", key], &YEARLY[..], &["-c", "date"]].concat());
+        job("warned").is(75, "", "");
+        job("unwarned").says(75, &["with another command"]);
+    }
+
+    /// Checks a finished replacement, and a replacement whose holder still stops its command.
+    fn check_replacements(&self) {
+        for (key, words) in [("replaced", "replaced by"), ("stopping", "being replaced")] {
+            let history = self.store.run(&["history", key]);
+            assert!(history.stdout.contains(words), "{history:#?}");
+            self.store
+                .run(&["run", key, "--replace", "--sequence", "1", "--", "true"])
+                .says(75, &["superseded by build 2"]);
+        }
+        self.store.run(&["check", "stopping", text(&self.told, "stopping_lease")]).says(76, &["'stopping'"]);
+        self.store.run(&["run", "-n", "stopping", "--first", "--", "true"]).says(75, &["'stopping' is held by"]);
+    }
+
+    /// Checks that the store has its id, and that `dlock setup` keeps the id.
+    fn check_store_id(&self) {
+        let id = text(&self.told, "store_id");
+        let run = |id| finish(self.store.dlock(&["run", "new", "--", "echo", "ran"]).env("DLOCK_STORE_ID", id));
+        run(id).is(0, "ran\n", "");
+        run("other").says(78, &[&format!("has the id '{id}', not 'other'")]);
+        assert_eq!(self.store.run(&["setup"]).store_id(), id);
+    }
+
     /// Checks that a change of the record keeps all waiters, and that no newcomer passes them.
     fn check_long_queue(&self, dump: &Dump) {
         let leases = || {
@@ -228,6 +293,17 @@ fn reads_all_of_0_3_0(dump: &Dump) {
     restored.check_what_0_2_0_has(dump);
     restored.check_schedules();
     restored.check_pipelines();
+}
+
+fn reads_all_of_0_4_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.4.0", dump) else { return };
+    restored.check_what_0_2_0_has(dump);
+    restored.check_attempts();
+    restored.check_schedules();
+    restored.check_warnings();
+    restored.check_pipelines();
+    restored.check_replacements();
+    restored.check_store_id();
 }
 
 /// Creates tests that run a check on the dumps of these servers.
@@ -277,6 +353,11 @@ mod what_version_0_2_0_stored_opens_whole {
 mod what_version_0_3_0_stored_opens_whole {
     on_files!(reads_all_of_0_3_0);
     on_servers!(reads_all_of_0_3_0: redis postgres mysql nats etcd s3 kubernetes);
+}
+
+mod what_version_0_4_0_stored_opens_whole {
+    on_files!(reads_all_of_0_4_0);
+    on_servers!(reads_all_of_0_4_0: redis postgres mysql nats etcd s3 kubernetes);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use super::dump::Dump;
-use super::{HISTORIES, JOBS, LATEST, YEARLY, file, path};
+use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, file, path};
 use crate::support::{Running, Store, command, finish};
 
 /// The length of the leases in the dumps.
@@ -55,12 +55,15 @@ pub(in crate::released) fn write_all(binary: &str) {
 impl Release<'_> {
     /// Returns what the binary prints for a full store (`told`), and the content of that store (`kept`).
     fn fill_and_save(&self, dump: &Dump) -> Value {
+        let store_id = self.run(0, &["setup"]);
         self.write_histories();
         let lease = self.write_leases();
         self.write_pauses();
         self.write_jobs();
+        self.write_attempts();
         let queue_lease = self.run(0, &["acquire", "--ttl", LONG, "queue"]);
         let _steps = self.start_pipelines();
+        let (stopping_lease, _builds) = self.start_replacements();
         let _clients = self.start_clients(dump.queue);
         let json = |args: &[&str]| serde_json::from_str::<Value>(&self.run(0, args)).expect("JSON");
         let mut status = json(&["status", "--json"]);
@@ -76,10 +79,13 @@ impl Release<'_> {
             (key, history)
         });
         let history: Value = histories.into_iter().collect();
-        let jobs = self.run(1, &[&["status", "--json"], &JOBS[..]].concat());
-        let jobs = serde_json::from_str::<Value>(&jobs).expect("JSON")["keys"].take();
+        let [jobs, limited_jobs] = [JOBS, LIMITED_JOBS].map(|keys| {
+            let status = self.run(1, &[&["status", "--json"], &keys[..]].concat());
+            serde_json::from_str::<Value>(&status).expect("JSON")["keys"].take()
+        });
         let told = json!({
             "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history, "jobs": jobs,
+            "limited_jobs": limited_jobs, "stopping_lease": stopping_lease, "store_id": store_id.trim(),
         });
         let kept = (dump.save)(self.store);
         assert!(
@@ -135,6 +141,33 @@ impl Release<'_> {
         self.run(0, &["run", "deployed", "--sequence", "12", "--", "true"]);
         self.run(75, &["run", "deployed", "--sequence", "3", "--", "true"]);
         self.run(0, &["acquire", "--ttl", LONG, "owned", "--owner", "pr é", "--sequence", "7"]);
+    }
+
+    /// Writes jobs with an attempt left, without attempts, after their window, and with and without a printed warning.
+    fn write_attempts(&self) {
+        let job = |code, key, words: &[&str]| self.run(code, &[&["run", key], &YEARLY[..], words].concat());
+        job(1, "tried", &["--attempts=2", "--start-within=400d", "--max-run=1h", "--", "false"]);
+        for code in [1, 1, 75] {
+            job(code, "spent", &["--attempts=2", "--", "false"]);
+        }
+        job(75, "closed", &["--start-within=1ms", "--", "true"]);
+        job(0, "unwarned", &["-c", "uname"]);
+        job(0, "warned", &["-c", "uname"]);
+        job(75, "warned", &["-c", "date"]);
+    }
+
+    /// Replaces one holder, and starts to replace a second holder. Returns the id of the second lease, and both of its builds.
+    fn start_replacements(&self) -> (String, [Running; 2]) {
+        let start = |args: &[&str]| Running::start(&mut self.store.dlock_of(self.binary, args));
+        let newer = |key| ["run", key, "--replace", "--sequence=2", "--note", "push 2", "--", "true"];
+        self.run(0, &["acquire", "--ttl", LONG, "replaced", "--sequence=1"]);
+        self.run(0, &newer("replaced"));
+        let script = "trap 'echo stopping; read line; exit' TERM; echo $DLOCK_LEASE; sleep 600 & wait";
+        let mut holder = start(&["run", "stopping", "--sequence=1", "--ttl=10m", "--kill-after=5m", "-c", script]);
+        let lease = holder.read_line().expect("the command starts");
+        let waiter = start(&newer("stopping"));
+        holder.await_line("stopping");
+        (lease, [holder, waiter])
     }
 
     /// Starts a run inside the lease of an owner, two waiters with terms behind it, and a script with a keeper.
