@@ -1,7 +1,7 @@
 //! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8) and 0.4.0 (1f495ab): their
 //! data, their command lines and their public Rust items.
 //!
-//! Only `binary` and `versions` need the binary of the latest release. `tests/run --rest` builds it, and also runs the tests
+//! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it, and also runs the tests
 //! of that release against the new binary.
 //!
 //! # Public Rust items

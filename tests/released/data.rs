@@ -22,6 +22,25 @@ use crate::support::{Store, finish};
 /// The latest released version.
 const LATEST: &str = "0.4.0";
 
+/// The dumps of all kinds of store.
+const DUMPS: &[&Dump] = &[
+    &file::FILE,
+    #[cfg(feature = "redis")]
+    &dump::REDIS,
+    #[cfg(feature = "postgres")]
+    &dump::POSTGRES,
+    #[cfg(feature = "mysql")]
+    &dump::MYSQL,
+    #[cfg(feature = "nats")]
+    &dump::NATS,
+    #[cfg(feature = "etcd")]
+    &dump::ETCD,
+    #[cfg(feature = "s3")]
+    &dump::S3,
+    #[cfg(feature = "kubernetes")]
+    &dump::KUBERNETES,
+];
+
 /// The keys whose histories are in the dumps of that version.
 const HISTORIES: [&str; 14] = [
     "past",
@@ -278,6 +297,10 @@ fn remove_changing_fields(value: &mut Value) {
     }
 }
 
+fn dump_of(kind: &str) -> &'static Dump {
+    DUMPS.iter().find(|dump| dump.kind == kind).expect("each kind of store has a dump")
+}
+
 fn reads_all_of_0_1_0(dump: &Dump) {
     let Some(restored) = Restored::new("0.1.0", dump) else { return };
     restored.check_what_0_1_0_has();
@@ -306,63 +329,51 @@ fn reads_all_of_0_4_0(dump: &Dump) {
     restored.check_store_id();
 }
 
-/// Creates tests that run a check on the dumps of these servers.
-macro_rules! on_servers {
-    ($check:ident: $($server:ident)+) => { $(on_servers!(@$server $check);)+ };
-    (@redis $check:ident) => { on_servers!(@"redis" redis REDIS $check); };
-    (@postgres $check:ident) => { on_servers!(@"postgres" postgres POSTGRES $check); };
-    (@mysql $check:ident) => { on_servers!(@"mysql" mysql MYSQL $check); };
-    (@nats $check:ident) => { on_servers!(@"nats" nats NATS $check); };
-    (@etcd $check:ident) => { on_servers!(@"etcd" etcd ETCD $check); };
-    (@s3 $check:ident) => { on_servers!(@"s3" s3 S3 $check); };
-    (@kubernetes $check:ident) => { on_servers!(@"kubernetes" kubernetes KUBERNETES $check); };
-    (@$feature:literal $name:ident $dump:ident $check:ident) => {
-        #[cfg(feature = $feature)]
-        #[test]
-        fn $name() {
-            super::$check(&super::dump::$dump);
-        }
-    };
+#[test(quick(file, redis), ci(file, redis, postgres, nats, etcd))]
+fn what_version_0_1_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_1_0(dump_of(kind));
 }
 
-/// Creates tests that run a check on the dump of a lock directory.
-macro_rules! on_files {
-    ($check:ident) => {
-        #[test]
-        fn file() {
-            super::$check(&super::file::FILE);
-        }
-
-        #[test]
-        fn file_of_another_boot() {
-            super::$check(&super::file::FILE_OF_ANOTHER_BOOT);
-        }
-    };
+#[test]
+fn what_version_0_1_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_1_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
-mod what_version_0_1_0_stored_opens_whole {
-    on_files!(reads_all_of_0_1_0);
-    on_servers!(reads_all_of_0_1_0: redis postgres nats etcd);
+#[test(quick(file, redis), ci(file, redis, postgres, mysql, nats, etcd))]
+fn what_version_0_2_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_2_0(dump_of(kind));
 }
 
-mod what_version_0_2_0_stored_opens_whole {
-    on_files!(reads_all_of_0_2_0);
-    on_servers!(reads_all_of_0_2_0: redis postgres mysql nats etcd);
+#[test]
+fn what_version_0_2_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_2_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
-mod what_version_0_3_0_stored_opens_whole {
-    on_files!(reads_all_of_0_3_0);
-    on_servers!(reads_all_of_0_3_0: redis postgres mysql nats etcd s3 kubernetes);
+#[test(quick(file, redis), ci(each_kind))]
+fn what_version_0_3_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_3_0(dump_of(kind));
 }
 
-mod what_version_0_4_0_stored_opens_whole {
-    on_files!(reads_all_of_0_4_0);
-    on_servers!(reads_all_of_0_4_0: redis postgres mysql nats etcd s3 kubernetes);
+#[test]
+fn what_version_0_3_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_3_0(&file::FILE_OF_ANOTHER_BOOT);
+}
+
+#[test(quick(file, redis), ci(each_kind))]
+fn what_version_0_4_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_4_0(dump_of(kind));
+}
+
+#[test]
+fn what_version_0_4_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_4_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.
 #[cfg(feature = "remote")]
-fn reports_newer_records(dump: &Dump) {
+#[test(quick(redis), ci(redis, postgres, mysql, nats, etcd, kubernetes, s3))]
+fn what_a_later_version_stored_is_not_taken_for_nothing(kind: &str) {
+    let dump = dump_of(kind);
     let Some(store) = (dump.start)() else { return };
     let mut data = read(LATEST, dump);
     time::move_to_present(&mut data);
@@ -392,9 +403,4 @@ fn raise_layout(kept: &mut Value) {
         Value::Object(fields) => fields.values_mut().for_each(raise_layout),
         _ => {}
     }
-}
-
-#[cfg(feature = "remote")]
-mod what_a_later_version_stored_is_not_taken_for_nothing {
-    on_servers!(reports_newer_records: redis postgres mysql nats etcd s3 kubernetes);
 }

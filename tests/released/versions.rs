@@ -14,9 +14,7 @@ use super::released;
 use crate::support::journal::assert_order;
 use crate::support::{DLOCK, Done, Running, Store, command, finish, wait_for};
 
-// Crowds of clients take all processors.
-
-#[test(ci)]
+#[test(ci, crowd)]
 fn no_update_is_lost_while_the_files_of_free_keys_are_deleted() {
     let Some(released) = released() else { return };
     let store = Store::new();
@@ -41,7 +39,7 @@ fn no_update_is_lost_while_the_files_of_free_keys_are_deleted() {
     assert_eq!(fs::read_to_string(store.path("counter")).expect("a file"), format!("{runs}\n"));
 }
 
-#[test(ci)]
+#[test(ci, crowd)]
 fn both_versions_see_all_of_a_long_queue_and_lose_no_update() {
     const WAITERS: usize = 160;
     let Some(released) = released() else { return };
@@ -465,7 +463,9 @@ fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) 
 }
 
 /// Waiters of the first version fill the record. Behind them, in the overflow queue, the versions alternate.
-#[test(ci(file, redis, postgres, mysql, nats, etcd), alone)]
+///
+/// S3 and Kubernetes keep all waiters in the record.
+#[test(ci(file, redis, postgres, mysql, nats, etcd), crowd)]
 fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     // A record in a database has the most room for waiters. Long notes make the record in a file long, too.
     const RECORD: usize = 64;

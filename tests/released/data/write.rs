@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use super::dump::Dump;
-use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, file, path};
+use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, path};
 use crate::support::{Running, Store, command, finish};
 
 /// The length of the leases in the dumps.
@@ -26,24 +26,7 @@ struct Release<'a> {
 
 /// Overwrites the dumps of the latest release. `binary` is the binary of that release.
 pub(in crate::released) fn write_all(binary: &str) {
-    let dumps = [
-        &file::FILE,
-        #[cfg(feature = "redis")]
-        &super::dump::REDIS,
-        #[cfg(feature = "postgres")]
-        &super::dump::POSTGRES,
-        #[cfg(feature = "mysql")]
-        &super::dump::MYSQL,
-        #[cfg(feature = "nats")]
-        &super::dump::NATS,
-        #[cfg(feature = "etcd")]
-        &super::dump::ETCD,
-        #[cfg(feature = "s3")]
-        &super::dump::S3,
-        #[cfg(feature = "kubernetes")]
-        &super::dump::KUBERNETES,
-    ];
-    for dump in dumps {
+    for dump in super::DUMPS {
         let store = (dump.start)().expect("its server is installed");
         let release = Release { store: &store, binary };
         assert_eq!(release.run(0, &["--version"]), format!("dlock {LATEST}\n"));
