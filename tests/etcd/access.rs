@@ -240,15 +240,16 @@ fn tls_checks_the_server_and_shows_a_client_certificate_on_request() {
         let url = |server: &Server, ca: &str, more: &str| {
             format!("{}?ca={}{more}", server.url().replace("etcd:", "etcds:"), file(ca))
         };
-        let run =
-            |url: &str| -> Done { store.run(&["-S", url, "--store-timeout", "1", "run", "k", "--", "echo", "in"]) };
+        let run = |url: &str| -> Done { store.run(&["-S", url, "run", "k", "--", "echo", "in"]) };
         let identity = format!("&cert={}&key={}", file("client.pem"), file("client.key"));
         let strict = certificates.start(program, true, &[]);
         run(&url(&strict, "ca.pem", &identity)).is(0, "in\n", "");
         run(&url(&strict, "other.pem", &identity)).says(77, &["not from a trusted authority", "?ca=FILE"]);
         let done = run(&url(&strict, "ca.pem", ""));
         assert_eq!((done.status.code(), &*done.stdout), (Some(77), ""), "{done:#?}");
-        run(&strict.url()).says(69, &["it closed the connection"]);
+        store
+            .run(&["-S", &strict.url(), "--store-timeout", "1", "run", "k", "--", "echo", "in"])
+            .says(69, &["it closed the connection"]);
         drop(strict);
         let metrics = format!("http://{host}:{}", PORT + 1);
         let open = certificates.start(program, false, &["--listen-metrics-urls", &metrics]);

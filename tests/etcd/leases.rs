@@ -90,9 +90,9 @@ fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
 fn a_script_learns_that_its_lease_was_revoked_before_others_get_the_key() {
     on_both(|program| {
         let store = Store::on_etcd(program);
-        let done = store.run(&["acquire", "k", "--ttl", "9"]);
+        let done = store.run(&["acquire", "k", "--ttl", "30"]);
         let id = done.stdout.trim();
-        store.run(&["check", "k", id]).is(0, "8\n", "");
+        store.run(&["check", "k", id]).is(0, "29\n", "");
         store.etcd().revoke_lease("k");
         assert_eq!(store.run(&["check", "k", id]).status.code(), Some(76));
         assert_eq!(store.run(&["renew", "k", id]).status.code(), Some(76));
@@ -161,7 +161,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
         let store = Store::on_etcd(program);
         let journal = Journal::new(&store);
         let holder = store.hold("k");
-        let mut frozen = store.waiting("k", &["-w", "40", "--ttl", "2"], &journal.stay("frozen"));
+        let mut frozen = store.waiting("k", &["-w", "40"], &journal.stay("frozen"));
         frozen.freeze();
         let mut other =
             Running::start(&mut store.dlock(&["run", "-w", "40", "k", "--", "sh", "-c", &journal.stay("other")]));
@@ -218,7 +218,7 @@ fn unlock_revokes_more_leases_than_fit_in_one_transaction() {
     on_both(|program| {
         let store = Store::on_etcd(program);
         for _ in 0..110 {
-            assert!(store.run(&["acquire", "-s", "k", "--ttl", "60s"]).status.success());
+            assert!(store.run(&["acquire", "-s", "k", "--ttl", "1h"]).status.success());
         }
         // Each lease has a liveness key and a key with its end.
         assert_eq!(store.etcd().leftovers().len(), 220);

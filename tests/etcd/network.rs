@@ -188,10 +188,9 @@ fn a_waiter_learns_of_a_change_on_any_member_at_once() {
     let waiter = store_at(&hosts[1]).waiting("k", &BOUNDED, "date +%s%3N");
     wait_for("the waiter to listen", || store.etcd().is_asleep(&waiter));
     holder.finish().is(0, "", "");
-    let ended =
-        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the time is after 1970").as_millis();
-    let began: u128 = waiter.finish().stdout.trim().parse().expect("a time");
-    assert!(began < ended + 1000, "{}", began - ended);
+    let ended = std::time::UNIX_EPOCH.elapsed().expect("the time is after 1970");
+    let began = Duration::from_millis(waiter.finish().stdout.trim().parse().expect("a time"));
+    assert_shorter!(began.saturating_sub(ended), Duration::from_secs(1));
 }
 
 /// Stores so much data under a key that reading it takes a while.

@@ -138,7 +138,7 @@ fn a_full_database_starts_no_commands_and_ends_none() {
         for words in [&["compact", &revision][..], &["defrag"], &["alarm", "disarm"]] {
             store.etcd().etcdctl(words);
         }
-        store.run(&run).is(0, "started\n", "");
+        store.run(&["run", "other", "--", "echo", "started"]).is(0, "started\n", "");
         store.run(&["run", "k", "-w", "10", "--", "echo", "in"]).is(0, "in\n", "");
     });
 }

@@ -72,14 +72,14 @@ fn an_unlock_at_one_node_reaches_the_holder_at_the_other_before_its_heartbeat() 
 fn a_lagging_node_does_not_confirm_a_lease_that_was_taken_away() {
     let Some([first, second]) = nodes() else { return };
     let lease = first.run(&["acquire", "--ttl", "1h", "k"]).stdout.trim().to_owned();
-    let check = || second.run(&["check", "--store-timeout", "1", "k", &lease]);
+    let check = || second.run(&["check", "k", &lease]);
     assert_eq!(check().status.code(), Some(0));
     // This is what a backup does. The node applies no changes meanwhile.
     let mut backup =
         Running::start(second.mysql_client().args(["-e", "FLUSH TABLES WITH READ LOCK; SELECT 1; \\! cat"]));
     backup.read_line().expect("the node is paused");
     first.run(&["unlock", "k", "--force", "--yes"]).says(0, &["was held by a script"]);
-    check().says(69, &["did not answer in time"]);
+    second.run(&["check", "--store-timeout", "1", "k", &lease]).says(69, &["did not answer in time"]);
     backup.finish();
     wait_for("the node to catch up", || check().status.code() != Some(69));
     assert_eq!(check().status.code(), Some(76));

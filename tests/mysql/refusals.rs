@@ -12,10 +12,10 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     }
     let store = Store::on_mysql();
     let at = |from: &str, to: &str| Store::new().at_url(&store.url().replace(from, to));
-    let run = |store: Store| store.run(&["run", "--store-timeout", "100ms", "k", "--", "true"]);
+    let run = |store: Store| store.run(&["run", "k", "--", "true"]);
     run(at("pass%20word", "wrong")).says(77, &["Access denied for user 'dlock'"]);
     run(at("/locks", "/none")).says(77, &["Access denied for user 'dlock'"]);
-    run(at(":6390", ":1")).says(69, &["refused"]);
+    at(":6390", ":1").run(&["run", "--store-timeout", "100ms", "k", "--", "true"]).says(69, &["refused"]);
     let done = run(at("?", "?ssl-mode=VERIFY_IDENTITY&"));
     assert!([Some(77), Some(78)].contains(&done.status.code()), "{done:#?}");
 }

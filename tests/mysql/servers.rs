@@ -19,12 +19,13 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     let journal = Journal::new(&store);
     // The lease has to outlast the restart, for which MySQL takes more than ten seconds on a busy machine.
     let holder = store.holding("k", &["--ttl", "45"], "echo ready; cat >/dev/null; exit 7");
-    let waiters = ["a", "b", "c"].map(|name| store.waiting("k", &BOUNDED, &journal.visit(name, ":")));
+    let patient = ["-w", "120", "--store-timeout", "60"];
+    let waiters = ["a", "b", "c"].map(|name| store.waiting("k", &patient, &journal.visit(name, ":")));
     let before = lease_end(&store);
     store.mysql_mut().kill();
     store.mysql_mut().launch_again();
     // A new client may find the server starting up, or not listening yet.
-    let newcomer = store.waiting("k", &BOUNDED, &journal.visit("d", ":"));
+    let newcomer = store.waiting("k", &patient, &journal.visit("d", ":"));
     store.mysql().await_ready();
     wait_for("a renewal", || lease_end(&store) > before);
     holder.finish().is(7, "", "");

@@ -41,7 +41,7 @@ fn a_user_with_the_printed_permissions_can_use_all_commands_but_create_no_bucket
         assert_eq!(report.status.code(), Some(78));
         assert_eq!(read(&admin.run(&["doctor", "--json"]))["error"], Value::Null);
         admin.run(&["setup"]).store_id();
-        let holder = locks.holding("k", &["--ttl", "3"], "echo ready; sleep 60");
+        let holder = locks.holding("k", &[], "echo ready; sleep 60");
         let waiter = locks.waiting("k", &["-w", "60"], "echo in");
         assert_eq!(locks.run(&["status"]).status.code(), Some(0));
         locks.run(&["history", "k"]);
@@ -110,7 +110,7 @@ fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
             let url = server.url().replace("nats:", "nats+tls:");
             format!("{url}?ca={}&cert={}&key={}", file(ca), file("client.pem"), file("client.key"))
         };
-        let run = |url: &str| store.run(&["-S", url, "--store-timeout", "1", "run", "k", "--", "echo", "in"]);
+        let run = |url: &str| store.run(&["-S", url, "run", "k", "--", "echo", "in"]);
         run(&url("ca.pem")).is(0, "in\n", "");
         run(&url("other.pem")).says(77, &["not from a trusted authority", "?ca=FILE"]);
         let done = run(&format!("{}?ca={}", server.url().replace("nats:", "nats+tls:"), file("ca.pem")));
@@ -140,17 +140,17 @@ fn tls_can_start_before_the_greeting_of_the_server() {
         let files = format!("cert_file: \"{}\", key_file: \"{}\"", file("server.pem"), file("server.key"));
         Server::start_at(usual_nats(), host, &format!("tls {{ {files}, timeout: 1, {more} }}"))
     };
-    let run = |server: &Server, more: &str| {
+    let run = |server: &Server, more: &str, timeout: &str| {
         let url = format!("{}?ca={}{more}", server.url().replace("nats:", "nats+tls:"), file("ca.pem"));
-        store.run(&["-S", &url, "--store-timeout", "1", "run", "k", "--", "echo", "in"])
+        store.run(&["-S", &url, "--store-timeout", timeout, "run", "k", "--", "echo", "in"])
     };
     let mut first = server(&host, "handshake_first: true");
-    run(&first, "&tls_first=true").is(0, "in\n", "");
-    run(&first, "").says(69, &["it sends nothing before TLS begins", "'?tls_first=true'"]);
+    run(&first, "&tls_first=true", "10").is(0, "in\n", "");
+    run(&first, "", "1").says(69, &["it sends nothing before TLS begins", "'?tls_first=true'"]);
     first.kill();
     let second = server(&host, "handshake_first: false");
-    run(&second, "").is(0, "in\n", "");
-    run(&second, "&tls_first=true").says(78, &["it does not begin with TLS", "'?tls_first=true'"]);
+    run(&second, "", "10").is(0, "in\n", "");
+    run(&second, "&tls_first=true", "10").says(78, &["it does not begin with TLS", "'?tls_first=true'"]);
 }
 
 #[test(all(nats))]
@@ -163,7 +163,7 @@ fn a_credentials_file_of_nsc_is_accepted_in_operator_mode() {
             fs::write(store.path(name), creds).expect("a file");
             format!("{}?creds={}", server.url(), store.path(name).display())
         };
-        let run = |url: &str| store.run(&["-S", url, "--store-timeout", "1", "run", "k", "--", "echo", "in"]);
+        let run = |url: &str| store.run(&["-S", url, "run", "k", "--", "echo", "in"]);
         // A user with exactly the listed permissions.
         let script = store.run(&["-S", &server.url(), "setup", "--print"]).stdout;
         let allowed = |kind: &str| {
@@ -216,7 +216,7 @@ fn the_domain_selects_the_jetstream_behind_a_leaf_node() {
         let waiter = near.waiting("k", &["-w", "60"], "echo in");
         holder.finish().is(0, "", "");
         waiter.finish().is(0, "in\n", "");
-        let holder = near.holding("k", &["--ttl", "3"], "echo ready; sleep 60");
+        let holder = near.holding("k", &[], "echo ready; sleep 60");
         let waiter = far.waiting("k", &["-w", "60"], "echo in");
         far.run(&["unlock", "k", "--yes"]).is(0, "", "");
         assert_eq!(holder.finish().status.code(), Some(76));

@@ -61,8 +61,12 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
     }
     let store = Store::on_nats_cluster(shared_cluster(usual_nats()));
     store.run(&["setup"]).store_id();
-    let year = &humantime::format_rfc3339_seconds(SystemTime::now()).to_string()[..4];
-    let year: u32 = year.parse().expect("a year");
+    let year_after = |seconds| -> u32 {
+        let time = humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_secs(seconds));
+        time.to_string()[..4].parse().expect("a year")
+    };
+    wait_for("a year that outlasts the test", || year_after(0) == year_after(50));
+    let year = year_after(0);
     let mut fence = None;
     for other in [year + 1, year - 1] {
         // The proxy simulates a new leader whose clock is a year off.

@@ -22,15 +22,18 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
         return;
     }
     let store = Store::on_postgres();
-    let run = |url: &str| {
-        let args = ["-S", url, "--store-timeout", "100ms", "run", "k", "--", "echo", "started"];
+    let run_within = |timeout: &str, url: &str| {
+        let args = ["-S", url, "--store-timeout", timeout, "run", "k", "--", "echo", "started"];
         let done = store.run(&args);
         assert_eq!(done.stdout, "");
         done
     };
+    // dlock does not retry a refusal.
+    let run = |url: &str| run_within("10s", url);
     let url = store.url();
     run(&url.replace("/postgres?", "/nothing?")).says(78, &["it has no database 'nothing'"]);
-    run("postgres://127.0.0.1:1/db").says(69, &["postgres at 127.0.0.1:1: connection refused", "gave up after 100ms"]);
+    run_within("100ms", "postgres://127.0.0.1:1/db")
+        .says(69, &["postgres at 127.0.0.1:1: connection refused", "gave up after 100ms"]);
     run(&url.replace("//postgres@", "//nobody_here@")).says(77, &["role \"nobody_here\" does not exist"]);
     run(&format!("{url}&sslmode=require")).says(77, &["it does not speak TLS, and 'sslmode' demands it"]);
     run(&format!("{url}&options=-c%20nonsense%3D1")).says(78, &["nonsense"]);
@@ -46,7 +49,8 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
                 let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
             }
         });
-        run(&format!("postgres://u@{address}/db")).says(69, &["does not follow the protocol of PostgreSQL"]);
+        run_within("100ms", &format!("postgres://u@{address}/db"))
+            .says(69, &["does not follow the protocol of PostgreSQL"]);
         let _ = std::net::TcpStream::connect(address);
         let _ = std::net::TcpStream::connect(address);
     });
@@ -147,16 +151,14 @@ fn a_row_that_another_client_keeps_locked_is_reported() {
     }
     let store = Store::on_own_postgres(Server::start(&[]));
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
-    thread::scope(|scope| {
-        scope.spawn(|| store.sql("BEGIN; SELECT 1 FROM TABLE FOR UPDATE; SELECT pg_sleep(5); COMMIT"));
-        wait_for("the lock", || {
-            store.sql("SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%pg_sleep(5)%'").as_str() > "1"
-        });
-        let run = finish(&mut store.dlock(&["--store-timeout", "3", "run", "k", "--", "true"]));
-        run.says(69, &["another client keeps the key's row locked"]);
-        // A client with a longer timeout gets the key.
-        store.run(&["run", "k", "--", "true"]).is(0, "", "");
-    });
+    let mut other = store.postgres().session();
+    other.write_line("BEGIN; SELECT 'locked' FROM dlock FOR UPDATE;");
+    other.await_line("locked");
+    let run = finish(&mut store.dlock(&["--store-timeout", "3", "run", "k", "--", "true"]));
+    run.says(69, &["another client keeps the key's row locked"]);
+    // A client whose timeout outlasts the transaction gets the key.
+    other.write_line("SELECT pg_sleep(2); COMMIT;");
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
 }
 
 #[test(all(postgres))]

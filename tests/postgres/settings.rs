@@ -21,7 +21,7 @@ type Variables<'a> = &'a [(&'a str, &'a str)];
 /// Runs a command under a lock of the store at `url`.
 fn run(url: &str, variables: Variables) -> Done {
     let store = Store::new().at_url(url);
-    let mut dlock = store.dlock(&["--store-timeout", "5s", "run", "k", "--", "echo", "in"]);
+    let mut dlock = store.dlock(&["run", "k", "--", "echo", "in"]);
     finish(dlock.envs(variables.iter().copied()))
 }
 
@@ -87,7 +87,9 @@ fn no_password_is_sent_to_a_server_that_does_not_meet_the_settings() {
         let server = Fake::new(move |client| request_authentication(client, request, &sender));
         let url = format!("postgres://u:{ENCODED}@{}/d?{query}", server.address());
         let store = Store::new().at_url(&url);
-        let mut dlock = store.dlock(&["--store-timeout", "50ms", "run", "k", "--", "true"]);
+        // dlock does not retry a refusal.
+        let timeout = if code == 69 { "50ms" } else { "10s" };
+        let mut dlock = store.dlock(&["--store-timeout", timeout, "run", "k", "--", "true"]);
         let done = finish(dlock.envs(variables.iter().copied()));
         check(&done, Err((code, words)), &format!("{request:?} {query} {variables:?}"));
         assert_eq!(receiver.recv_timeout(Duration::from_secs(20)).as_deref(), Ok(&b""[..]), "{query} {variables:?}");
@@ -194,7 +196,8 @@ fn direct_tls_starts_without_an_ssl_request() {
         let read = client.read(&mut first).unwrap_or_default();
         let _ = sender.send(first[..read].to_vec());
     });
-    run(&format!("postgres://u@{}/d?sslmode=require&sslnegotiation=direct", server.address()), &[]);
+    let url = format!("postgres://u@{}/d?sslmode=require&sslnegotiation=direct", server.address());
+    Store::new().at_url(&url).run(&["--store-timeout", "5s", "run", "k", "--", "true"]);
     let first = receiver.recv_timeout(Duration::from_secs(20)).expect("a client");
     // The client starts with a TLS handshake that offers the protocol by ALPN.
     assert!(first.starts_with(&[22, 3]) && first.windows(10).any(|words| words == b"postgresql"), "{first:?}");
