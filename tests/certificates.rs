@@ -97,7 +97,7 @@ fn etcd_may_show_a_self_signed_certificate() {
 
 #[test(all(postgres))]
 fn postgres_may_show_a_self_signed_certificate() {
-    if !postgres::has_postgres() {
+    if !postgres::has_postgres() || !has("openssl") {
         return;
     }
     let server = postgres::Server::start(&[]);

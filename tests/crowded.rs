@@ -53,7 +53,7 @@ fn postgres_at_the_limit_of_a_user() {
 
 #[test(all(postgres))]
 fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
-    if !has_pooler() {
+    if !has_postgres() || !has_pooler() {
         return;
     }
     let server = postgres::Server::start(&[]);
@@ -69,7 +69,7 @@ fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
 
 #[test(all(postgres))]
 fn idle_sessions_of_a_pooler_of_postgres_keep_no_waiter_out() {
-    if !has_pooler() {
+    if !has_postgres() || !has_pooler() {
         return;
     }
     let server = postgres::Server::start(&["max_connections=12"]);

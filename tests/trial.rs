@@ -120,7 +120,7 @@ fn a_replica_of_redis_tells_no_state_of_a_key() {
 
 #[test(all(postgres))]
 fn doctor_finds_a_postgres_that_grants_no_key() {
-    if !postgres::has_pooler() {
+    if !postgres::has_postgres() || !postgres::has_pooler() {
         return;
     }
     let store = Store::on_own_postgres(postgres::Server::start(&[]));

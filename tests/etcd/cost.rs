@@ -170,6 +170,9 @@ fn hand_over_with_etcdctl(store: &Store, waiting: usize) -> Duration {
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_twice_as_long_as_with_etcdctl_lock() {
+    if !has(usual_etcd()) || !has("etcdctl-3.5") {
+        return;
+    }
     let mut ratios = Vec::new();
     for _ in 0..9 {
         let store = Store::on_etcd(usual_etcd());

@@ -184,7 +184,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
 /// Shows the behaviour that dlock is compared with: a second command runs while the first `etcdctl lock` is frozen.
 #[test(all(etcd))]
 fn etcdctl_lock_runs_two_commands_at_once_if_the_first_client_is_frozen() {
-    if !has(usual_etcd()) {
+    if !has(usual_etcd()) || !has("etcdctl-3.5") {
         return;
     }
     let store = Store::on_etcd(usual_etcd());

@@ -59,12 +59,16 @@ fn the_table_does_not_grow_with_the_number_of_runs() {
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
 #[cfg(feature = "redis")]
-#[test(all(mysql))]
+#[test(all(mysql, redis))]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {
+    use crate::support::has;
     use crate::support::redis::{REDIS, Server as Redis};
     use crate::waiting::hand_over;
+    if !has_mysql() || !has(REDIS) {
+        return;
+    }
     let median = |mut times: Vec<Duration>| {
         times.sort_unstable();
         times[times.len() / 2]

@@ -3,10 +3,11 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
+use super::has_mariadb;
 use crate::support::address::PORT;
 use crate::support::certificates::{SelfSigned, certify, openssl, revoke, share};
 use crate::support::mysql::{Server, has_mysql, is_mariadb, shared_server};
-use crate::support::{Done, Store, command, finish, has};
+use crate::support::{Done, Store, command, finish, has, skipped};
 
 /// A home directory with an option file.
 struct Home(Store);
@@ -211,7 +212,7 @@ fn every_demand_for_tls_is_followed_or_refused() {
         check(home.run(&format!("{}?{query}", server.url())), expected);
     }
     // The client of the tests cannot log in to MySQL without TLS.
-    if !is_mariadb() {
+    if !has_mariadb() {
         return;
     }
     let plain = Server::start(&["skip-ssl"]);
@@ -247,8 +248,9 @@ fn a_certificate_without_an_authority_is_its_own_and_its_version_does_not_matter
 
 #[test(all(mysql))]
 fn the_authority_that_mysql_generates_can_be_named() {
-    // MariaDB generates none.
-    if has_mysql() && !is_mariadb() {
+    if is_mariadb() {
+        skipped("MariaDB generates no certificate authority");
+    } else if has_mysql() {
         let server = shared_server();
         let url = format!("{}?prefix=generated&ca={}", server.url(), server.path("data/ca.pem").display());
         Home::new().run(&url).is(0, "", "");

@@ -94,6 +94,9 @@ fn a_token_and_an_nkey_are_accepted_as_logins() {
 
 #[test(all(nats))]
 fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
+    if !has("openssl") {
+        return;
+    }
     on_both(|program| {
         let store = Store::new();
         let host = new_host();
@@ -129,7 +132,7 @@ fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
 
 #[test(all(nats))]
 fn tls_can_start_before_the_greeting_of_the_server() {
-    if !has(usual_nats()) {
+    if !has(usual_nats()) || !has("openssl") {
         return;
     }
     let store = Store::new();

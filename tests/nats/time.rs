@@ -9,7 +9,7 @@ use dlock::store::Store as _;
 use super::ledger;
 use super::races::replace_leader;
 use crate::support::nats::proxy::Proxy;
-use crate::support::nats::{Cluster, Server, on_both, shared_cluster, shared_server, usual_nats};
+use crate::support::nats::{Cluster, NATS_2_9, Server, on_both, shared_cluster, shared_server, usual_nats};
 use crate::support::race::{WITHIN, ask, key};
 use crate::support::{Store, has, wait_for};
 
@@ -67,11 +67,13 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
     };
     wait_for("a year that outlasts the test", || year_after(0) == year_after(50));
     let year = year_after(0);
+    // An old server tells its time only in the timestamps of messages.
+    let field = if usual_nats() == NATS_2_9 { "time" } else { "ts" };
     let mut fence = None;
     for other in [year + 1, year - 1] {
         // The proxy simulates a new leader whose clock is a year off.
         let proxy = Proxy::to(&shared_cluster(usual_nats()).hosts()[0]);
-        proxy.rewrite(&format!("\"ts\":\"{year}-"), &format!("\"ts\":\"{other}-"));
+        proxy.rewrite(&format!("\"{field}\":\"{year}-"), &format!("\"{field}\":\"{other}-"));
         proxy.rewrite("\"leader\":\"n-", "\"leader\":\"x-");
         let url = format!("{}&replicas=3", proxy.url(store.url()).replace("&replicas=3", ""));
         let (right, wrong) = (ledger(store.url()), ledger(&url));

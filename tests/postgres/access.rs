@@ -8,7 +8,7 @@ use std::thread;
 
 use crate::support::commit_proxy::Proxy;
 use crate::support::postgres::{ADMIN, Pooler, Server, certify, has_pooler, has_postgres, program};
-use crate::support::{Store, command, finish};
+use crate::support::{Store, command, finish, has};
 
 pub(super) const SECRET: &str = "s3cr3t:@/W0rd";
 pub(super) const ENCODED: &str = "s3cr3t%3A%40%2FW0rd";
@@ -46,7 +46,7 @@ pub(super) fn strict() -> Server {
 
 #[test(all(postgres))]
 fn dlock_supports_all_authentication_methods_of_the_server() {
-    if !has_postgres() {
+    if !has_postgres() || !has("openssl") {
         return;
     }
     let store = Store::on_own_postgres(strict());

@@ -239,11 +239,16 @@ fn a_release_notifies_the_next_waiter_without_polling() {
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
 #[cfg(feature = "redis")]
-#[test(all(postgres))]
+#[test(all(postgres, redis))]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {
+    use crate::support::has;
+    use crate::support::postgres::has_pooler;
     use crate::support::redis::{REDIS, Server};
+    if !has_postgres() || !has_pooler() || !has(REDIS) {
+        return;
+    }
     let median = |mut times: Vec<Duration>| {
         times.sort_unstable();
         times[times.len() / 2]

@@ -12,7 +12,7 @@ use super::access::{ENCODED, SECRET, strict};
 use crate::support::certificates::revoke;
 use crate::support::fake::Fake;
 use crate::support::postgres::{ADMIN, Server, has_postgres, shared_server};
-use crate::support::{DLOCK, Done, Store, command, finish, wait_for};
+use crate::support::{DLOCK, Done, Store, command, finish, has, wait_for};
 use crate::users::{ALICE, is_root};
 
 /// Names and values of environment variables.
@@ -124,7 +124,7 @@ fn home_with_certificate(server: &Server, authority: &str) -> String {
 
 #[test(all(postgres))]
 fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
-    if !has_postgres() {
+    if !has_postgres() || !has("openssl") {
         return;
     }
     let server = strict();
@@ -205,7 +205,7 @@ fn direct_tls_starts_without_an_ssl_request() {
 
 #[test(all(postgres))]
 fn a_socket_uses_the_password_for_its_path_and_checks_the_owner_of_the_server() {
-    if !has_postgres() {
+    if !has_postgres() || !has("openssl") {
         return;
     }
     let server = strict();
@@ -293,7 +293,7 @@ fn a_service_is_read_from_the_same_file_as_by_psql() {
 
 #[test(all(postgres))]
 fn files_as_editors_write_them_provide_the_password_or_are_reported() {
-    if !has_postgres() {
+    if !has_postgres() || !has("openssl") {
         return;
     }
     let server = strict();
@@ -321,7 +321,7 @@ fn files_as_editors_write_them_provide_the_password_or_are_reported() {
 
 #[test(all(postgres))]
 fn the_tls_parameters_of_drivers_keep_their_demands() {
-    if !has_postgres() {
+    if !has_postgres() || !has("openssl") {
         return;
     }
     let server = strict();
