@@ -40,7 +40,7 @@ fn session(url: &str) -> Option<Running> {
     client.read_line().map(|_| client)
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn postgres_at_the_limit_of_a_user() {
     if has_postgres() {
         let admin = Store::on_own_postgres(postgres::Server::start(&[]));
@@ -51,7 +51,7 @@ fn postgres_at_the_limit_of_a_user() {
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
     if !has_postgres() || !has_pooler() {
         return;
@@ -67,7 +67,7 @@ fn postgres_behind_a_pooler_at_its_limit_of_clients_or_sessions() {
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn idle_sessions_of_a_pooler_of_postgres_keep_no_waiter_out() {
     if !has_postgres() || !has_pooler() {
         return;
@@ -102,7 +102,7 @@ fn fill(store: &Store, host: &str) -> Vec<TcpStream> {
     crowd
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn redis_at_its_limit_of_clients() {
     if has(redis::REDIS) {
         let store = Store::on(redis::Server::start(redis::REDIS, &["--maxclients", "8"]));
@@ -110,7 +110,7 @@ fn redis_at_its_limit_of_clients() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn mysql_at_its_limit_of_connections() {
     if mysql::has_mysql() {
         let settings = ["max_connections=10", "connect_timeout=60", "max_connect_errors=1000"];
@@ -120,7 +120,7 @@ fn mysql_at_its_limit_of_connections() {
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn nats_at_the_limit_of_an_account() {
     if !has(nats::usual_nats()) {
         return;

@@ -175,7 +175,7 @@ fn the_last_living_waiters_of_a_very_long_queue_get_the_key(kind: &str) {
 }
 
 /// For a moment, no client listens to the new server.
-#[test(all(nats), crowd)]
+#[test(all(nats), alone)]
 fn a_restart_of_nats_costs_no_waiter_of_a_very_long_queue_its_place() {
     let Some(store) = &mut store("nats") else { return };
     let journal = Journal::new(store);

@@ -58,7 +58,7 @@ fn agrees_with_the_model(store: &Store, url: &str, cases: u32) {
     agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), crowd)]
 fn a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
@@ -66,7 +66,7 @@ fn a_table_agrees_with_the_model() {
     }
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), crowd)]
 fn a_long_queue_in_a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
@@ -78,7 +78,7 @@ fn a_long_queue_in_a_table_agrees_with_the_model() {
     }
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_client_that_was_stopped_in_a_transaction_tries_again() {
     if has_mysql() {
         let store = Store::on_mysql();

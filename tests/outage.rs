@@ -62,13 +62,13 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test(quick(redis), ci(redis))]
+    #[test(quick(redis), ci(redis), calm)]
     fn redis() {
         alone(REDIS);
     }
 
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn valkey() {
         alone(VALKEY);
     }
@@ -79,7 +79,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
         Setup { server: &[], sentinel: &[], tls: false, down_after: std::time::Duration::from_secs(60) };
 
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn sentinel() {
         if has(REDIS) {
             let mut group = Sentinels::start(REDIS, &SLOW);
@@ -91,7 +91,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn cluster() {
         if has(REDIS) {
             let mut cluster = Cluster::start(REDIS, &SLOW);
@@ -102,7 +102,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn ring() {
         if has(REDIS) {
             let mut nodes = ServerList::start(REDIS, 3, &[]);
@@ -115,7 +115,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "postgres")]
-    #[test(ci(postgres))]
+    #[test(ci(postgres), calm)]
     fn postgres() {
         if postgres::has_postgres() {
             let store = Store::on_own_postgres(postgres::Server::start(&[]));
@@ -124,7 +124,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "mysql")]
-    #[test(ci(mysql))]
+    #[test(ci(mysql), calm)]
     fn mysql() {
         if mysql::has_mysql() {
             let store = Store::on_own_mysql(mysql::Server::start(&[]));
@@ -133,7 +133,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "nats")]
-    #[test(ci(nats))]
+    #[test(ci(nats), calm)]
     fn nats() {
         if has(nats::usual_nats()) {
             let store = Store::on_own_nats(nats::Server::start(nats::usual_nats(), ""));
@@ -143,7 +143,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
 
     /// Kills two of three servers.
     #[cfg(feature = "nats")]
-    #[test(ci(nats))]
+    #[test(ci(nats), calm)]
     fn most_of_nats() {
         if has(nats::usual_nats()) {
             let store = Store::on_own_nats_cluster(nats::Cluster::start(nats::usual_nats()));
@@ -152,7 +152,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
     }
 
     #[cfg(feature = "etcd")]
-    #[test(ci(etcd))]
+    #[test(ci(etcd), calm)]
     fn etcd() {
         if has(etcd::usual_etcd()) {
             let store = Store::on_own_etcd(etcd::Server::start(etcd::usual_etcd(), &[]));
@@ -162,7 +162,7 @@ mod a_server_that_is_killed_ends_the_command_before_its_lease {
 
     /// Kills two of three servers.
     #[cfg(feature = "etcd")]
-    #[test(ci(etcd))]
+    #[test(ci(etcd), calm)]
     fn most_of_etcd() {
         if has(etcd::usual_etcd()) {
             let store = Store::on_own_etcd_cluster(etcd::Cluster::start(etcd::usual_etcd()));
@@ -189,7 +189,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off whose sentinel names the address of a proxy as that of the master.
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn sentinel() {
         if !has(REDIS) {
             return;
@@ -226,7 +226,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off from the node that has the key.
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn cluster() {
         if !has(REDIS) {
             return;
@@ -252,7 +252,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
     }
 
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn ring() {
         if !has(REDIS) {
             return;
@@ -268,7 +268,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
 
     /// Cuts a holder off from two of three nodes.
     #[cfg(feature = "redis")]
-    #[test(ci(redis))]
+    #[test(ci(redis), calm)]
     fn quorum() {
         if !has(REDIS) {
             return;
@@ -280,7 +280,7 @@ mod who_is_cut_off_is_stopped_before_the_next_one_starts {
     }
 
     #[cfg(feature = "nats")]
-    #[test(ci(nats))]
+    #[test(ci(nats), calm)]
     fn nats() {
         if !has(nats::usual_nats()) {
             return;

@@ -44,7 +44,7 @@ mod redis {
     use crate::support::redis::{REDIS, Server, ServerList, on_both};
     use crate::support::{Store, has};
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn a_new_password_in_the_url_file_reaches_running_jobs() {
         on_both(|store| {
             let server = store.server();
@@ -57,7 +57,7 @@ mod redis {
         });
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn a_quorum_with_a_dead_node_and_one_with_a_new_password_goes_on() {
         if !has(REDIS) {
             return;
@@ -75,7 +75,7 @@ mod redis {
         });
     }
 
-    #[test(all(redis))]
+    #[test(all(redis), calm)]
     fn new_certificates_reach_running_jobs() {
         if !has("openssl") {
             return;
@@ -102,7 +102,7 @@ mod redis {
 }
 
 #[cfg(feature = "postgres")]
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_new_password_in_the_url_file_reaches_running_jobs_on_postgres() {
     use crate::support::postgres::{ADMIN, Server, has_postgres};
     if !has_postgres() {
@@ -123,7 +123,7 @@ fn a_new_password_in_the_url_file_reaches_running_jobs_on_postgres() {
 }
 
 #[cfg(feature = "nats")]
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_new_password_in_the_url_file_reaches_running_jobs_on_nats() {
     crate::support::nats::on_both(|program| {
         let users = "authorization { users: [ { user: admin, password: a }, { user: app, password: first } ] }";
@@ -137,7 +137,7 @@ fn a_new_password_in_the_url_file_reaches_running_jobs_on_nats() {
 }
 
 #[cfg(feature = "etcd")]
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_new_password_in_the_url_file_reaches_running_jobs_on_etcd() {
     crate::support::etcd::on_both(|program| {
         let server = crate::support::etcd::Server::start(program, &[]);

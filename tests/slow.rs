@@ -22,7 +22,7 @@ fn await_renewal(store: &Store) {
     wait_for("a renewal", || renewed_at() > before);
 }
 
-#[test(quick(redis), ci(every_server))]
+#[test(quick(redis), ci(every_server), calm)]
 fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -36,7 +36,7 @@ fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     store.run(&["run", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
 }
 
-#[test(all(postgres, mysql))]
+#[test(all(postgres, mysql), calm)]
 fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -46,7 +46,7 @@ fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     job.finish().is(0, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -57,7 +57,7 @@ fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
     assert_eq!(store.status("k")["held"], false);
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: &Store) {
     let proxy = SlowProxy::before(store);
     let name = store.prefix_of_tables();
@@ -75,7 +75,7 @@ fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: 
     job.finish().is(0, "", "");
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &[], "echo ready; read -r _; exit 3");
@@ -89,7 +89,7 @@ fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     job.finish().is(3, "", "");
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn slow_writes_of_waiters_stop_no_job(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -103,7 +103,7 @@ fn slow_writes_of_waiters_stop_no_job(store: &Store) {
     }
 }
 
-#[test(all(kubernetes, s3))]
+#[test(all(kubernetes, s3), calm)]
 fn slow_writes_that_arrive_late_end_a_wait(store: &Store) {
     let proxy = SlowProxy::before(store);
     assert!(store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
@@ -111,7 +111,7 @@ fn slow_writes_that_arrive_late_end_a_wait(store: &Store) {
     proxy.store.run(&["run", "-w", "5s", "k", "--", "true"]).says(75, &["gave up after 5s"]);
 }
 
-#[test(quick(redis), ci(every_server))]
+#[test(quick(redis), ci(every_server), calm)]
 fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -124,7 +124,7 @@ fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     job.finish().says(76, &["lost 'k'"]);
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     proxy.store.run(&["run", "k", "--", "true"]).is(0, "", "");
@@ -132,7 +132,7 @@ fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
     proxy.store.run(&["run", "--store-timeout", "20s", "k", "--", "echo", "in"]).is(0, "in\n", "");
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_slow_release_frees_the_key(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -143,7 +143,7 @@ fn a_slow_release_frees_the_key(store: &Store) {
     assert!(!store.run(&["history", "k"]).stdout.contains("expired"));
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -159,7 +159,7 @@ fn a_wait_on_a_slow_store_ends_with_its_limit(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_wait_on_a_store_that_stops_answering_takes_two_seconds_more(store: &Store) {
     let proxy = SlowProxy::before(store);
     let holder = proxy.store.hold("k");
@@ -174,7 +174,7 @@ fn a_wait_on_a_store_that_stops_answering_takes_two_seconds_more(store: &Store) 
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);
@@ -199,7 +199,7 @@ fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
     proxy.delay(Duration::ZERO);
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &["--ttl", "5m"], "echo ready; exec cat");
@@ -213,7 +213,7 @@ fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     job.finish().died_of(Signal::SIGTERM);
 }
 
-#[test(quick(redis), all(every_server))]
+#[test(quick(redis), all(every_server), calm)]
 fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     assert!(proxy.store.run(&["acquire", "k", "--owner", "o", "--ttl", "5m"]).status.success());

@@ -3,7 +3,7 @@
 use crate::doctor::read;
 use crate::support::{Running, Store, has, mysql, nats, postgres, redis, wait_for};
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), all(every_store), calm)]
 fn trials_at_the_same_time_succeed_and_show_in_no_list(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let lists = || [&["status", "--all"][..], &["overdue"]].map(|args| store.run(args).stdout);
@@ -30,7 +30,7 @@ fn warns(url: &str, words: &[&str]) {
 
 const FAILS: &str = "runs would fail";
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn doctor_finds_a_redis_that_grants_no_key() {
     if !has(redis::REDIS) {
         return;
@@ -59,7 +59,7 @@ fn doctor_finds_a_redis_that_grants_no_key() {
     }
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn doctor_finds_each_node_of_a_group_that_grants_no_key() {
     if !has(redis::REDIS) {
         return;
@@ -77,7 +77,7 @@ fn doctor_finds_each_node_of_a_group_that_grants_no_key() {
     }
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn doctor_finds_nodes_of_two_clusters_of_redis() {
     if has(redis::REDIS) {
         let clusters = [(); 2].map(|()| redis::Cluster::start(redis::REDIS, &redis::Setup::default()));
@@ -86,7 +86,7 @@ fn doctor_finds_nodes_of_two_clusters_of_redis() {
     }
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn a_trial_binds_no_quorum_to_its_list_and_leaves_a_silent_node_out() {
     if !has(redis::REDIS) {
         return;
@@ -102,7 +102,7 @@ fn a_trial_binds_no_quorum_to_its_list_and_leaves_a_silent_node_out() {
     assert!(findings.contains("silent-node") && !findings.contains(FAILS), "{findings}");
 }
 
-#[test(quick(redis))]
+#[test(quick(redis), calm)]
 fn a_replica_of_redis_tells_no_state_of_a_key() {
     redis::on_each(|program| {
         let store = Store::on(redis::Server::start(program, &[]));
@@ -118,7 +118,7 @@ fn a_replica_of_redis_tells_no_state_of_a_key() {
     });
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn doctor_finds_a_postgres_that_grants_no_key() {
     if !postgres::has_postgres() || !postgres::has_pooler() {
         return;
@@ -147,7 +147,7 @@ fn finds_two_stores([one, other]: [(&Store, &str); 2], id: &str) {
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn doctor_finds_two_primaries_of_postgres() {
     if postgres::has_postgres() {
         let stores = [(); 2].map(|()| Store::on_own_postgres(postgres::Server::start(&[])));
@@ -155,7 +155,7 @@ fn doctor_finds_two_primaries_of_postgres() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn doctor_finds_two_primaries_of_mysql() {
     if mysql::has_mysql() {
         let stores = [(); 2].map(|()| Store::on_own_mysql(mysql::Server::start(&[])));
@@ -163,7 +163,7 @@ fn doctor_finds_two_primaries_of_mysql() {
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_finds_servers_of_nats_that_are_no_cluster() {
     if has(nats::usual_nats()) {
         let stores = [(); 2].map(|()| Store::on_own_nats(nats::Server::start(nats::usual_nats(), "")));
@@ -171,7 +171,7 @@ fn doctor_finds_servers_of_nats_that_are_no_cluster() {
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_finds_permissions_of_nats_that_are_too_narrow() {
     nats::on_both(|program| {
         let user =
@@ -192,7 +192,7 @@ fn doctor_finds_permissions_of_nats_that_are_too_narrow() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_finds_an_account_of_nats_that_is_almost_full() {
     nats::on_both(|program| {
         let files = Store::new();
@@ -208,7 +208,7 @@ fn doctor_finds_an_account_of_nats_that_is_almost_full() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_finds_a_bucket_of_nats_that_is_written_late() {
     if !has(nats::usual_nats()) {
         return;

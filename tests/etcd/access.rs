@@ -110,7 +110,7 @@ fn with_signed_tokens(program: &'static str, seconds: u32, store: &Store) -> Ser
     Server::start(program, &["--auth-token", &token])
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn clients_with_an_expired_token_log_in_again_and_keep_their_locks_and_places() {
     if !has("openssl") {
         return;
@@ -135,7 +135,7 @@ fn clients_with_an_expired_token_log_in_again_and_keep_their_locks_and_places() 
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn changes_to_users_cost_no_holder_its_lock() {
     if !has("openssl") {
         return;
@@ -228,7 +228,7 @@ fn the_name_in_a_client_certificate_is_a_login_if_the_server_demands_certificate
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn tls_checks_the_server_and_shows_a_client_certificate_on_request() {
     if !has("openssl") {
         return;

@@ -15,7 +15,7 @@ fn request_count(host: &str) -> f64 {
     metric(host, PORT, "grpc_server_started_total")
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn holders_and_waiters_send_no_requests_while_nothing_changes() {
     if !has(usual_etcd()) {
         return;
@@ -38,7 +38,7 @@ fn holders_and_waiters_send_no_requests_while_nothing_changes() {
     }
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn clients_reconnect_after_a_cut_with_few_requests() {
     if !has(usual_etcd()) {
         return;
@@ -69,7 +69,7 @@ fn a_release_notifies_the_next_waiter_without_polling() {
     assert_shorter!(elapsed, Duration::from_millis(100));
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn a_hand_over_costs_two_writes_and_two_leases() {
     if !has(usual_etcd()) {
         return;
@@ -166,7 +166,7 @@ fn hand_over_with_etcdctl(store: &Store, waiting: usize) -> Duration {
 }
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
-#[test(all(etcd))]
+#[test(all(etcd), alone)]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_twice_as_long_as_with_etcdctl_lock() {

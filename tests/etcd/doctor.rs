@@ -14,7 +14,7 @@ fn doctor(store: &Store) -> (String, serde_json::Value) {
     (report["findings"].to_string(), report["facts"].clone())
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn doctor_reports_the_version_and_the_members() {
     on_both(|program| {
         let (findings, facts) = doctor(&Store::on_etcd(program));
@@ -36,7 +36,7 @@ fn doctor_reports_the_version_and_the_members() {
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn doctor_finds_members_that_are_down_or_missing_in_the_url() {
     if !has(usual_etcd()) {
         return;
@@ -54,7 +54,7 @@ fn doctor_finds_members_that_are_down_or_missing_in_the_url() {
     assert!(findings.contains("1 of 3 hosts in the URL do not answer") && findings.contains(&away), "{findings}");
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn doctor_finds_a_full_database_and_an_unused_login() {
     if !has(usual_etcd()) {
         return;
@@ -71,7 +71,7 @@ fn doctor_finds_a_full_database_and_an_unused_login() {
     assert!(!findings.contains("t0p"), "{findings}");
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn doctor_learns_the_same_through_the_json_gateway() {
     on_both(|program| {
         let server = Server::start(program, &["--quota-backend-bytes", "1000000"]);
@@ -90,7 +90,7 @@ fn doctor_learns_the_same_through_the_json_gateway() {
     });
 }
 
-#[test(ci(etcd), alone)]
+#[test(ci(etcd), calm)]
 fn hosts_of_two_clusters_are_rejected_as_a_store() {
     if !has(usual_etcd()) {
         return;
@@ -106,7 +106,7 @@ fn hosts_of_two_clusters_are_rejected_as_a_store() {
     holder.finish().says(76, &["different clusters", "stopping the command"]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), alone)]
 fn doctor_finds_a_long_history_that_was_never_compacted() {
     const WORDS: &str = "the database was never compacted";
     if !has(usual_etcd()) {

@@ -15,7 +15,7 @@ fn shown_events(store: &Store) -> String {
     names.join(" ")
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), crowd)]
 fn events_that_are_too_old_to_be_shown_are_deleted() {
     on_both(|program| {
         let store = Store::on_etcd(program);

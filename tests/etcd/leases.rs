@@ -17,7 +17,7 @@ use crate::support::{Running, Store, command, has, wait_for};
 /// Options for a command that ends soon after it has lost its lease.
 const SHORT: [&str; 4] = ["--ttl", "9", "-k", "0.5"];
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -37,7 +37,7 @@ fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn waiters_let_a_command_end_if_its_lease_is_revoked_after_a_renewal_or_a_hand_over() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -65,7 +65,7 @@ fn waiters_let_a_command_end_if_its_lease_is_revoked_after_a_renewal_or_a_hand_o
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -86,7 +86,7 @@ fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_script_learns_that_its_lease_was_revoked_before_others_get_the_key() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -102,7 +102,7 @@ fn a_script_learns_that_its_lease_was_revoked_before_others_get_the_key() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_starts() {
     on_both(|program| {
         const KEYS: usize = 4;
@@ -134,7 +134,7 @@ fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_st
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -155,7 +155,7 @@ fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_distu
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -182,7 +182,7 @@ fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
 }
 
 /// Shows the behaviour that dlock is compared with: a second command runs while the first `etcdctl lock` is frozen.
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn etcdctl_lock_runs_two_commands_at_once_if_the_first_client_is_frozen() {
     if !has(usual_etcd()) || !has("etcdctl-3.5") {
         return;
@@ -213,7 +213,7 @@ fn etcdctl_lock_runs_two_commands_at_once_if_the_first_client_is_frozen() {
     }
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), crowd)]
 fn unlock_revokes_more_leases_than_fit_in_one_transaction() {
     on_both(|program| {
         let store = Store::on_etcd(program);

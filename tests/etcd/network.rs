@@ -53,7 +53,7 @@ fn check_writes_with_fault(near: &Store, far: &Store, proxy: &Proxy, (write, fau
     assert_eq!(near.leftovers(), [""; 0]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn the_json_gateway_serves_clients_behind_a_proxy_without_http_2() {
     if !has(usual_etcd()) {
         return;
@@ -76,17 +76,17 @@ fn the_json_gateway_serves_clients_behind_a_proxy_without_http_2() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| check_with_fault(program, Fault::Mute));
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_connection_cut_before_the_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| check_with_fault(program, Fault::Cut));
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn late_replies_cost_no_holder_its_key() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -102,7 +102,7 @@ fn late_replies_cost_no_holder_its_key() {
 }
 
 /// Half a second without an answer is no reason to leave a waiter in the queue, where it delays the others.
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -119,7 +119,7 @@ fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     on_both(|program| {
         let near = Store::on_etcd(program);
@@ -149,7 +149,7 @@ fn compact(store: &Store) {
     store.etcd().etcdctl(&["compact", &revision]);
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unlock() {
     on_both(|program| {
         let near = Store::on_own_etcd(Server::start(program, &[]));
@@ -173,7 +173,7 @@ fn clients_that_missed_compacted_changes_still_learn_of_their_turn_and_of_an_unl
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_waiter_learns_of_a_change_on_any_member_at_once() {
     if !has(usual_etcd()) {
         return;
@@ -205,7 +205,7 @@ fn crowd(store: &Store) {
 
 /// etcd 3.5 before 3.5.5 and 3.4 before 3.4.20 crash if a client disconnects during a read-only transaction (etcd,
 /// issue 14110).
-#[test(all(etcd))]
+#[test(all(etcd), crowd)]
 fn clients_that_disconnect_during_a_request_do_not_crash_the_server() {
     const CLIENTS: u64 = 50;
     if !has(usual_etcd()) {

@@ -25,7 +25,7 @@ fn forget(store: &Store) {
     ask(store.etcd().host(), "kv/deleterange", &json!({ "key": encoded(&all), "range_end": encoded(&end) }));
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn a_long_queue_in_etcd_agrees_with_the_model() {
     if has(usual_etcd()) {
         let store = Store::on_etcd(usual_etcd());
@@ -33,14 +33,14 @@ fn a_long_queue_in_etcd_agrees_with_the_model() {
     }
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn etcd_agrees_with_the_model_on_one_server() {
     if has(usual_etcd()) {
         etcd_agrees_with_the_model(&Store::on_etcd(usual_etcd()), 20);
     }
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn etcd_agrees_with_the_model_through_its_json_gateway() {
     if has(usual_etcd()) {
         let store = Store::on_etcd(usual_etcd());
@@ -50,7 +50,7 @@ fn etcd_agrees_with_the_model_through_its_json_gateway() {
     }
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn etcd_agrees_with_the_model_on_three_old_servers() {
     if has(ETCD_3_4) {
         etcd_agrees_with_the_model(&Store::on_etcd_cluster(shared_cluster(ETCD_3_4)), 5);

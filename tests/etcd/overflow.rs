@@ -34,7 +34,7 @@ fn fill_record(store: &Store) -> Vec<Running> {
     (1..=ROOM).map(start).collect()
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), crowd)]
 fn waiters_that_do_not_fit_in_the_record_move_up_and_leave_no_entries() {
     if !has(usual_etcd()) {
         return;
@@ -55,7 +55,7 @@ fn waiters_that_do_not_fit_in_the_record_move_up_and_leave_no_entries() {
     assert_eq!(overflow(&store), 0);
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn a_waiter_can_leave_the_overflow_queue() {
     if !has(usual_etcd()) {
         return;
@@ -93,7 +93,7 @@ fn a_waiter_in_the_overflow_queue_gets_the_key_after_all_others_have_died() {
     survivor.finish().is(0, "in\n", "");
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), crowd)]
 fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
     const READERS: usize = 40;
     if !has(usual_etcd()) {

@@ -51,30 +51,30 @@ fn check_behind_nginx(listen: &str, settings: &[&str]) {
 }
 
 /// With a small buffer, nginx refuses the requests that come before the client has acknowledged its settings.
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn requests_that_nginx_refuses_are_sent_again() {
     check_behind_nginx("http2", &["http2_body_preread_size 16k;", GRPC]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn one_request_at_a_time_is_enough() {
     check_behind_nginx("ssl http2", &["http2_max_concurrent_streams 1;", GRPC]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn requests_continue_on_a_new_connection_after_a_goaway() {
     for limit in ["keepalive_requests 7;", "keepalive_requests 1;"] {
         check_behind_nginx("http2", &[limit, GRPC]);
     }
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn requests_to_the_gateway_continue_on_a_new_connection() {
     check_behind_nginx("", &["keepalive_requests 1;", GATEWAY]);
     check_behind_nginx("ssl http2", &["keepalive_requests 7;", GATEWAY]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn haproxy_serves_clients_in_each_of_its_modes() {
     if !has(usual_etcd()) || !has("haproxy") {
         return;
@@ -86,7 +86,7 @@ fn haproxy_serves_clients_in_each_of_its_modes() {
     }
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn the_status_of_a_proxy_is_named() {
     if !has(usual_etcd()) || !has("nginx") || !has("haproxy") || !has("openssl") {
         return;

@@ -8,7 +8,7 @@ use crate::support::etcd::client::{ask, encoded};
 use crate::support::etcd::{on_both, shared_cluster};
 use crate::support::race::{race, rounds};
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn one_of_eight_racing_clients_gets_the_key() {
     on_both(|program| {
         let store = Store::on_etcd_cluster(shared_cluster(program));
@@ -16,7 +16,7 @@ fn one_of_eight_racing_clients_gets_the_key() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), crowd)]
 fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
     on_both(|program| {
         let store = Store::on_etcd_cluster(shared_cluster(program));

@@ -7,7 +7,7 @@ use crate::support::etcd::{Server, on_both, usual_etcd};
 use crate::support::fake::Fake;
 use crate::support::{Store, has};
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has(usual_etcd()) {
         return;
@@ -37,7 +37,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     run(&format!("{}&ca=/nowhere", url.replace("etcd:", "etcds:"))).says(78, &["/nowhere"]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_server_that_is_not_etcd_is_reported() {
     let store = Store::new();
     for (answer, words) in [
@@ -60,7 +60,7 @@ fn a_server_that_is_not_etcd_is_reported() {
     store.run(&["-S", &url, "--store-timeout", "2", "run", "k", "--", "true"]).says(69, &["etcd at"]);
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_learner_in_the_url_is_passed_over() {
     if !has(usual_etcd()) {
         return;
@@ -111,7 +111,7 @@ fn a_holder_loses_a_deleted_key_and_its_fence_rises() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_full_database_starts_no_commands_and_ends_none() {
     on_both(|program| {
         let store = Store::on_own_etcd(Server::start(program, &["--quota-backend-bytes", "2000000"]));

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal::SIGCONT;
 use crate::support::Store;
 use crate::support::etcd::{Server, on_both};
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise() {
     on_both(|program| {
         let mut store = Store::on_own_etcd(Server::start(program, &[]));

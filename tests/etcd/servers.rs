@@ -10,7 +10,7 @@ use crate::support::journal::Journal;
 use crate::support::load::counts_exactly;
 use crate::support::{Store, has, wait_for};
 
-#[test(ci(etcd), alone)]
+#[test(ci(etcd), calm)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     on_both(|program| {
         let mut store = Store::on_own_etcd(Server::start(program, &[]));
@@ -37,7 +37,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     });
 }
 
-#[test(ci(etcd), alone)]
+#[test(ci(etcd), calm)]
 fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     on_both(|program| {
         let store = Store::on_own_etcd(Server::start(program, &[]));
@@ -70,7 +70,7 @@ fn await_successor(store: &mut Store, of: usize) {
     wait_for("a new leader", || others.iter().any(|host| etcd::leader(host).is_some_and(|new| new != old)));
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), alone)]
 fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     on_both(|program| {
         let store = Store::on_own_etcd_cluster(Cluster::start(program));
@@ -81,7 +81,7 @@ fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), alone)]
 fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
     on_both(|program| {
         let store = Store::on_own_etcd_cluster(Cluster::start(program));
@@ -139,7 +139,7 @@ fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
     });
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn a_holder_that_can_reach_another_member_keeps_its_key() {
     if has(usual_etcd()) {
         let (cluster, proxies) = Cluster::start_apart(usual_etcd());
@@ -169,7 +169,7 @@ fn a_holder_that_can_reach_another_member_keeps_its_key() {
     }
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
     if !has(usual_etcd()) {
         return;

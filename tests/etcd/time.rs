@@ -13,7 +13,7 @@ use crate::support::race::{WITHIN, ask, key};
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, finish, wait_for};
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_lease_that_is_too_short_for_etcd_is_extended() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -36,7 +36,7 @@ fn a_lease_that_is_too_short_for_etcd_is_extended() {
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn the_key_of_a_killed_holder_is_free_at_most_a_second_after_its_lease() {
     on_both(|program| {
         const TTL: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ fn the_key_of_a_killed_holder_is_free_at_most_a_second_after_its_lease() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn a_lease_lasts_at_least_its_ttl_from_the_request_even_with_slow_replies() {
     on_both(|program| {
         const DELAY: Duration = Duration::from_millis(300);
@@ -85,7 +85,7 @@ fn a_lease_lasts_at_least_its_ttl_from_the_request_even_with_slow_replies() {
     });
 }
 
-#[test(all(etcd), alone)]
+#[test(all(etcd), calm)]
 fn an_unlock_reaches_a_holder_within_a_second() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -98,7 +98,7 @@ fn an_unlock_reaches_a_holder_within_a_second() {
     });
 }
 
-#[test(ci(etcd))]
+#[test(ci(etcd), calm)]
 fn the_recorded_end_of_a_lease_counts_unless_the_clock_was_far_off() {
     on_both(|program| {
         let store = Store::on_etcd(program);
@@ -171,7 +171,7 @@ fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
     });
 }
 
-#[test(all(etcd))]
+#[test(all(etcd), calm)]
 fn a_pause_and_a_minimum_hold_keep_their_ends_under_a_new_leader() {
     on_both(|program| {
         check_recorded_ends(Store::on_own_etcd_cluster(Cluster::start(program)), |store, start| {

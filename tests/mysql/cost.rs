@@ -13,7 +13,7 @@ fn statements(store: &Store) -> [u64; 2] {
     ["Questions", "Com_insert"].map(|name| counter(store, name))
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn a_holder_and_its_waiters_only_send_signs_of_life_while_nothing_changes() {
     /// The most that a sign of life costs: after it, a waiter reads the record and asks the server to wake it.
     const STATEMENTS: u64 = 7;
@@ -39,7 +39,7 @@ fn a_holder_and_its_waiters_only_send_signs_of_life_while_nothing_changes() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), crowd)]
 fn the_table_does_not_grow_with_the_number_of_runs() {
     if !has_mysql() {
         return;
@@ -59,7 +59,7 @@ fn the_table_does_not_grow_with_the_number_of_runs() {
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
 #[cfg(feature = "redis")]
-#[test(all(mysql, redis))]
+#[test(all(mysql, redis), alone)]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {

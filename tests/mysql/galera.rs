@@ -22,7 +22,7 @@ fn through(first: &Store, second: &Store) -> Store {
     Store::new().at_url(&second.url().replace(second_host.as_str(), &format!("{first_host}:6390,{second_host}")))
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), crowd)]
 fn exactly_one_of_two_runs_at_different_nodes_gets_the_key() {
     let Some(nodes) = nodes() else { return };
     for race in 0..RACES {
@@ -38,7 +38,7 @@ fn exactly_one_of_two_runs_at_different_nodes_gets_the_key() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), crowd)]
 fn waiters_at_both_nodes_take_turns_and_no_release_is_lost() {
     let Some(nodes) = nodes() else { return };
     let journal = Journal::new(&nodes[0]);
@@ -88,7 +88,7 @@ fn a_lagging_node_does_not_confirm_a_lease_that_was_taken_away() {
     assert_eq!(check().status.code(), Some(76));
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_node_without_the_majority_is_passed_over_and_answers_no_question() {
     let Some([first, second]) = nodes() else { return };
     first.mysql_sql("SET GLOBAL wsrep_provider_options = 'pc.weight=2'");

@@ -79,7 +79,7 @@ fn a_password_in_clear_text_goes_only_to_a_verified_server() {
     run(&file("ca", "ca.pem")).says(77, &["Access denied for user 'u'"]);
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn a_login_that_the_server_refuses_is_not_repeated_quickly() {
     if !has_mysql() {
         return;

@@ -27,7 +27,7 @@ fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
     assert_eq!(near.status("k")["held"], false, "{case}");
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
     check_each_fault("15");
 }
@@ -51,14 +51,14 @@ fn check_each_fault(ttl: &str) {
     });
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), crowd)]
 fn a_proxy_that_shares_sessions_breaks_nothing() {
     if has_mysql() {
         check_behind(&Pooler::before(shared_server(), None));
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), crowd)]
 fn a_server_that_refuses_named_locks_is_polled() {
     if has_mysql() {
         // The errors of Percona XtraDB Cluster, and of MariaDB 10.6.13 with Galera.

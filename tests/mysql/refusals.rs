@@ -5,7 +5,7 @@ use std::thread;
 use crate::support::Store;
 use crate::support::mysql::{Server, has_mysql};
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has_mysql() {
         return;
@@ -58,7 +58,7 @@ fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     holder.finish().is(0, "", "");
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_read_only_server_grants_no_locks() {
     if !has_mysql() {
         return;

@@ -30,7 +30,7 @@ fn detach(replica: &Store) {
     replica.mysql_sql(if is_mariadb() { "STOP SLAVE" } else { "STOP REPLICA" });
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_promoted_replica_with_the_lock_continues_the_run() {
     if !has_mysql() {
         return;
@@ -50,7 +50,7 @@ fn a_promoted_replica_with_the_lock_continues_the_run() {
     assert_rule!(next > fence, "{next} follows {fence}");
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_promoted_replica_without_the_lock_ends_the_run() {
     if !has_mysql() {
         return;
@@ -88,7 +88,7 @@ fn doctor_finds_an_asynchronous_replica_with_and_without_further_rights() {
     assert_eq!([findings(&replica), findings(&as_admin(&replica))], [[""; 0]; 2], "it is the primary now");
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn a_reader_with_read_only_files_is_passed_over() {
     if !has_mysql() {
         return;
@@ -107,7 +107,7 @@ fn a_reader_with_read_only_files_is_passed_over() {
     assert_eq!(findings(&reader), ["replica"]);
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn no_command_starts_while_the_primary_waits_for_a_replica() {
     if !has_mysql() {
         return;

@@ -10,7 +10,7 @@ use crate::support::journal::Journal;
 use crate::support::mysql::{Server, has_mysql};
 use crate::support::{Running, Store, wait_for};
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     if !has_mysql() {
         return;
@@ -37,7 +37,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     assert!(journal.fences().is_sorted_by(|one, next| one < next), "{:?}", journal.fences());
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn a_lease_that_ends_in_an_outage_after_the_command_was_not_lost() {
     if !has_mysql() {
         return;
@@ -56,7 +56,7 @@ fn a_lease_that_ends_in_an_outage_after_the_command_was_not_lost() {
     run.finish().says(0, &["cannot record the success of 'k', so the next run repeats it"]);
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), calm)]
 fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     if !has_mysql() {
         return;
@@ -73,7 +73,7 @@ fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn holders_and_waiters_replace_sessions_that_were_killed() {
     if !has_mysql() {
         return;
@@ -95,7 +95,7 @@ fn holders_and_waiters_replace_sessions_that_were_killed() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_after_its_lease() {
     if !has_mysql() {
         return;
@@ -120,7 +120,7 @@ fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_afte
     let _ = tree.dlock.finish();
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn a_client_that_is_frozen_in_a_transaction_blocks_others_for_about_a_second() {
     if !has_mysql() {
         return;
@@ -137,7 +137,7 @@ fn a_client_that_is_frozen_in_a_transaction_blocks_others_for_about_a_second() {
     assert_within!(start, Duration::from_millis(2500));
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), crowd)]
 fn holders_leave_half_of_the_connections_to_others() {
     if !has_mysql() {
         return;
@@ -159,7 +159,7 @@ fn holders_leave_half_of_the_connections_to_others() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn holders_keep_their_connections_while_an_application_takes_all_others() {
     if !has_mysql() {
         return;
@@ -215,7 +215,7 @@ fn more_waiters_than_connections_all_get_the_key() {
     }
 }
 
-#[test(all(mysql))]
+#[test(all(mysql), calm)]
 fn shared_waiters_start_together_however_many_they_are() {
     const READERS: usize = 30;
     if !has_mysql() {

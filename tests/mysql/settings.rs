@@ -43,7 +43,7 @@ fn no_default_of_a_session_changes_a_result() {
     }
 }
 
-#[test(ci(mysql))]
+#[test(ci(mysql), crowd)]
 fn a_table_without_transactions_is_reported_and_still_has_one_holder() {
     if !has_mysql() {
         return;

@@ -130,7 +130,7 @@ fn tls_checks_the_server_and_a_client_certificate_can_be_the_login() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn tls_can_start_before_the_greeting_of_the_server() {
     if !has(usual_nats()) || !has("openssl") {
         return;
@@ -198,7 +198,7 @@ fn a_credentials_file_of_nsc_is_accepted_in_operator_mode() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn the_domain_selects_the_jetstream_behind_a_leaf_node() {
     on_both(|program| {
         let (host, dir) = (new_host(), Store::new());

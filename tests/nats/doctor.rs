@@ -10,7 +10,7 @@ fn doctor(store: &Store, query: &str) -> Done {
     store.run(&["-S", &url, "doctor", "--json"])
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_finds_a_server_that_does_not_sync_every_write() {
     if !has(usual_nats()) {
         return;
@@ -30,7 +30,7 @@ fn doctor_finds_a_server_that_does_not_sync_every_write() {
     assert!(findings.contains("the bucket is in memory"), "{findings}");
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_warns_before_the_bucket_or_the_server_is_full() {
     on_both(|program| {
         let store = Store::new();
@@ -63,7 +63,7 @@ fn a_bucket_gets_the_size_that_an_account_demands() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn doctor_counts_replicas_and_names_those_that_are_down() {
     if !has(usual_nats()) || !has(NATS_2_9) {
         return;

@@ -10,7 +10,7 @@ use crate::support::{Store, has, wait_for};
 /// A header that each write of a record contains.
 const WRITE: &str = "Nats-Expected-Last-Subject-Sequence";
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     on_both(|program| {
         let near = Store::on_nats(program);
@@ -40,7 +40,7 @@ fn a_lost_reply_causes_no_lost_key_and_no_second_grant() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
     if !has(usual_nats()) {
         return;
@@ -57,7 +57,7 @@ fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     if !has(usual_nats()) {
         return;
@@ -96,7 +96,7 @@ fn a_request_that_the_client_gave_up_is_not_executed_when_the_server_resumes() {
     store.run(&["fence", "k"]).is(0, "0\n", "");
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_waiter_learns_of_a_change_on_any_server_at_once() {
     if !has(usual_nats()) {
         return;

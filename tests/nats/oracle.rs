@@ -20,7 +20,7 @@ fn forget(store: &Store) {
     wait_for("the bucket to be empty", || store.bucket().client().api(&purge, &json!({}))["success"] == true);
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), crowd)]
 fn a_long_queue_in_a_bucket_agrees_with_the_model() {
     if has(usual_nats()) {
         let store = Store::on_nats(usual_nats());
@@ -29,14 +29,14 @@ fn a_long_queue_in_a_bucket_agrees_with_the_model() {
     }
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), crowd)]
 fn a_bucket_agrees_with_the_model_on_one_server() {
     if has(usual_nats()) {
         a_bucket_agrees_with_the_model(&Store::on_nats(usual_nats()), 30);
     }
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), crowd)]
 fn a_bucket_agrees_with_the_model_on_three_old_servers() {
     if has(NATS_2_9) {
         a_bucket_agrees_with_the_model(&Store::on_nats_cluster(shared_cluster(NATS_2_9)), 5);

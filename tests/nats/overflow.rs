@@ -29,13 +29,13 @@ fn finish(runs: Vec<Running>) {
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), crowd)]
 fn waiters_move_up_although_the_history_fills_the_record() {
     let Some(store) = store("max_payload: 64KB") else { return };
     finish(queue(&store, 40, &["--note", &"n".repeat(900)]));
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_waiter_does_not_read_the_entries_of_the_others() {
     let Some(store) = store("") else { return };
     let runs = queue(&store, RECORD + 1, &[]);
@@ -51,8 +51,8 @@ fn a_waiter_does_not_read_the_entries_of_the_others() {
     assert!(terminal.ends().success());
 }
 
-// After a signal, a waiter has less than half a second to leave.
-#[test(all(nats), alone)]
+/// After a signal, a waiter has less than half a second to leave.
+#[test(all(nats), calm)]
 fn observers_see_waiters_join_and_leave() {
     let Some(store) = store("") else { return };
     let runs = queue(&store, RECORD + 1, &[]);
@@ -84,7 +84,7 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
     }
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 #[ignore = "it needs version 0.1.0"]
 fn clients_of_0_1_0_do_not_pass_a_waiter_for_ever() {
     let (Some(store), old) = (store(""), version_0_1_0()) else { return };

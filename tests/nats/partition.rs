@@ -258,12 +258,12 @@ fn on_both_and_both_ways(test: fn(&'static str, Cut), new: Cut) {
     });
 }
 
-#[test(ci(nats), alone)]
+#[test(ci(nats), calm)]
 fn an_isolated_leader_grants_no_key_that_its_successor_has_granted() {
     on_both_and_both_ways(cut_off_a_leader, Cut::Silent);
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_holder_on_an_isolated_server_continues_through_another_one() {
     on_both_and_both_ways(cut_off_a_follower, Cut::Closed);
 }

@@ -11,7 +11,7 @@ use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both,
 use crate::support::race::{race, rounds};
 use crate::support::{Running, Store, has, wait_for};
 
-#[test(ci(nats))]
+#[test(ci(nats), crowd)]
 fn one_of_eight_racing_clients_gets_the_key() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
@@ -20,7 +20,7 @@ fn one_of_eight_racing_clients_gets_the_key() {
     });
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), crowd)]
 fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
     on_both(|program| {
         let store = Store::on_nats_cluster(shared_cluster(program));
@@ -67,7 +67,7 @@ pub(super) fn replace_leader(bucket: &Place, name: &str) {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), crowd)]
 fn one_of_eight_racing_clients_gets_the_key_during_an_upgrade() {
     if !has(usual_nats()) || !has(NATS_2_9) {
         return;

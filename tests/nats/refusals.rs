@@ -16,7 +16,7 @@ use crate::support::nats::{Server, on_both, usual_nats};
 use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Store, has, wait_for};
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has(usual_nats()) {
         return;
@@ -52,7 +52,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_distant_server_is_reported_with_its_error_although_the_last_attempt_is_cut_short() {
     if !has(usual_nats()) {
         return;
@@ -91,7 +91,7 @@ fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
     assert!(matches!(result, Ok(AcquireResult::Granted(_))), "{result:?}");
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn data_that_arrives_before_the_tls_handshake_is_not_trusted() {
     let server = TcpListener::bind((&*new_host(), 6390)).expect("an address");
     let url = format!("nats+tls://{}", server.local_addr().expect("it has one"));
@@ -192,7 +192,7 @@ fn an_invalid_record_is_reported_and_hides_no_other_key() {
     holder.finish().is(0, "", "");
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
     on_both(|program| {
         let store = Store::on_nats(program);
@@ -245,7 +245,7 @@ fn a_waiter_that_does_not_fit_into_the_record_is_refused_and_the_holder_continue
     }
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_full_server_starts_no_commands_and_ends_running_ones_in_time() {
     on_both(|program| {
         let store = Store::new();

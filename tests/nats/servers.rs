@@ -8,7 +8,7 @@ use crate::support::load::counts_exactly;
 use crate::support::nats::{Cluster, Server, on_both, usual_nats};
 use crate::support::{Store, has, wait_for};
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     on_both(|program| {
         let mut store = Store::on_own_nats(Server::start(program, ""));
@@ -33,7 +33,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     });
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     if !has(usual_nats()) {
         return;
@@ -53,7 +53,7 @@ fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), alone)]
 fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     on_both(|program| {
         let store = Store::on_own_nats_cluster(Cluster::start(program));
@@ -66,7 +66,7 @@ fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
     });
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), alone)]
 fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
     on_both(|program| {
         let store = Store::on_own_nats_cluster(Cluster::start(program));
@@ -83,7 +83,7 @@ fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn clients_that_know_one_server_of_a_cluster_move_on_to_the_others() {
     on_both(|program| {
         let mut store = Store::on_own_nats_cluster(Cluster::start(program));
@@ -100,7 +100,7 @@ fn clients_that_know_one_server_of_a_cluster_move_on_to_the_others() {
     });
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
     on_both(|program| {
         let mut store = Store::on_own_nats(Server::start(program, ""));

@@ -18,7 +18,7 @@ fn now() -> Timestamp {
     Timestamp::default().after(SystemTime::now().duration_since(UNIX_EPOCH).expect("the time is after 1970"))
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
     on_both(|program| {
         const DELAY: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
     });
 }
 
-#[test(ci(nats))]
+#[test(ci(nats), calm)]
 fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
     const TTL: Duration = Duration::from_millis(800);
     if !has(usual_nats()) {
@@ -137,7 +137,7 @@ fn a_pause_and_a_minimum_hold_keep_their_ends_through_a_restart() {
     });
 }
 
-#[test(all(nats))]
+#[test(all(nats), calm)]
 fn a_pause_and_a_minimum_hold_keep_their_ends_under_a_new_leader() {
     on_both(|program| {
         check_recorded_ends(Store::on_own_nats_cluster(Cluster::start(program)), |store| {

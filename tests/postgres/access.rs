@@ -112,7 +112,7 @@ fn dlock_supports_all_authentication_methods_of_the_server() {
     finish(from_variable.env("DLOCK_STORE", &url).env("PGPASSWORD", SECRET)).is(0, "in\n", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_pooler_in_session_mode_delivers_notifications() {
     if !has_postgres() || !has_pooler() {
         return;
@@ -127,7 +127,7 @@ fn a_pooler_in_session_mode_delivers_notifications() {
     assert!(!told(&Store::on_pooler()));
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn no_session_of_a_pooler_keeps_a_channel_of_dlock() {
     if !has_postgres() || !has_pooler() {
         return;

@@ -27,7 +27,7 @@ fn await_wait(store: &Store, lock: &str) {
     wait_for(lock, || store.postgres().log().contains(&format!("still waiting for {lock}")));
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_newcomer_that_has_the_row_waits_for_a_slow_write() {
     if !has_postgres() {
         return;
@@ -43,7 +43,7 @@ fn a_newcomer_that_has_the_row_waits_for_a_slow_write() {
     assert!(!log.contains("canceling statement"), "{log}");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn dlock_retries_after_a_deadlock_with_another_client() {
     if !has_postgres() {
         return;
@@ -73,7 +73,7 @@ fn dlock_retries_after_a_deadlock_with_another_client() {
     assert_eq!(store.sql("SELECT count(*) FROM TABLE_life"), "0");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn dlock_retries_after_a_serialization_failure() {
     if !has_postgres() {
         return;

@@ -31,7 +31,7 @@ fn connections(store: &Store) -> usize {
     log.matches("connection authorized").count() - log.matches("application_name=psql").count()
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn an_uncontended_run_reads_its_record_once_and_uses_one_connection() {
     if !has_postgres() {
         return;
@@ -48,7 +48,7 @@ fn an_uncontended_run_reads_its_record_once_and_uses_one_connection() {
     assert_eq!(connections(&store) - connected, 1);
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn waiters_that_join_a_long_queue_wake_no_other_session_and_are_seen_by_observers() {
     if !has_postgres() {
         return;
@@ -78,7 +78,7 @@ fn waiters_that_join_a_long_queue_wake_no_other_session_and_are_seen_by_observer
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn renewals_need_no_further_connections() {
     if !has_postgres() {
         return;
@@ -100,7 +100,7 @@ fn renewals_need_no_further_connections() {
     holder.finish().is(0, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn the_server_counts_no_session_as_abandoned() {
     if !has_postgres() {
         return;
@@ -119,7 +119,7 @@ fn the_server_counts_no_session_as_abandoned() {
     assert_eq!(store.sql("SELECT sum(sessions_abandoned) FROM pg_stat_database"), "0");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn holders_and_waiters_send_no_statements_while_nothing_changes() {
     if !has_postgres() {
         return;
@@ -198,7 +198,7 @@ fn acquire_and_release(store: &Store, times: u32) {
 }
 
 /// `DLOCK_TEST_RUNS=10000` repeats this more often. The result is the same.
-#[test(all(postgres))]
+#[test(all(postgres), crowd)]
 #[expect(clippy::print_stderr, reason = "the user wants to see the sizes")]
 fn the_table_does_not_grow_with_the_number_of_runs() {
     if !has_postgres() {
@@ -239,7 +239,7 @@ fn a_release_notifies_the_next_waiter_without_polling() {
 
 /// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
 #[cfg(feature = "redis")]
-#[test(all(postgres, redis))]
+#[test(all(postgres, redis), alone)]
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {

@@ -47,7 +47,7 @@ fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
     assert_eq!(near.status("k")["held"], false, "{case}");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
     check_each_fault("15");
 }
@@ -88,7 +88,7 @@ fn a_client_that_stalls_in_a_transaction_blocks_others_for_at_most_a_second() {
     late.finish().is(0, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_holder_connects_again_after_one_timeout_if_all_its_connections_have_fallen_silent() {
     if !has_postgres() {
         return;
@@ -108,7 +108,7 @@ fn a_holder_connects_again_after_one_timeout_if_all_its_connections_have_fallen_
     holder.finish().is(0, "", "");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_grant_to_a_client_that_gave_up_is_taken_back() {
     if !has_postgres() {
         return;
@@ -143,7 +143,7 @@ fn a_grant_to_a_client_that_gave_up_is_taken_back() {
     assert!(matches!(far.acquire(&key, &ask, Duration::from_secs(5)), Ok(AcquireResult::Granted(_))));
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     if !has_postgres() {
         return;
@@ -159,7 +159,7 @@ fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     tree.dlock.finish().says(76, &["lost 'k'", "was not renewed for", "postgres at", "stopping the command"]);
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
     if !has_postgres() {
         return;

@@ -22,7 +22,7 @@ fn forget(store: &Store) {
     store.sql("DELETE FROM TABLE; DELETE FROM TABLE_life");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), crowd)]
 fn a_long_queue_in_a_table_agrees_with_the_model() {
     if has_postgres() {
         let store = Store::on_postgres();
@@ -31,21 +31,21 @@ fn a_long_queue_in_a_table_agrees_with_the_model() {
     }
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), crowd)]
 fn a_table_agrees_with_the_model_directly() {
     if has_postgres() {
         a_table_agrees_with_the_model(&Store::on_postgres(), 40);
     }
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), crowd)]
 fn a_table_agrees_with_the_model_through_a_pooler() {
     if has_postgres() && has_pooler() {
         a_table_agrees_with_the_model(&Store::on_pooler(), 20);
     }
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_client_that_was_stopped_in_a_transaction_tries_again() {
     if has_postgres() {
         let store = Store::on_postgres();

@@ -4,13 +4,15 @@ use std::io::{BufRead as _, BufReader};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use rustix::process::{Resource, getrlimit};
+
 use super::lease_end;
 use crate::support::address::PORT;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
-use crate::support::{Running, Store, wait_for};
+use crate::support::{Running, Store, skipped, wait_for};
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began() {
     if !has_postgres() {
         return;
@@ -31,7 +33,7 @@ fn a_request_that_is_repeated_waits_for_the_connection_that_the_last_one_began()
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     if !has_postgres() {
         return;
@@ -57,7 +59,7 @@ fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     holder.finish().is(7, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn holders_keep_their_connections_while_an_application_takes_all_others() {
     if !has_postgres() {
         return;
@@ -100,26 +102,29 @@ fn holders_keep_their_connections_while_an_application_takes_all_others() {
 
 /// Starts so many runs at once on a server with the usual 100 connections, and checks that all succeed.
 fn all_succeed(count: usize, run: impl Fn(&Store, usize) -> Running) {
-    if has_postgres() {
+    // Each run has three pipes.
+    let open_files = 3 * count as u64 + 200;
+    if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < open_files) {
+        skipped(&format!("'ulimit -n' is below {open_files}"));
+    } else if has_postgres() {
         let store = Store::on_own_postgres(Server::start(&["max_connections=100"]));
         store.run(&["setup"]).store_id();
         let runs: Vec<Running> = (0..count).map(|number| run(&store, number)).collect();
-        let failed: Vec<_> = runs.into_iter().map(Running::finish).filter(|done| !done.status.success()).collect();
+        let ends = runs.into_iter().map(Running::finish).inspect(|_| harness::finish_round());
+        let failed: Vec<_> = ends.filter(|done| !done.status.success()).collect();
         assert!(failed.is_empty(), "{} of {count} failed, the first with {:#?}", failed.len(), failed[0]);
     }
 }
 
-/// Run this and the next test by hand, on the release build: `tests/run overload:: --ignored --test-threads 1`.
-#[test(all(postgres))]
-#[ignore = "the load needs an idle machine"]
+/// This test and the next one need an optimized build, such as that of `tests/run --all postgres`.
+#[test(all(postgres), alone)]
 fn two_hundred_holders_keep_short_leases() {
     all_succeed(200, |store, number| {
         Running::start(&mut store.dlock(&["run", "--ttl", "6", &number.to_string(), "--", "sleep", "25"]))
     });
 }
 
-#[test(all(postgres))]
-#[ignore = "the load needs an idle machine"]
+#[test(all(postgres), alone)]
 fn none_of_nine_hundred_runs_at_once_is_lost() {
     all_succeed(900, |store, _| Running::start(&mut store.dlock(&["run", "k", "--", "true"])));
 }

@@ -16,7 +16,7 @@ fn as_user(store: &Store, user: &str) -> Store {
     Store::new().at_url(&store.url().replace(&format!("//{ADMIN}@"), &format!("//{user}@")))
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn an_unusable_server_is_reported_with_the_right_exit_code() {
     if !has_postgres() {
         return;
@@ -56,7 +56,7 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
     });
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn dlock_retries_if_the_server_has_no_free_connection() {
     if !has_postgres() {
         return;
@@ -144,7 +144,7 @@ fn an_invalid_or_newer_record_is_reported_and_not_changed() {
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_row_that_another_client_keeps_locked_is_reported() {
     if !has_postgres() {
         return;
@@ -161,7 +161,7 @@ fn a_row_that_another_client_keeps_locked_is_reported() {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_row_that_others_lock_one_after_the_other_is_worth_waiting_for() {
     if !has_postgres() {
         return;
@@ -178,7 +178,7 @@ fn a_row_that_others_lock_one_after_the_other_is_worth_waiting_for() {
     });
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_commit_that_waits_for_a_standby_keeps_no_key_from_others() {
     if !has_postgres() {
         return;

@@ -10,7 +10,7 @@ use crate::support::journal::Journal;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::{Running, Store, wait_for};
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     if !has_postgres() {
         return;
@@ -38,7 +38,7 @@ fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
     assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     if !has_postgres() {
         return;
@@ -58,7 +58,7 @@ fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn holders_and_waiters_replace_terminated_sessions() {
     if !has_postgres() {
         return;
@@ -78,7 +78,7 @@ fn holders_and_waiters_replace_terminated_sessions() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_after_its_lease() {
     if !has_postgres() {
         return;
@@ -104,7 +104,7 @@ fn dead_and_frozen_waiters_are_skipped_and_the_key_of_a_dead_holder_is_free_afte
     let _ = tree.dlock.finish();
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_standby_grants_no_locks_until_it_is_promoted() {
     if !has_postgres() {
         return;
@@ -139,7 +139,7 @@ fn a_standby_grants_no_locks_until_it_is_promoted() {
     assert_rule!(fence > before);
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_promoted_standby_without_the_lock_ends_the_run() {
     if !has_postgres() {
         return;
@@ -202,7 +202,7 @@ fn a_crowd_that_starts_at_once_leaves_connections_to_others() {
     assert!(used[used.len() / 2] <= 45, "{used:?}");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), crowd)]
 fn holders_leave_half_of_the_connections_to_others() {
     if !has_postgres() {
         return;

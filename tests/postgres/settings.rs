@@ -59,7 +59,7 @@ fn request_authentication(mut client: TcpStream, request: &[u8], sender: &Sender
     let _ = sender.send(answer);
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn no_password_is_sent_to_a_server_that_does_not_meet_the_settings() {
     const PASSWORD: &[u8] = b"R\0\0\0\x08\0\0\0\x03";
     const MD5: &[u8] = b"R\0\0\0\x0c\0\0\0\x05salt";

@@ -23,7 +23,7 @@ fn interrupt_commit(store: &Store, function: &str) {
     wait_for("another commit", || !["", &first].contains(&&*commit()));
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_grant_and_a_success_count_only_after_a_confirmed_commit() {
     if !has_postgres() {
         return;
@@ -54,7 +54,7 @@ fn a_grant_and_a_success_count_only_after_a_confirmed_commit() {
     }
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn read_write_passes_over_a_server_that_is_read_only_for_the_user() {
     if !has_postgres() {
         return;
@@ -72,7 +72,7 @@ fn read_write_passes_over_a_server_that_is_read_only_for_the_user() {
     holder.finish().is(0, "", "");
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn read_write_leaves_a_server_that_becomes_read_only_under_a_holder_and_a_waiter() {
     if !has_postgres() {
         return;
@@ -92,7 +92,7 @@ fn read_write_leaves_a_server_that_becomes_read_only_under_a_holder_and_a_waiter
     waiter.finish().is(0, "", "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn doctor_writes_nothing_to_a_subscriber_and_a_read_only_one_answers_no_verb() {
     if !has_postgres() {
         return;

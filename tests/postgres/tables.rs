@@ -151,7 +151,7 @@ fn only_setup_creates_tables_that_a_publication_includes() {
     }
 }
 
-#[test(ci(postgres))]
+#[test(ci(postgres), calm)]
 fn a_waiter_that_demands_an_id_creates_no_table_during_a_restore() {
     let Some(store) = own_store() else { return };
     let setup = store.run(&["setup"]);
@@ -163,7 +163,7 @@ fn a_waiter_that_demands_an_id_creates_no_table_during_a_restore() {
     assert_eq!(schemas(&store), "");
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn a_user_who_is_read_only_by_default_needs_no_right_to_see_subscriptions_or_sessions() {
     let Some(admin) = own_store() else { return };
     let user = as_new_user(&admin, "app");
@@ -242,7 +242,7 @@ fn a_database_in_another_encoding_takes_each_note() {
     }
 }
 
-#[test(all(postgres))]
+#[test(all(postgres), calm)]
 fn waiters_leave_room_under_each_limit_of_connections() {
     if !has_postgres() {
         return;

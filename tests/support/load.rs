@@ -19,6 +19,7 @@ impl Drop for SetOnDrop<'_> {
 /// Increments a counter under a lock from many processes while `disrupt` runs.
 ///
 /// Checks that no two commands overlapped, that no increment was lost, and that fencing tokens rose.
+/// The processes are a crowd with short leases, so the test has to be declared as `alone`.
 #[track_caller]
 pub(crate) fn counts_exactly(mut store: Store, disrupt: &dyn Fn(&mut Store)) {
     const COUNTERS: usize = 6;
