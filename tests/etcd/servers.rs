@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::BOUNDED;
 use crate::support::etcd::client::try_all_under;
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{self, Cluster, ETCD_3_5, Server, on_both, usual_etcd};
+use crate::support::etcd::{self, Cluster, Server, on_both, usual_etcd};
 use crate::support::journal::Journal;
 use crate::support::load::counts_exactly;
 use crate::support::{Store, has, wait_for};
@@ -123,7 +123,7 @@ fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
         let leader = leader(&mut store);
         // On one version the leader is cut off, which does not know of its successor for a while. On the other a
         // follower is.
-        let isolated = if program == ETCD_3_5 { leader } else { (leader + 1) % 3 };
+        let isolated = if program == usual_etcd() { leader } else { (leader + 1) % 3 };
         let [host, other] = [isolated, (leader + 2) % 3].map(|index| store.etcd_servers()[index].host.clone());
         let near = store_at(&host);
         let tree = near.holding_tree(&["--ttl", "4", "-k", "0.5"]);

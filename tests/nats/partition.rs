@@ -13,7 +13,7 @@ use dlock::model::WAITER_TTL;
 use super::lease_end;
 use crate::support::journal::Journal;
 use crate::support::nats::routes::{Cut, Routes};
-use crate::support::nats::{Cluster, NATS_2_15, Server, on_both};
+use crate::support::nats::{Cluster, Server, on_both, usual_nats};
 use crate::support::{Done, Store, finish, wait_for};
 
 /// The number of workers that count under a lock. Half of them contact the isolated server first.
@@ -250,7 +250,7 @@ fn on_both_and_both_ways(test: fn(&'static str, Cut), new: Cut) {
     let old = if new == Cut::Silent { Cut::Closed } else { Cut::Silent };
     let is_long = std::env::var_os("DLOCK_TEST_ROUNDS").is_some();
     on_both(|program| {
-        let (one, other) = if program == NATS_2_15 { (new, old) } else { (old, new) };
+        let (one, other) = if program == usual_nats() { (new, old) } else { (old, new) };
         test(program, one);
         if is_long {
             test(program, other);
