@@ -18,15 +18,21 @@ use dlock::store::{MysqlAddress, MysqlBackend, RecordStore};
 
 use crate::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
 use crate::lock_rules::long_queue::{self, Clients};
+use crate::support::Store;
 use crate::support::mysql::{has_mysql, is_mariadb};
-use crate::support::{Store, skipped};
 
 /// Options of a waiter that must not wait for ever if a test fails.
 const BOUNDED: [&str; 2] = ["-w", "120"];
 
-/// Returns whether the tests run on MariaDB. If they do not, the test is reported as skipped.
-fn has_mariadb() -> bool {
-    has_mysql() && (is_mariadb() || skipped("it needs MariaDB, and DLOCK_TEST_MYSQL selects MySQL"))
+/// Returns whether the tests run on this server: `MariaDB` or `MySQL`. If they do not, the test is reported as skipped.
+///
+/// `DLOCK_DEMAND_ALL` allows that, because `tests/run --all` uses both servers in turn.
+fn runs_on(server: &str) -> bool {
+    if is_mariadb() != (server == "MariaDB") {
+        harness::observe::skipped(&format!("it runs only in the turn of {server}"));
+        return false;
+    }
+    has_mysql()
 }
 
 /// Returns until when the first level of the key `k` is held.

@@ -1,6 +1,6 @@
 //! A Galera cluster with clients at both of its nodes.
 
-use super::{BOUNDED, findings, has_mariadb};
+use super::{BOUNDED, findings, runs_on};
 use crate::support::journal::Journal;
 use crate::support::mysql::Server;
 use crate::support::{Running, Store, wait_for};
@@ -10,7 +10,7 @@ const RACES: usize = 200;
 
 /// Returns the same store at each node.
 fn nodes() -> Option<[Store; 2]> {
-    if !has_mariadb() {
+    if !runs_on("MariaDB") {
         return None;
     }
     Some(Server::galera()?.map(Store::on_own_mysql))

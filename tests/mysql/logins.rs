@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{counter, has_mariadb, lease_end};
+use super::{counter, lease_end, runs_on};
 use crate::support::certificates::certify;
 use crate::support::mysql::{Server, has_mysql, is_mariadb};
 use crate::support::{Store, has, wait_for};
@@ -58,7 +58,7 @@ fn a_holder_without_tls_logs_in_again_after_a_restart() {
 
 #[test(all(mysql))]
 fn a_password_in_clear_text_goes_only_to_a_verified_server() {
-    if !has_mariadb() || !has("openssl") {
+    if !runs_on("MariaDB") || !has("openssl") {
         return;
     }
     let files = Store::new();

@@ -3,11 +3,11 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::has_mariadb;
+use super::runs_on;
 use crate::support::address::PORT;
 use crate::support::certificates::{SelfSigned, certify, openssl, revoke, share};
 use crate::support::mysql::{Server, has_mysql, is_mariadb, shared_server};
-use crate::support::{Done, Store, command, finish, has, skipped};
+use crate::support::{Done, Store, command, finish, has};
 
 /// A home directory with an option file.
 struct Home(Store);
@@ -212,7 +212,7 @@ fn every_demand_for_tls_is_followed_or_refused() {
         check(home.run(&format!("{}?{query}", server.url())), expected);
     }
     // The client of the tests cannot log in to MySQL without TLS.
-    if !has_mariadb() {
+    if !runs_on("MariaDB") {
         return;
     }
     let plain = Server::start(&["skip-ssl"]);
@@ -248,8 +248,7 @@ fn a_certificate_without_an_authority_is_its_own_and_its_version_does_not_matter
 
 #[test(all(mysql))]
 fn the_authority_that_mysql_generates_can_be_named() {
-    if is_mariadb() {
-        skipped("MariaDB generates no certificate authority");
+    if !super::runs_on("MySQL") {
     } else if has_mysql() {
         let server = shared_server();
         let url = format!("{}?prefix=generated&ca={}", server.url(), server.path("data/ca.pem").display());

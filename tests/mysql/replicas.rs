@@ -1,6 +1,6 @@
 //! A replica that becomes the primary, with or without the latest lock.
 
-use super::{BOUNDED, findings, has_mariadb, lease_end};
+use super::{BOUNDED, findings, lease_end, runs_on};
 use crate::support::mysql::{LOG, Server, has_mysql, is_mariadb};
 use crate::support::{Running, Store, wait_for};
 
@@ -137,7 +137,7 @@ fn no_command_starts_while_the_primary_waits_for_a_replica() {
 
 #[test(all(mysql))]
 fn runs_take_turns_on_a_primary_with_a_semi_synchronous_replica_and_after_its_timeout() {
-    if !has_mariadb() {
+    if !runs_on("MariaDB") {
         return;
     }
     let [primary, replica, _] = with_replica();
