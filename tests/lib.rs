@@ -22,9 +22,7 @@ extern crate dlock_harness_attribute;
 #[macro_use(assert_rule, assert_rule_eq, assert_shorter, assert_within)]
 extern crate harness;
 
-mod acquire;
 mod acquire_while;
-mod also;
 mod architecture;
 mod background;
 mod cancel;
@@ -33,8 +31,6 @@ mod certificates;
 mod clock_steps;
 mod completion;
 mod config;
-mod contention;
-mod crash;
 #[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod crowded;
 mod dependencies;
@@ -44,7 +40,6 @@ mod doctor;
 mod etcd;
 mod first_guesses;
 mod generated;
-mod guard;
 mod history;
 mod holder;
 #[cfg(feature = "remote")]
@@ -54,6 +49,7 @@ mod http_stores;
 mod input;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
+mod lock;
 mod lock_rules;
 #[cfg(all(feature = "mysql", feature = "postgres"))]
 mod long_queue;
@@ -74,15 +70,12 @@ mod output;
 mod overhead;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod pasted_urls;
-mod pauses;
 mod pipelines;
-mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod record;
 #[cfg(feature = "redis")]
 mod redis;
-mod reentry;
 mod refusals;
 mod released;
 mod report;
@@ -110,10 +103,7 @@ mod systemd;
 mod terminal;
 #[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]
 mod trial;
-mod unlock;
 mod users;
-mod wait;
-mod waiting;
 
 fn main() -> std::process::ExitCode {
     support::runner::main()

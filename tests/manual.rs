@@ -370,7 +370,7 @@ fn every_test_named_in_the_table_of_promises_exists() {
     let is_there = |name: &String| tests.iter().any(|test| test.name == *name);
     let text = page("promises");
     let (introduction, tables) = text.split_once("\n\n**").expect("tables follow");
-    assert!(introduction.contains("`crash::name::{file,etcd}`"), "how a name is read");
+    assert!(introduction.contains("`lock::crash::name::{file,etcd}`"), "how a name is read");
     let named = tests_named_in(tables);
     let missing: Vec<_> = named.iter().filter(|name| !is_there(name)).collect();
     assert!(named.len() > 80 && missing.is_empty(), "{} are named, and there are no {missing:#?}", named.len());

@@ -6,10 +6,10 @@ use crate::support::stores::{EACH_KIND, EVERY_STORE};
 use crate::support::{command, finish};
 
 /// A function with `quick(file, redis)` and `all(each_kind, quorum)`.
-const OF_ALL: &str = "acquire::check_prints_the_remaining_seconds_of_a_lease::";
+const OF_ALL: &str = "lock::acquire::check_prints_the_remaining_seconds_of_a_lease::";
 
 /// A function with `quick(file, redis)` and `ci(every_store)`.
-const OF_CI: &str = "acquire::an_unrenewed_lease_expires_after_its_ttl::";
+const OF_CI: &str = "lock::acquire::an_unrenewed_lease_expires_after_its_ttl::";
 
 /// Returns the names of the tests that these arguments select.
 fn list(args: &[&str]) -> BTreeSet<String> {

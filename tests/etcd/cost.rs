@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use crate::lock::waiting::hand_over;
 use crate::support::address::PORT;
 use crate::support::etcd::client::{all_under, metric};
 use crate::support::etcd::proxy::Proxy;
 use crate::support::etcd::{Server, usual_etcd};
 use crate::support::journal::Journal;
 use crate::support::{Running, Store, command, has, wait_for};
-use crate::waiting::hand_over;
 
 /// Returns how many requests a server has received, without watches.
 fn request_count(host: &str) -> f64 {

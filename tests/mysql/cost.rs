@@ -63,9 +63,9 @@ fn the_table_does_not_grow_with_the_number_of_runs() {
 #[ignore = "the comparison needs an idle machine"]
 #[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
 fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {
+    use crate::lock::waiting::hand_over;
     use crate::support::has;
     use crate::support::redis::{REDIS, Server as Redis};
-    use crate::waiting::hand_over;
     if !has_mysql() || !has(REDIS) {
         return;
     }

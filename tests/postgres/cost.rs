@@ -7,10 +7,10 @@ use dlock::model::{AcquireRequest, AcquireResult, Ending, Key, LeaseId, OwnerInf
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
 
 use super::BOUNDED;
+use crate::lock::waiting::hand_over;
 use crate::support::activity::Activity;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::{Running, Store, ask, wait_for};
-use crate::waiting::hand_over;
 
 const WITHIN: Duration = Duration::from_secs(20);
 
