@@ -22,10 +22,7 @@ extern crate dlock_harness_attribute;
 #[macro_use(assert_rule, assert_rule_eq, assert_shorter, assert_within)]
 extern crate harness;
 
-mod acquire_while;
 mod architecture;
-mod background;
-mod cancel;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
 mod clock_steps;
@@ -67,12 +64,12 @@ mod once_per;
 #[cfg(feature = "remote")]
 mod outage;
 mod output;
-mod overhead;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod pasted_urls;
 mod pipelines;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod process;
 mod record;
 #[cfg(feature = "redis")]
 mod redis;
@@ -81,7 +78,6 @@ mod released;
 mod report;
 #[cfg(feature = "remote")]
 mod rotation;
-mod run;
 #[cfg(feature = "s3")]
 mod s3;
 mod schedule;
@@ -90,17 +86,12 @@ mod secrets;
 mod selection;
 mod sequences;
 mod setup;
-mod signals;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;
 mod snapshots;
 mod status;
 mod store_id;
 mod support;
-mod surroundings;
-mod system_errors;
-mod systemd;
-mod terminal;
 #[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]
 mod trial;
 mod users;

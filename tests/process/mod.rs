@@ -1,0 +1,12 @@
+//! dlock and its command as processes: signals, terminals, services, and scripts that hold a key.
+
+mod acquire_while;
+mod background;
+mod cancel;
+mod overhead;
+mod run;
+mod signals;
+mod surroundings;
+mod system_errors;
+mod systemd;
+mod terminal;
