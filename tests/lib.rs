@@ -25,7 +25,6 @@ extern crate harness;
 mod architecture;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
-mod clock_steps;
 mod completion;
 mod config;
 #[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
@@ -44,6 +43,7 @@ mod host_names;
 #[cfg(any(feature = "kubernetes", feature = "s3"))]
 mod http_stores;
 mod input;
+mod jobs;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod lock;
@@ -60,7 +60,6 @@ mod mistakes;
 mod mysql;
 #[cfg(feature = "nats")]
 mod nats;
-mod once_per;
 #[cfg(feature = "remote")]
 mod outage;
 mod output;
@@ -80,7 +79,6 @@ mod report;
 mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
-mod schedule;
 mod screen;
 mod secrets;
 mod selection;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use dlock::message_code::MessageCode;
 use dlock::store::FindingId;
 
-use crate::schedule::{has_zones, yearly};
+use crate::jobs::schedule::{has_zones, yearly};
 use crate::support::{DLOCK, Store, command, finish, has, skipped};
 
 /// A page of the manual.

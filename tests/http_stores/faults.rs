@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::{assert_turns, note, start_runs, take_turns};
-use crate::schedule::yearly;
+use crate::jobs::schedule::yearly;
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::journal::Journal;
 use crate::support::{Running, Store};

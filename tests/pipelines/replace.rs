@@ -145,7 +145,7 @@ fn all_holders_of_slots_are_replaced(store: &Store) {
 
 #[test(quick(file, redis), calm)]
 fn a_run_whose_job_is_done_stops_no_holder(store: &Store) {
-    let yearly = crate::schedule::yearly();
+    let yearly = crate::jobs::schedule::yearly();
     let again = |option: &str| store.run(&["run", "k", "--replace", "-w", "1s", option, "-c", STAY]);
     // cron starts the same line again while the job runs.
     let job = store.holding("k", &[&yearly], STAY);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::schedule::yearly;
+use crate::jobs::schedule::yearly;
 use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{REDIS, Server, ServerList};

@@ -319,7 +319,7 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
 
 #[test(ci(every_store))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
-    let yearly = crate::schedule::yearly();
+    let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
         let job = |version: Version, program| version.run(&["run", "-q", key, &yearly, "--", program]);
         job(first, "false").is(1, "", "");
@@ -344,7 +344,7 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
 
 #[test(ci(every_store))]
 fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
-    let yearly = crate::schedule::yearly();
+    let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
         let job = |version: Version| {
             version.run(&[

@@ -184,7 +184,7 @@ impl<'a> Driver<'a> {
             run.once.map(|once| match once {
                 Once::Per => format!("--once-per {LONG}"),
                 // Blanks separate the words of the line, and tabs the fields of the schedule.
-                Once::Schedule => crate::schedule::yearly().replace(' ', "\t"),
+                Once::Schedule => crate::jobs::schedule::yearly().replace(' ', "\t"),
             }),
             limits.attempts.map(|count| format!("--attempts {count}")),
             limits

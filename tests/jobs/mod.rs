@@ -1,0 +1,5 @@
+//! Jobs that run once in a period, or on a schedule.
+
+mod clock_steps;
+mod once_per;
+pub(crate) mod schedule;
