@@ -25,8 +25,7 @@ extern crate harness;
 mod architecture;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
-mod completion;
-mod config;
+mod cli;
 #[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod crowded;
 mod dependencies;
@@ -34,15 +33,12 @@ mod directory;
 mod doctor;
 #[cfg(feature = "etcd")]
 mod etcd;
-mod first_guesses;
 mod generated;
-mod history;
 mod holder;
 #[cfg(feature = "remote")]
 mod host_names;
 #[cfg(any(feature = "kubernetes", feature = "s3"))]
 mod http_stores;
-mod input;
 mod jobs;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -53,8 +49,6 @@ mod long_queue;
 #[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
 mod makers;
 mod manual;
-mod metrics;
-mod mistakes;
 #[cfg(feature = "mysql")]
 #[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 mod mysql;
@@ -62,9 +56,6 @@ mod mysql;
 mod nats;
 #[cfg(feature = "remote")]
 mod outage;
-mod output;
-#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-mod pasted_urls;
 mod pipelines;
 #[cfg(feature = "postgres")]
 mod postgres;
@@ -72,22 +63,16 @@ mod process;
 mod record;
 #[cfg(feature = "redis")]
 mod redis;
-mod refusals;
 mod released;
-mod report;
 #[cfg(feature = "remote")]
 mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
-mod screen;
-mod secrets;
 mod selection;
 mod sequences;
 mod setup;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;
-mod snapshots;
-mod status;
 mod store_id;
 mod support;
 #[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]

@@ -1,0 +1,346 @@
+//! Configuration mistakes that would make one of two jobs lock in another store than the user means.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::process::{Command, Stdio};
+
+use nix::unistd::geteuid;
+use serde_json::Value;
+
+use crate::cli::config::dlock;
+use crate::directory::with_mounts;
+use crate::support::schema::assert_schema;
+use crate::support::{DLOCK, Done, Store, command, finish, has, wait_for};
+use crate::users::{ALICE, is_root, user};
+
+fn write(store: &Store, name: &str, text: &str) {
+    let path = store.path(name);
+    fs::create_dir_all(path.parent().expect("it is in a folder")).expect("a folder");
+    fs::write(path, text.replace("LOCKS", store.url())).expect("a file");
+}
+
+/// Returns the finding with this id from the output of `doctor --json`.
+fn finding<'a>(report: &'a Value, id: &str) -> Option<&'a Value> {
+    report["findings"].as_array().expect("a list").iter().find(|finding| finding["id"] == id)
+}
+
+fn report_of(command: &mut Command) -> Value {
+    report(&finish(command))
+}
+
+fn report(done: &Done) -> Value {
+    assert_schema("doctor", &done.stdout)
+}
+
+#[test]
+fn a_nested_dlock_uses_the_store_that_was_read_from_a_pipe() {
+    if !has("bash") {
+        return;
+    }
+    let store = Store::new();
+    write(&store, "config", "store = 'LOCKS'\nttl = 60");
+    write(&store, "url", "LOCKS");
+    for options in [
+        "--config <(cat config)",
+        "--store-file <(cat url)",
+        "--config /dev/stdin <config",
+        "--config /dev/fd/7 7<config",
+        "--config fifo",
+    ] {
+        let script = format!(
+            "[ -p fifo ] || mkfifo fifo; case '{options}' in *fifo) cat config >fifo & esac
+            {DLOCK} run k {options} -- sh -c 'exec </dev/null 7</dev/null
+                echo $DLOCK_FENCE; {DLOCK} fence k; {DLOCK} run -n k -- {DLOCK} fence k'"
+        );
+        let mut bash = command("bash");
+        bash.args(["-c", &script]).current_dir(store.dir.path()).env_remove("DLOCK_CONFIG");
+        let done = finish(bash.env("HOME", store.path("home")));
+        let fences: Vec<&str> = done.stdout.lines().collect();
+        let is_one = fences.len() == 3 && fences.iter().all(|fence| *fence == fences[0]);
+        assert!(is_one && done.stderr.is_empty(), "{options}: {done:#?}");
+    }
+}
+
+#[test]
+fn a_named_config_file_without_settings_is_refused_if_it_would_choose_the_store() {
+    let store = Store::new();
+    for text in ["", "\n", " \t\n\n", "# store = 'LOCKS'\n", "\n  # one\n# two", "[stores]\n"] {
+        write(&store, "config.toml", text);
+        let done = finish(&mut dlock(&store, &["--config", "config.toml", "fence", "k"]));
+        done.says(78, &["--config: the config file '", "config.toml'", "'/dev/null'"]);
+        let by_variable = finish(dlock(&store, &["fence", "k"]).env("DLOCK_CONFIG", "config.toml"));
+        by_variable.says(78, &["DLOCK_CONFIG: the config file"]);
+        finish(&mut dlock(&store, &["--config", "config.toml", "-S", store.url(), "fence", "k"])).is(0, "0\n", "");
+    }
+    let mut from_stdin = dlock(&store, &["--config", "/dev/stdin", "fence", "k"]);
+    finish(from_stdin.stdin(Stdio::null())).says(78, &["no setting"]);
+    finish(&mut dlock(&store, &["--config", "/dev/null", "fence", "no-such-key"])).is(0, "0\n", "");
+    // The default config file may consist of comments, as a template.
+    write(&store, "home/.config/dlock/config.toml", "# store = 'redis://HOST'\n");
+    finish(&mut dlock(&store, &["fence", "no-such-key"])).is(0, "0\n", "");
+}
+
+#[test]
+fn a_nested_dlock_whose_config_file_is_gone_uses_no_other_store() {
+    if !has("bash") {
+        return;
+    }
+    let store = Store::new();
+    write(&store, "config", "store = 'LOCKS'");
+    let job = format!(
+        "(until [ -e go ]; do sleep 0.02; done; {DLOCK} run k -- true; echo $? >code) >/dev/null 2>said </dev/null &"
+    );
+    let mut bash = command("bash");
+    bash.args(["-c", &format!("{DLOCK} run k --config <(cat config) -- sh -c '{job}'; touch go")]);
+    bash.current_dir(store.dir.path()).env_remove("DLOCK_CONFIG").env("HOME", store.path("home"));
+    finish(&mut bash).is(0, "", "");
+    let code = || fs::read_to_string(store.path("code")).unwrap_or_default();
+    wait_for("the job in the background", || code().ends_with('\n'));
+    assert_eq!(code(), "78\n", "{:?}", fs::read_to_string(store.path("said")));
+    assert!(!store.path("home").exists());
+}
+
+/// Paths that contain placeholders or syntax of another program, each with a word of the error message.
+const UNEXPANDED: [(&str, &str); 14] = [
+    ("$HOME/x", "'$'"),
+    ("${X}/y", "'$'"),
+    ("/a/$(id -un)/x", "'$'"),
+    ("%h/x", "'%'"),
+    ("/run/%i/locks", "'%'"),
+    ("{{x}}", "placeholder"),
+    ("/a/{user}/x", "placeholder"),
+    ("/a/<name>", "placeholder"),
+    ("/a/@PREFIX@/x", "placeholder"),
+    ("\"/a\"", "quotation mark"),
+    ("LOCKS # of the team", "comment"),
+    ("LOCKS\t;one", "comment"),
+    ("LOCKS;", "';'"),
+    ("LOCKS\nDLOCK_NOTE=x", "line end"),
+];
+
+#[test]
+fn a_directory_with_an_unexpanded_placeholder_is_refused_unless_it_exists() {
+    let store = Store::new();
+    let locks = store.path("locks").display().to_string();
+    for (path, words) in UNEXPANDED {
+        let path = path.replace("LOCKS", &locks);
+        let url = format!("file:{path}");
+        let fence = |options: &[&str]| dlock(&store, &[options, &["fence", "k"]].concat());
+        let quoted = serde_json::json!(url).to_string();
+        write(&store, "by_url.toml", &format!("store = {quoted}"));
+        write(&store, "by_name.toml", &format!("store = 'a'\n[stores.a]\nurl = {quoted}"));
+        write(&store, "url", &url);
+        finish(&mut fence(&["-S", &url])).says(78, &["--store: the directory", words, "write the whole path"]);
+        finish(fence(&[]).env("DLOCK_STORE", &url)).says(78, &["DLOCK_STORE: the directory", words]);
+        finish(&mut fence(&["--config", "by_url.toml"])).says(78, &["by_url.toml' line 1: the directory", words]);
+        finish(&mut fence(&["--config", "by_name.toml"])).says(78, &["store 'a': the directory", words]);
+        if !path.contains('\n') {
+            finish(&mut fence(&["--store-file", "url"])).says(78, &["url': the directory", words]);
+        }
+        if !path.starts_with('/') || path.starts_with(&locks) {
+            fs::create_dir_all(store.path(&path)).expect("a folder");
+            finish(&mut fence(&["-S", &url])).says(0, &["--store: the directory", words, "dlock uses it"]);
+            finish(&mut fence(&["-q", "-S", &url])).is(0, "0\n", "");
+        }
+    }
+}
+
+#[test]
+fn whitespace_around_a_directory_is_ignored_unless_it_exists_by_that_name() {
+    let store = Store::new();
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let fence = store.run(&["fence", "k"]).stdout;
+    for (before, after) in [("", "\r"), ("", "\r\n"), ("", " "), ("", " \t "), (" ", ""), ("", "\u{a0}")] {
+        let url = format!("file:{before}{}{after}", store.path("locks").display());
+        finish(&mut dlock(&store, &["-S", &url, "fence", "k"])).is(0, &fence, "");
+        finish(dlock(&store, &["fence", "k"]).env("DLOCK_STORE", &url)).is(0, &fence, "");
+    }
+    let url = format!("{}\r", store.url());
+    fs::create_dir(store.path("locks\r")).expect("a folder");
+    finish(&mut dlock(&store, &["-S", &url, "fence", "k"])).says(0, &["begins or ends with a blank", "dlock uses it"]);
+    let done = finish(&mut dlock(&store, &["-q", "-S", &url, "fence", "k"]));
+    done.is(0, "0\n", "");
+    // The name of a directory need not be UTF-8.
+    let latin = OsStr::from_bytes(b"file:\xe9 ");
+    finish(dlock(&store, &["fence", "k"]).env("DLOCK_STORE", latin)).is(0, "0\n", "");
+}
+
+#[test]
+fn dlock_warns_about_misspelled_variables() {
+    let store = Store::new();
+    for (name, meant) in [
+        ("DLOCK_STOREFILE", "DLOCK_STORE_FILE"),
+        ("DLOCK_URL", "DLOCK_STORE"),
+        ("DLOCK_STORE_URL", "DLOCK_STORE"),
+        ("dlock_store", "DLOCK_STORE"),
+        ("DLOCK_CONFIG_FILE", "DLOCK_CONFIG"),
+    ] {
+        let words = format!("dlock: the variable {name} is not read; did you mean {meant}?\n");
+        finish(store.dlock(&["fence", "k"]).env(name, "hunter2")).is(0, "0\n", &words);
+        finish(store.dlock(&["-q", "fence", "k"]).env(name, "hunter2")).is(0, "0\n", "");
+    }
+    let mut in_kubernetes = store.dlock(&["fence", "k"]);
+    for name in ["DLOCK_PORT", "DLOCK_SERVICE_HOST", "DLOCK_SERVICE_PORT", "DLOCK_PORT_6379_TCP", "DLOCK_STORE_PORT"] {
+        in_kubernetes.env(name, "tcp://10.0.0.1:6379");
+    }
+    in_kubernetes.env("DLOCK_STORE_PORT_6379_TCP_ADDR", "10.0.0.1").env("DLOCK_STORE_SERVICE_HOST", "10.0.0.1");
+    finish(&mut in_kubernetes).is(0, "0\n", "");
+    // A script may keep its store in such a variable and pass it as a flag.
+    finish(store.dlock(&["-S", store.url(), "fence", "k"]).env("DLOCK_URL", store.url())).is(0, "0\n", "");
+}
+
+/// Runs a script with the test's `etc` as `/etc`, and with a user's config file that names no store.
+fn on_a_machine(store: &Store, script: &str) -> Option<Done> {
+    write(store, "home/.config/dlock/config.toml", "ttl = 20");
+    let prepare = "mount --bind etc /etc; unset DLOCK_CONFIG; export HOME=$PWD/home;";
+    with_mounts(store, &format!("{prepare} {script}"))
+}
+
+#[test]
+fn doctor_finds_a_machine_store_hidden_by_the_user_config() {
+    let store = Store::new();
+    write(&store, "etc/dlock.toml", "store = 'LOCKS'");
+    let Some(done) = on_a_machine(&store, "\"$1\" doctor --json") else { return };
+    assert_eq!(done.status.code(), Some(1), "{done:#?}");
+    let hidden = report(&done);
+    let hidden = finding(&hidden, "hidden-store").expect("it is found");
+    assert!(
+        hidden["what"].as_str().is_some_and(|what| what.starts_with("'/etc/dlock.toml' names a store")),
+        "{hidden}"
+    );
+    let verbose = on_a_machine(&store, "\"$1\" -v fence k").expect("as before");
+    verbose.says(0, &["'/etc/dlock.toml' names a store, but dlock reads '", "config.toml' instead"]);
+    on_a_machine(&store, "\"$1\" fence no-such-key").expect("as before").is(0, "0\n", "");
+    // There is no such finding if the user names a store.
+    let named = on_a_machine(&store, "DLOCK_STORE=file:$PWD/x \"$1\" doctor --json").expect("as before");
+    assert!(finding(&report(&named), "hidden-store").is_none(), "{named:#?}");
+}
+
+#[test]
+fn every_user_uses_the_store_pinned_in_the_machine_config() {
+    let store = Store::new();
+    write(&store, "etc/dlock.toml", "store = 'team'\npinned = true\n[stores.team]\nurl = 'LOCKS'");
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let fence = store.run(&["fence", "k"]).stdout;
+    let Some(done) = on_a_machine(&store, "\"$1\" fence k") else { return };
+    done.is(0, &fence, "");
+    let run = |script: &str| on_a_machine(&store, script).expect("as before");
+    run("rm home/.config/dlock/config.toml; \"$1\" fence k").is(0, &fence, "");
+    run("\"$1\" --config /dev/null fence k").is(0, &fence, "");
+    run("DLOCK_STORE=file:$PWD/locks \"$1\" fence k").is(0, &fence, "");
+    run("\"$1\" run other -- sh -c 'cd /; [ $(\"$0\" fence other) = $DLOCK_FENCE ]' \"$1\"").is(0, "", "");
+    let words = "names another store than '/etc/dlock.toml', which pins one for all users";
+    for (script, source, remedy) in [
+        ("\"$1\" -S file:x fence k", "--store", "leave it out"),
+        ("rm home/.config/dlock/config.toml; \"$1\" -S file:x fence k", "--store", "leave it out"),
+        ("DLOCK_STORE=file:x \"$1\" fence k", "DLOCK_STORE", "unset it"),
+        ("echo file:x >url; DLOCK_STORE_FILE=url \"$1\" fence k", "DLOCK_STORE_FILE", "unset it"),
+        ("echo 'store = \"file:x\"' >c; \"$1\" --config c fence k", "/c'", "remove 'store' from it"),
+    ] {
+        run(script).says(78, &[source, words, remedy]);
+    }
+    run("chmod 600 /etc/dlock.toml; \"$1\" fence k").says(0, &["pins the store for all users", "chmod 644"]);
+    run("chmod 644 /etc/dlock.toml; \"$1\" fence k").is(0, &fence, "");
+    // `guard` may use another directory than the pinned store.
+    run("\"$1\" guard -S file:$PWD/guards --fence 7 db -- echo in").is(0, "in\n", "");
+    write(&store, "etc/dlock.toml", "store = 3\npinned = true");
+    run("\"$1\" fence k").says(78, &["'/etc/dlock.toml' line 1: 'store' must be a string"]);
+    write(&store, "etc/dlock.toml", "pinned = true");
+    run("\"$1\" fence k").says(78, &["'/etc/dlock.toml' line 1: 'pinned' needs 'store'"]);
+    // Without a valid pin, a mistake in a file that is not read does no harm.
+    write(&store, "etc/dlock.toml", "store = 3");
+    run("\"$1\" fence no-such-key").is(0, "0\n", "");
+}
+
+#[test]
+fn doctor_finds_config_files_that_are_not_read() {
+    let store = Store::new();
+    let doctor = || report_of(&mut dlock(&store, &["doctor", "--json"]));
+    write(&store, "home/.config/dlock/prod.url", "LOCKS");
+    write(&store, "home/.config/dlock/config.toml.bak", "");
+    write(&store, "home/dlock", "the program");
+    assert!(finding(&doctor(), "unread-config").is_none());
+    for name in [
+        ".config/dlock.toml",
+        ".config/dlock/config.toml.txt",
+        ".config/dlock/config.yaml",
+        ".config/dlock/Config.toml",
+        ".config/dlock/dlock.toml",
+        ".dlock.toml",
+        ".dlockrc",
+    ] {
+        let name = format!("home/{name}");
+        write(&store, &name, "store = 'LOCKS'");
+        let report = doctor();
+        let found = finding(&report, "unread-config").unwrap_or_else(|| panic!("{name}: {report:#}"));
+        let what = format!("'{}' exists and is not read", store.path(&name).display());
+        assert!(found["what"] == what && found["severity"] == "warning", "{found:#}");
+        // A file that the user names is read.
+        let named = report_of(dlock(&store, &["doctor", "--json"]).env("DLOCK_CONFIG", store.path(&name)));
+        assert!(finding(&named, "unread-config").is_none(), "{named:#}");
+        fs::remove_file(store.path(&name)).expect("it is ours");
+    }
+}
+
+#[test]
+fn doctor_shows_the_default_directory_and_its_source() {
+    let store = Store::new();
+    let doctor = |set: &[(&str, &str)]| {
+        let args = ["doctor", "--json"];
+        let as_root = geteuid().is_root();
+        let mut dlock = if as_root { user(&store, ALICE, ALICE, &args) } else { dlock(&store, &args) };
+        dlock.env_remove("DLOCK_STORE").env_remove("XDG_STATE_HOME").env("HOME", "/home/nobody");
+        report_of(dlock.envs(set.iter().copied()))
+    };
+    let decided = |report: &Value| {
+        let settings = report["settings"].as_array().expect("a list");
+        let store = settings.iter().find(|setting| setting["name"] == "store").expect("it is there");
+        ["value", "from", "by"].map(|name| store[name].as_str().unwrap_or_default().to_owned())
+    };
+    let in_cron = doctor(&[]);
+    assert_eq!(decided(&in_cron), ["/home/nobody/.local/state/dlock", "default", "HOME"]);
+    assert!(finding(&in_cron, "state-home").is_none());
+    let in_a_shell = doctor(&[("XDG_STATE_HOME", "/srv/state")]);
+    assert_eq!(decided(&in_a_shell), ["/srv/state/dlock", "default", "XDG_STATE_HOME"]);
+    let found = finding(&in_a_shell, "state-home").expect("it is found");
+    let what = found["what"].as_str().expect("a text");
+    assert!(what.contains("'/srv/state/dlock'") && what.contains("'/home/nobody/.local/state/dlock'"), "{what}");
+    let mistaken = doctor(&[("XDG_STATE_HOME", "/srv/state\r")]);
+    assert_eq!(decided(&mistaken)[0], "/srv/state/dlock");
+    if is_root() {
+        let as_root = report_of(&mut dlock(&store, &["doctor", "--json"]));
+        assert_eq!(decided(&as_root), ["/var/lib/dlock", "default", "root"]);
+    }
+}
+
+#[test]
+fn an_accepted_finding_is_shown_and_does_not_change_the_exit_code() {
+    let store = Store::new();
+    write(&store, "home/.dlockrc", "");
+    let doctor = |args: &[&str]| finish(&mut dlock(&store, &[&["doctor"], args].concat()));
+    let open = doctor(&[]);
+    assert!(open.status.code() == Some(1) && open.stdout.contains("\n  id:  unread-config\n"), "{open:#?}");
+    let accepted = doctor(&["--accept", "unread-config", "--accept", "state-home"]);
+    assert!(accepted.status.success() && accepted.stderr.is_empty(), "{accepted:#?}");
+    assert!(
+        accepted.stdout.contains("\naccepted warning: '") && accepted.stdout.ends_with(", 1 accepted\n"),
+        "{accepted:#?}"
+    );
+    let json = report(&doctor(&["--json", "--accept", "unread-config"]));
+    assert_eq!(finding(&json, "unread-config").expect("it is shown")["accepted"], true);
+    write(&store, "home/.config/dlock/config.toml", "accept = ['evicts-keys', 'unread-config']");
+    let by_file = doctor(&[]);
+    assert!(by_file.status.success() && by_file.stdout.contains("\naccepted warning: '"), "{by_file:#?}");
+    write(&store, "home/.config/dlock/config.toml", "accept = [\n'unread-config',\n'evict-keys']");
+    let unknown = doctor(&["--accept", "of-tomorrow"]);
+    assert!(unknown.status.success(), "{unknown:#?}");
+    assert!(unknown.stderr.contains("--accept: this dlock knows no finding 'of-tomorrow'\n"), "{unknown:#?}");
+    assert!(unknown.stderr.contains("line 3: this dlock knows no finding 'evict-keys'; did you mean 'evicts-keys'?\n"));
+    assert_eq!(unknown.stderr.lines().count(), 2, "{unknown:#?}");
+    // An error cannot be accepted, because dlock cannot take any lock.
+    fs::remove_file(store.path("home/.config/dlock/config.toml")).expect("it is ours");
+    write(&store, "file", "");
+    let error = doctor(&["-S", "file:file", "--accept", "untrusted"]);
+    error.says(73, &["'untrusted' is an error, which cannot be accepted"]);
+}

@@ -1,0 +1,18 @@
+//! What users type and read: options, settings, messages, tables and JSON.
+
+mod completion;
+pub(crate) mod config;
+mod first_guesses;
+mod history;
+mod input;
+mod metrics;
+mod mistakes;
+mod output;
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod pasted_urls;
+mod refusals;
+mod report;
+mod screen;
+mod secrets;
+mod snapshots;
+mod status;
