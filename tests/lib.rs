@@ -34,7 +34,6 @@ mod doctor;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod generated;
-mod holder;
 #[cfg(feature = "remote")]
 mod host_names;
 #[cfg(any(feature = "kubernetes", feature = "s3"))]
@@ -43,12 +42,12 @@ mod jobs;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod lock;
-mod lock_rules;
 #[cfg(all(feature = "mysql", feature = "postgres"))]
 mod long_queue;
 #[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
 mod makers;
 mod manual;
+mod model;
 #[cfg(feature = "mysql")]
 #[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 mod mysql;
@@ -60,7 +59,6 @@ mod pipelines;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod process;
-mod record;
 #[cfg(feature = "redis")]
 mod redis;
 mod released;
@@ -69,7 +67,6 @@ mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
 mod selection;
-mod sequences;
 mod setup;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;

@@ -16,8 +16,8 @@ use std::time::{Duration, SystemTime};
 
 use dlock::store::{MysqlAddress, MysqlBackend, RecordStore};
 
-use crate::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
-use crate::lock_rules::long_queue::{self, Clients};
+use crate::model::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
+use crate::model::lock_rules::long_queue::{self, Clients};
 use crate::support::Store;
 use crate::support::mysql::{has_mysql, is_mariadb};
 

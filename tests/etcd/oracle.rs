@@ -4,8 +4,8 @@ use dlock::store::EtcdBackend;
 use serde_json::json;
 
 use super::ledger;
-use crate::lock_rules::differential::agree;
-use crate::lock_rules::long_queue::{self, Clients};
+use crate::model::lock_rules::differential::agree;
+use crate::model::lock_rules::long_queue::{self, Clients};
 use crate::support::etcd::client::{ask, encoded};
 use crate::support::etcd::proxy::Proxy;
 use crate::support::etcd::{ETCD_3_4, shared_cluster, usual_etcd};

@@ -54,7 +54,7 @@ fn a_late_write_does_not_bring_a_deleted_lease_back() {
     use dlock::model::{Key, Record};
     use dlock::store::{KubernetesAddress, KubernetesBackend, RecordBackend as _};
 
-    use crate::lock_rules::differential::{WITHIN, one_of_the_past};
+    use crate::model::lock_rules::differential::{WITHIN, one_of_the_past};
     on_a_share(|store| {
         let holder: Running = store.holding("k", &["--ttl", "10m", "-s"], "echo ready; cat");
         holder.freeze();

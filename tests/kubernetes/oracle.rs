@@ -2,7 +2,7 @@
 
 use dlock::store::{KubernetesAddress, KubernetesBackend, RecordStore};
 
-use crate::lock_rules::differential::{WITHIN, agree};
+use crate::model::lock_rules::differential::{WITHIN, agree};
 use crate::support::kubernetes::on_a_share;
 
 #[test(ci(kubernetes), crowd)]

@@ -4,8 +4,8 @@ use dlock::store::NatsBackend;
 use serde_json::json;
 
 use super::ledger;
-use crate::lock_rules::differential::agree;
-use crate::lock_rules::long_queue::{self, Clients};
+use crate::model::lock_rules::differential::agree;
+use crate::model::lock_rules::long_queue::{self, Clients};
 use crate::support::nats::{NATS_2_9, shared_cluster, usual_nats};
 use crate::support::{Store, has, wait_for};
 

@@ -2,8 +2,8 @@
 
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore};
 
-use crate::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
-use crate::lock_rules::long_queue::{self, Clients};
+use crate::model::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
+use crate::model::lock_rules::long_queue::{self, Clients};
 use crate::support::Store;
 use crate::support::postgres::{has_pooler, has_postgres};
 

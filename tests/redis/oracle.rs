@@ -12,9 +12,9 @@ use dlock::store::{Address, RedisStore, Store, Voter};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::lock_rules::differential::{self, Tickets, WITHIN, one_of_the_past};
-use crate::lock_rules::terms::{Terms, terms};
-use crate::lock_rules::world::{operator, pause};
+use crate::model::lock_rules::differential::{self, Tickets, WITHIN, one_of_the_past};
+use crate::model::lock_rules::terms::{Terms, terms};
+use crate::model::lock_rules::world::{operator, pause};
 use crate::support::redis::{REDIS, REDIS_6, REDIS_8, Server, VALKEY};
 use crate::support::{has, property};
 

@@ -9,7 +9,7 @@ use std::{io, thread};
 use dlock::store::{RecordStore, S3Address, S3Backend};
 
 use super::Fronted;
-use crate::lock_rules::differential::agree;
+use crate::model::lock_rules::differential::agree;
 use crate::support::address::PORT;
 use crate::support::journal::Journal;
 use crate::support::s3::front::{Front, Request, error};

@@ -12,7 +12,7 @@ use super::world::{Operation, Transition};
 pub(super) type Rule = fn(&Transition) -> bool;
 
 macro_rules! rules {
-    ($($rule:ident),* $(,)?) => { &[$((stringify!($rule), $rule as $crate::lock_rules::rules::Rule)),*] };
+    ($($rule:ident),* $(,)?) => { &[$((stringify!($rule), $rule as $crate::model::lock_rules::rules::Rule)),*] };
 }
 pub(super) use rules;
 
