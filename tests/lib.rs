@@ -22,18 +22,15 @@ extern crate dlock_harness_attribute;
 #[macro_use(assert_rule, assert_rule_eq, assert_shorter, assert_within)]
 extern crate harness;
 
-mod architecture;
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
 mod cli;
 #[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod crowded;
-mod dependencies;
 mod directory;
 mod doctor;
 #[cfg(feature = "etcd")]
 mod etcd;
-mod generated;
 #[cfg(feature = "remote")]
 mod host_names;
 #[cfg(any(feature = "kubernetes", feature = "s3"))]
@@ -46,7 +43,6 @@ mod lock;
 mod long_queue;
 #[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
 mod makers;
-mod manual;
 mod model;
 #[cfg(feature = "mysql")]
 #[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
@@ -59,6 +55,7 @@ mod pipelines;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod process;
+mod project;
 #[cfg(feature = "redis")]
 mod redis;
 mod released;
@@ -66,7 +63,6 @@ mod released;
 mod rotation;
 #[cfg(feature = "s3")]
 mod s3;
-mod selection;
 mod setup;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;

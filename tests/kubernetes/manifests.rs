@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::Value;
 
-use crate::manual::{blocks_in, page};
+use crate::project::manual::{blocks_in, page};
 use crate::support::kubernetes::on_a_share;
 use crate::support::{Running, Store, finish};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::manual::{blocks_in, page};
+use crate::project::manual::{blocks_in, page};
 use crate::support::redis::{REDIS, Server};
 use crate::support::schema::python;
 use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::manual::{blocks_in, page};
+use crate::project::manual::{blocks_in, page};
 use crate::support::terminal::Terminal;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Done, Running, Store, finish, wait_for};
