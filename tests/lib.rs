@@ -22,55 +22,16 @@ extern crate dlock_harness_attribute;
 #[macro_use(assert_rule, assert_rule_eq, assert_shorter, assert_within)]
 extern crate harness;
 
-#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-mod certificates;
 mod cli;
-#[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
-mod crowded;
-mod directory;
-mod doctor;
-#[cfg(feature = "etcd")]
-mod etcd;
-#[cfg(feature = "remote")]
-mod host_names;
-#[cfg(any(feature = "kubernetes", feature = "s3"))]
-mod http_stores;
 mod jobs;
-#[cfg(feature = "kubernetes")]
-mod kubernetes;
 mod lock;
-#[cfg(all(feature = "mysql", feature = "postgres"))]
-mod long_queue;
-#[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
-mod makers;
 mod model;
-#[cfg(feature = "mysql")]
-#[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
-mod mysql;
-#[cfg(feature = "nats")]
-mod nats;
-#[cfg(feature = "remote")]
-mod outage;
 mod pipelines;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod process;
 mod project;
-#[cfg(feature = "redis")]
-mod redis;
 mod released;
-#[cfg(feature = "remote")]
-mod rotation;
-#[cfg(feature = "s3")]
-mod s3;
-mod setup;
-#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
-mod slow;
-mod store_id;
+mod stores;
 mod support;
-#[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]
-mod trial;
-mod users;
 
 fn main() -> std::process::ExitCode {
     support::runner::main()

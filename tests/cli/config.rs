@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::geteuid;
 
-use crate::directory::{used_store, with_mounts};
+use crate::stores::file::directory::{used_store, with_mounts};
 use crate::support::{DLOCK, Done, Store, command, finish};
 
 const SECRET: &str = "hunter2";

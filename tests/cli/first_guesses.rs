@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use crate::cli::config::dlock;
+use crate::stores::file::users::{ALICE, is_root, shared, user};
 use crate::support::schema::assert_schema;
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Done, Running, Store, command, finish};
-use crate::users::{ALICE, is_root, shared, user};
 
 /// Runs a line of shell in the test's directory. `dlock` is the binary under test.
 fn typed(store: &Store, line: &str) -> Done {

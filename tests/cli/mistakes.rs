@@ -9,10 +9,10 @@ use nix::unistd::geteuid;
 use serde_json::Value;
 
 use crate::cli::config::dlock;
-use crate::directory::with_mounts;
+use crate::stores::file::directory::with_mounts;
+use crate::stores::file::users::{ALICE, is_root, user};
 use crate::support::schema::assert_schema;
 use crate::support::{DLOCK, Done, Store, command, finish, has, wait_for};
-use crate::users::{ALICE, is_root, user};
 
 fn write(store: &Store, name: &str, text: &str) {
     let path = store.path(name);

@@ -6,9 +6,9 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use crate::directory::with_mounts;
+use crate::stores::file::directory::with_mounts;
+use crate::stores::file::users::is_root;
 use crate::support::{DLOCK, Running, Store, command, wait_for};
-use crate::users::is_root;
 
 /// Writes its name to the log until a while after the disturbance. It is slow to stop.
 const WORK: &str = r#"trap '' TERM; tick() { echo "$1" >>"$KEY.log"; sleep 0.02; }

@@ -5,8 +5,8 @@ use std::fs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::stores::file::users::may_unshare;
 use crate::support::{DLOCK, Running, Store, child_of, command, finish, state, wait_for};
-use crate::users::may_unshare;
 
 #[test(quick(file, redis), ci(file, redis), calm)]
 fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {

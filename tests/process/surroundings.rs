@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use crate::stores::file::users::{ALICE, is_root, may_unshare};
 use crate::support::address::{PORT, new_host};
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
-use crate::users::{ALICE, is_root, may_unshare};
 
 #[test(quick(file, redis), ci(file, redis), all(each_kind))]
 fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
@@ -83,7 +83,7 @@ fn sudoer(store: &Store, args: &[&str]) -> Command {
     fs::write(store.path("hosts"), format!("127.0.0.1 localhost {}\n", crate::support::host_name())).expect("a file");
     let script = "mount --make-rprivate / && mount --bind passwd /etc/passwd && mount --bind sudoers /etc/sudoers &&
         mount --bind hosts /etc/hosts && echo 5000 >/proc/sys/kernel/ns_last_pid && \"$@\"; exit";
-    let user = crate::users::user(store, ALICE, ALICE, args);
+    let user = crate::stores::file::users::user(store, ALICE, ALICE, args);
     let mut unshared = command("unshare");
     // The first two words set the parent-death signal.
     unshared.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", script, "sh"]).args(user.get_args().skip(2));
@@ -99,7 +99,7 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     if !may_unshare() || !has("sudo") {
         return;
     }
-    let store = crate::users::shared();
+    let store = crate::stores::file::users::shared();
     let limited = ["run", "--max-run", "0.5", "-k", "0.5", "k", "--", "sudo", "sh", "-c"];
     let run = |script: &str| finish(&mut sudoer(&store, &[&limited[..], &[script]].concat()));
     let obedient = "trap 'echo asked; exit 3' TERM; while :; do sleep 0.05; done";

@@ -6,8 +6,8 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 
+use crate::stores::file::users::may_unshare;
 use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, wait_for};
-use crate::users::may_unshare;
 
 /// The path of a test's directory, and the dlock to run, for all services.
 const PLACE: &str = "/run/test";

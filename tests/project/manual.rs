@@ -276,12 +276,12 @@ fn the_example_query_on_the_table_of_mysql_returns_the_holder() {
 #[test]
 fn the_documented_redis_acl_rules_are_the_tested_ones() {
     let mut blocks = blocks("acl");
-    let expected = format!("ACL SETUSER dlock on >PASSWORD {}\n", crate::redis::access::RULE);
+    let expected = format!("ACL SETUSER dlock on >PASSWORD {}\n", crate::stores::redis::access::RULE);
     let more = [
-        crate::redis::acl::WITH_SENTINELS,
-        crate::redis::acl::IN_A_CLUSTER,
-        crate::redis::quorum::AS_A_VOTER,
-        crate::redis::access::EXAMINE,
+        crate::stores::redis::acl::WITH_SENTINELS,
+        crate::stores::redis::acl::IN_A_CLUSTER,
+        crate::stores::redis::quorum::AS_A_VOTER,
+        crate::stores::redis::access::EXAMINE,
     ];
     let more = more.map(|rule| format!("ACL SETUSER dlock {rule}\n"));
     let mut expected = [&[expected], &more[..]].concat();

@@ -1,7 +1,7 @@
 --!df flags=allow-undeclared-keys
 --
 -- The lock operations of src/model/lock.rs for one key. The server runs each operation in one step. Names are the same
--- as in the Rust model. tests/redis/oracle.rs runs both with the same input and compares the results.
+-- as in the Rust model. tests/stores/redis/oracle.rs runs both with the same input and compares the results.
 --
 -- KEYS, in this order:
 --   record   a hash

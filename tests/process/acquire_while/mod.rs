@@ -10,9 +10,9 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
+use crate::stores::file::users::{ALICE, TEAM, as_user, is_root, shared};
 use crate::support::schema::assert_schema;
 use crate::support::{DLOCK, Running, Store, await_number, command, finish, is_alive, unread_pipe, wait_for};
-use crate::users::{ALICE, TEAM, as_user, is_root, shared};
 
 /// Takes the key `k` for the shell that runs this line.
 const ACQUIRE: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$) || exit; export DLOCK_LEASE";

@@ -6,8 +6,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, acquire_for, keepers, process, script};
+use crate::stores::file::users::{ALICE, may_unshare, shared};
 use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
-use crate::users::{ALICE, may_unshare, shared};
 
 /// Returns a container whose process 1 is a shell with this script.
 fn container(store: &Store, lines: &str) -> Command {
@@ -84,7 +84,8 @@ fn a_process_that_proc_hides_keeps_the_key() {
     // A process that is not dumpable is hidden even from its own user. That also holds after `exec sudo`.
     let hidden =
         "import ctypes, sys; ctypes.CDLL(None).prctl(4, 0, 0, 0, 0); print('ready', flush=True); sys.stdin.read()";
-    let dlock = crate::users::user(&store, ALICE, ALICE, &[]).get_args().last().expect("the binary").to_owned();
+    let dlock =
+        crate::stores::file::users::user(&store, ALICE, ALICE, &[]).get_args().last().expect("the binary").to_owned();
     let lines = format!(
         "mount -o remount,hidepid=2 /proc && setpriv --reuid {ALICE} --regid {ALICE} --clear-groups sh -c \"$JOB\"; exit"
     );

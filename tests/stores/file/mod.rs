@@ -1,0 +1,4 @@
+//! The store in a directory.
+
+pub(crate) mod directory;
+pub(crate) mod users;

@@ -1,0 +1,21 @@
+//! The stores, with one folder for each kind. `http` has what S3 and Kubernetes share.
+
+pub(crate) mod common;
+#[cfg(feature = "etcd")]
+mod etcd;
+pub(crate) mod file;
+#[cfg(any(feature = "kubernetes", feature = "s3"))]
+mod http;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(feature = "mysql")]
+#[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
+mod mysql;
+#[cfg(feature = "nats")]
+mod nats;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "redis")]
+pub(crate) mod redis;
+#[cfg(feature = "s3")]
+mod s3;
