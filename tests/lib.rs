@@ -1,4 +1,4 @@
-//! End-to-end tests of dlock, one file per topic. They run the real binary with real signals and servers.
+//! End-to-end tests of dlock, one folder per subject. They run the real binary with real signals and servers.
 //!
 //! # Write a test
 //!
