@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::runs_on;
 use crate::support::address::PORT;
 use crate::support::certificates::{SelfSigned, certify, openssl, revoke, share};
-use crate::support::mysql::{Server, has_mysql, is_mariadb, shared_server};
+use crate::support::mysql::{Server, has_mysql, shared_server};
 use crate::support::{Done, Store, command, finish, has};
 
 /// A home directory with an option file.
