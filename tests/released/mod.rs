@@ -1,8 +1,8 @@
 //! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8) and 0.4.0 (1f495ab): their
 //! data, their command lines and their public Rust items.
 //!
-//! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it, and also runs the tests
-//! of that release against the new binary.
+//! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it.
+//! `tests/run --all released` runs the tests of that release against the new binary.
 //!
 //! # Public Rust items
 //!
@@ -56,7 +56,7 @@ static RELEASED: LazyLock<String> = LazyLock::new(|| {
 /// Returns the released binary. If it was not built, the test is skipped by name.
 fn released() -> Option<&'static str> {
     let binary = RELEASED.as_str();
-    (!binary.is_empty() || skipped("the released binary was not built: 'tests/run --all' does that")).then_some(binary)
+    (!binary.is_empty() || skipped("the released binary was not built: 'tests/run --ci' does that")).then_some(binary)
 }
 
 /// Returns the binary of version 0.1.0, which knows no overflow queues. The tests that need it only run by name.
