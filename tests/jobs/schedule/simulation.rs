@@ -152,7 +152,7 @@ fn a_daily_job_succeeds_once_a_night_in_a_simulated_year() {
 }
 
 // S3 refuses the signature of a host whose clock is months wrong.
-#[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum), crowd)]
+#[test(ci(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum), crowd)]
 fn a_monthly_job_succeeds_once_a_month(store: &Store) {
     if !has_zones() {
         return;
@@ -162,7 +162,7 @@ fn a_monthly_job_succeeds_once_a_month(store: &Store) {
 }
 
 // S3 refuses the signature of a host whose clock is months wrong.
-#[test(quick(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum), crowd)]
+#[test(ci(file, redis), all(postgres, mysql, nats, etcd, kubernetes, quorum), crowd)]
 fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
     if !has_zones() {
         return;
@@ -173,7 +173,7 @@ fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
     simulate(store, "--once-per hour", &times, &(times[6]..times[7]));
 }
 
-#[test(crowd)]
+#[test(ci, crowd)]
 fn the_line_of_the_readme_runs_each_night_once() {
     if !has_zones() {
         return;

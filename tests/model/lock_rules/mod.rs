@@ -360,7 +360,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(crate::support::property::config(400))]
 
-    #[test]
+    #[test(crowd)]
     fn every_rule_holds_after_every_operation_and_no_active_waiter_starves(
         past in prop_oneof![Just(0), Just(MAX_EVENTS / 2)],
         ahead in prop_oneof![Just(Fence(0)), Just(Fence(1_700_000_003_000_000))],

@@ -443,7 +443,7 @@ fn check(steps: &[Step]) -> Result<Simulation, TestCaseError> {
 proptest! {
     #![proptest_config(crate::support::property::config(400))]
 
-    #[test]
+    #[test(crowd)]
     fn every_rule_for_terms_holds_after_every_operation_and_no_active_waiter_starves(
         steps in proptest::collection::vec(prop_oneof![25 => step(), 1 => target().prop_map(Step::Withdraw)], 1..80),
         frozen in proptest::collection::vec(any::<bool>(), PROCESSES),

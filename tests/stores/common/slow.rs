@@ -22,7 +22,7 @@ fn await_renewal(store: &Store) {
     wait_for("a renewal", || renewed_at() > before);
 }
 
-#[test(quick(redis), ci(every_server), calm)]
+#[test(ci(every_server), calm)]
 fn a_job_survives_renewals_of_three_and_six_seconds(store: &Store) {
     let proxy = SlowProxy::before(store);
     let store = proxy.bypass(store);

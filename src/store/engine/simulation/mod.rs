@@ -9,7 +9,7 @@
 //!
 //! In a third series each [`client`] uses the real wait and the real renewals, and the server has bad [`weather`].
 //!
-//! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation` repeats it exactly.
+//! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation -- --ignored` repeats it exactly.
 
 mod checks;
 mod client;
@@ -147,12 +147,14 @@ fn simulate_many(workload: Workload) -> Option<Counts> {
 }
 
 #[test]
+#[ignore = "it belongs to the tier ci"]
 fn a_million_steps_with_faults_break_no_rule() {
     let Some(counts) = simulate_many(Workload::Plain) else { return };
     assert!(counts.grants > 1_000 && counts.overflows > 1_000, "{counts:?}");
 }
 
 #[test]
+#[ignore = "it belongs to the tier ci"]
 fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
     let Some(counts) = simulate_many(Workload::Pipelines) else { return };
     let Counts { grants, overflows, entries, removals, grants_in_pause, unlocked_keepers, grants_of_spare, .. } =
@@ -163,12 +165,14 @@ fn a_million_steps_of_pipelines_with_faults_break_no_rule() {
 }
 
 #[test]
+#[ignore = "it belongs to the tier ci"]
 fn a_million_steps_of_replacements_with_faults_break_no_rule() {
     let Some(counts) = simulate_many(Workload::Replacements) else { return };
     assert!(counts.grants > 1_000 && counts.replacements > 100, "{counts:?}");
 }
 
 #[test]
+#[ignore = "it belongs to the tier ci"]
 fn a_million_steps_on_a_busy_server_keep_leases_and_time_limits() {
     let Some(counts) = simulate_many(Workload::Load) else { return };
     let rare = [counts.entries, counts.grants_of_spare, counts.timeouts, counts.crowded_timeouts, counts.signals];
