@@ -81,7 +81,8 @@ fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     let mut job = proxy.store.holding("k", &[], "echo ready; read -r _; exit 3");
     let guardian = child_of(job.pid().as_raw());
     let command = nix::unistd::Pid::from_raw(child_of(guardian));
-    proxy.delay_each_round_trip(Duration::from_secs(4));
+    // After half a second, the holder listens on its connection. The release then needs a new one, and two round trips.
+    proxy.delay_each_round_trip(Duration::from_secs(2));
     job.write_line("");
     wait_for("the end of the command", || nix::sys::signal::kill(command, None).is_err());
     wait_for("the release", || proxy.has_delayed());
