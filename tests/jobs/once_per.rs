@@ -40,7 +40,7 @@ fn a_run_that_shares_the_key_is_not_its_job_but_counts_for_the_metric(store: &St
     store.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     let once = |script: &str| store.run(&["run", "-n", "k", "--once-per", "1h", "--", "sh", "-c", script]);
     once("exit 3").is(3, "", "");

@@ -168,7 +168,7 @@ fn a_run_never_starts_without_a_key_that_it_lost_while_it_was_frozen(store: &Sto
     assert!(ran.exists());
 }
 
-#[test(quick(file, redis), all(each_kind), calm)]
+#[test(quick(file, redis), ci(each_kind), calm)]
 fn keys_are_renewed_while_the_run_waits_for_another_one(store: &Store) {
     let holder = store.hold("b");
     let start = Instant::now();

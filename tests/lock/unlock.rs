@@ -112,7 +112,7 @@ fn unlock_reports_a_holder_that_does_not_stop_in_time(store: &Store) {
     });
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn a_frozen_holder_keeps_the_key_until_unlock_with_force(store: &Store) {
     let holder = store.hold("k");
     holder.freeze();

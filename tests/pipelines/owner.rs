@@ -92,7 +92,7 @@ fn a_release_lets_the_run_inside_finish(store: &Store) {
     store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn an_unlock_stops_the_run_inside_and_then_ends_the_lease(store: &Store) {
     let journal = Journal::new(store);
     acquire(store, "1h");

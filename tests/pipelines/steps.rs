@@ -48,7 +48,7 @@ fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
     assert!(done.stderr.contains("the lease of the owner 'pr' on 'k' has ended"), "{done:#?}");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), ci(each_kind, quorum))]
 fn what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one(store: &Store) {
     acquire(store);
     let held = step(store, &["--", "printenv", "DLOCK_HELD"]).stdout;

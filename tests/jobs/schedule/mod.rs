@@ -73,7 +73,7 @@ fn run_at(store: &Store, clock: &WallClock, time: &str, line: &str) -> Done {
     finish(clock.shift(&mut command, shift_to(time.parse().expect("a time"))))
 }
 
-#[test(quick(file, redis), all(every_store))]
+#[test(quick(file, redis), ci(each_kind, quorum), all(every_store))]
 fn only_a_scheduled_success_keeps_later_runs_out(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "k", "--once-per", "1ms", "-E", "0", "-q", "--", "true"]).is(0, "", "");

@@ -102,7 +102,7 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     process.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis), all(each_kind, quorum), calm)]
+#[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &Store) {
     let mut script = script(store, &format!("{ACQUIRE_SHORT}; {STUBBORN} echo ready; read -r"));
     let stubborn = await_number(&store.path("stubborn"));

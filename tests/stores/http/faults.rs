@@ -178,7 +178,7 @@ fn a_scheduled_run_obeys_retry_after_before_its_wait(store: &Store) {
     job.finish().is(0, "", "");
 }
 
-#[test(all(kubernetes, s3), calm)]
+#[test(ci(kubernetes, s3), calm)]
 fn a_holder_obeys_retry_after_only_while_its_lease_has_time(store: &Store) {
     let proxy = faulty(store, Fate::RetryAfter(3600), |write| write == 2);
     let holder = store.holding("k", &["-S", &proxy.url, "--ttl", "9"], "echo ready; cat");

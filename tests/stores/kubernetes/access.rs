@@ -236,7 +236,7 @@ fn a_plugin_gets_more_time_than_the_store_and_its_children_end_with_it() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(ci(kubernetes))]
 fn a_nested_run_stays_in_its_cluster_and_namespace_or_refuses() {
     on_a_share(|store| {
         let place = store.kubernetes();

@@ -38,7 +38,7 @@ fn keys_that_differ_in_case_or_punctuation_are_different_locks() {
     });
 }
 
-#[test(all(kubernetes))]
+#[test(ci(kubernetes))]
 fn the_lease_of_another_program_is_left_alone() {
     on_a_share(|store| {
         let place = store.kubernetes();

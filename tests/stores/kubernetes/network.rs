@@ -27,7 +27,7 @@ fn a_missing_page_of_a_proxy_is_not_taken_for_a_free_key() {
 }
 
 // Each start of an API server keeps the processors busy.
-#[test(all(kubernetes), alone)]
+#[test(ci(kubernetes), alone)]
 fn a_run_survives_a_restart_of_the_server_and_ends_in_time_without_one() {
     if !is_installed() {
         return;

@@ -200,7 +200,7 @@ fn the_first_of_two_overlapping_node_lists_wins() {
     }
 }
 
-#[test(all(redis))]
+#[test(ci(redis))]
 fn setup_names_held_keys_that_would_move_and_keeps_the_leases_of_others() {
     if !has(REDIS) {
         return;

@@ -60,7 +60,7 @@ fn each_condition_is_checked() {
     }
 }
 
-#[test(all(s3))]
+#[test(ci(s3))]
 fn a_good_result_counts_for_a_day_and_for_one_endpoint() {
     let Some(it) = Fronted::new(Request::forward) else { return };
     let checks = |key| {
@@ -127,7 +127,7 @@ fn a_server_that_wants_etags_without_quotes_can_be_used() {
     }
 }
 
-#[test(all(s3))]
+#[test(ci(s3))]
 fn a_clock_may_be_ten_minutes_wrong_but_not_twenty() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let (clock, holder) = (WallClock::new(&store), store.hold("k"));
