@@ -105,7 +105,7 @@ fn metrics_agree_with_status(store: &Store) {
     assert!((clock - 60.0..clock + 1.0).contains(&granted), "{granted} {clock}");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_command_that_exits_with_0_after_a_signal_is_the_last_success() {
     let store = Store::new();
     let run = store.holding("k", &[], "trap 'exit 0' TERM; echo ready; while :; do sleep 0.1; done");

@@ -172,7 +172,7 @@ fn a_command_stopped_by_max_run_is_reported(store: &Store) {
     assert_eq!((&report["error"], &report["command_signal"]), (&message(&done).into(), &15.into()));
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), ci(file, redis))]
 fn a_signal_before_the_command_starts_is_reported(store: &Store) {
     let file = store.path("report.json");
     let holder = store.hold("k");

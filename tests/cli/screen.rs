@@ -43,7 +43,7 @@ fn the_progress_line_names_the_holder_and_counts_the_waiters_ahead(store: &Store
     assert_eq!(terminal.screen(), "got it");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), ci(file, redis))]
 fn the_progress_line_fits_the_terminal_after_a_resize(store: &Store) {
     let holder = store.holding("deploy/prod", &["--note", &"long ".repeat(30)], "echo ready; cat >/dev/null");
     let mut terminal = on_terminal(store, beside_host(80), &["run", "deploy/prod", "--", "true"]);

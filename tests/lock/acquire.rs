@@ -85,7 +85,7 @@ fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
     }
 }
 
-#[test(quick(file, redis), all(each_kind, quorum))]
+#[test(quick(file, redis), ci(file, redis), all(each_kind, quorum))]
 fn a_signal_during_acquire_leaves_no_lease_and_no_waiter(store: &Store) {
     let holder = store.hold("k");
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {

@@ -176,7 +176,7 @@ fn a_guard_with_a_stale_fence_is_refused_at_once_or_at_its_turn() {
     guarded(&store, 7, "echo in").is(0, "in\n", "");
 }
 
-#[test]
+#[test(quick, ci)]
 fn a_guard_interrupted_while_waiting_does_not_record_its_fence() {
     let store = Store::new();
     let holder = hold(&store, 5);

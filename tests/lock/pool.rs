@@ -140,7 +140,7 @@ fn the_report_and_the_messages_name_the_key_that_was_taken(store: &Store) {
     assert!(done.stderr.contains("'a': dlock was killed"), "{done:?}");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), ci(file, redis))]
 fn a_signal_ends_the_wait(store: &Store) {
     let _holders = ["a", "b"].map(|key| store.hold(key));
     let run = waiting(store, &[]);

@@ -139,7 +139,7 @@ fn acquire_leaves_the_queue_when_the_process_ends(store: &Store) {
     holder.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), ci(file, redis))]
 fn the_keeper_has_no_descriptor_and_no_argument_of_its_caller(store: &Store) {
     // The substitution ends when no process has its pipe open any more.
     let lines =
@@ -151,7 +151,7 @@ fn the_keeper_has_no_descriptor_and_no_argument_of_its_caller(store: &Store) {
     script.finish().is(0, "", "");
 }
 
-#[test(quick(file, redis))]
+#[test(quick(file, redis), ci(file, redis))]
 fn signals_to_the_group_of_the_script_do_not_end_the_lease(store: &Store) {
     let lines = format!("{ACQUIRE}; trap 'echo got' INT HUP TERM; echo ready; until [ -e end ]; do sleep 0.02; done");
     let mut script = script(store, &lines);
@@ -168,7 +168,7 @@ fn signals_to_the_group_of_the_script_do_not_end_the_lease(store: &Store) {
     assert_eq!(last_event(store), "released");
 }
 
-#[test(quick(file, redis), calm)]
+#[test(quick(file, redis), ci(file, redis), calm)]
 fn a_signal_to_a_waiting_acquire_leaves_no_waiter(store: &Store) {
     let (holder, process) = (store.hold("k"), process());
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {

@@ -75,7 +75,7 @@ fn a_job_with_three_keys_keeps_its_connections_when_round_trips_get_slow(store: 
     job.finish().is(0, "", "");
 }
 
-#[test(quick(redis), calm)]
+#[test(quick(redis), ci(redis), calm)]
 fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &[], "echo ready; read -r _; exit 3");
@@ -200,7 +200,7 @@ fn a_run_that_gives_up_on_a_slow_store_knows_why(store: &Store) {
     proxy.delay(Duration::ZERO);
 }
 
-#[test(quick(redis), all(every_server), calm)]
+#[test(quick(redis), ci(redis), all(every_server), calm)]
 fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     let mut job = proxy.store.holding("k", &["--ttl", "5m"], "echo ready; exec cat");
@@ -214,7 +214,7 @@ fn a_second_signal_ends_a_release_on_a_silent_store(store: &Store) {
     job.finish().died_of(Signal::SIGTERM);
 }
 
-#[test(quick(redis), all(every_server), calm)]
+#[test(quick(redis), ci(redis), all(every_server), calm)]
 fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
     let proxy = SlowProxy::before(store);
     assert!(proxy.store.run(&["acquire", "k", "--owner", "o", "--ttl", "5m"]).status.success());
