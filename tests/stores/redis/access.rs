@@ -163,7 +163,7 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
     });
 }
 
-#[test(all)]
+#[test]
 fn the_acl_rule_contains_all_commands_of_the_scripts() {
     let scripts =
         [include_str!("../../../src/store/redis/lock.lua"), include_str!("../../../src/store/redis/membership.lua")];
@@ -396,7 +396,7 @@ fn no_message_contains_a_password_from_a_file() {
     }
 }
 
-#[test(all)]
+#[test]
 fn no_debug_output_contains_a_password() {
     let text = format!("redis://bob:{SECRET}@h/1?prefix=p");
     let url = Url::parse(&text, "/".as_ref()).expect("a URL");

@@ -425,7 +425,7 @@ fn all_racing_clients_get_the_key_one_at_a_time() {
     });
 }
 
-#[test(all)]
+#[test]
 fn unsupported_quorums_and_lock_modes_are_configuration_errors() {
     let store = Store::new();
     for (hosts, why) in [
