@@ -248,8 +248,7 @@ fn a_certificate_without_an_authority_is_its_own_and_its_version_does_not_matter
 
 #[test(all(mysql))]
 fn the_authority_that_mysql_generates_can_be_named() {
-    if !super::runs_on("MySQL") {
-    } else if has_mysql() {
+    if super::runs_on("MySQL") {
         let server = shared_server();
         let url = format!("{}?prefix=generated&ca={}", server.url(), server.path("data/ca.pem").display());
         Home::new().run(&url).is(0, "", "");
