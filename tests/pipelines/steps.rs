@@ -69,7 +69,7 @@ fn a_nested_run_without_its_variable_does_not_wait_for_itself(store: &Store) {
 }
 
 #[cfg(feature = "redis")]
-#[test(quick(redis), ci(redis))]
+#[test(quick(redis), ci(redis), calm)]
 fn nodes_of_a_quorum_that_have_just_restarted_let_no_second_run_in() {
     use crate::support::redis::{REDIS, ServerList};
     use crate::support::{has, wait_for};
