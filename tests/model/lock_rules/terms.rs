@@ -496,6 +496,7 @@ fn a_build_that_gives_up_takes_back_the_number_that_it_has_confirmed() {
     assert_eq!(number_after_giving_up(None, &[5]), None);
 }
 
+// Only the library can ask for such a lease, because `acquire` has no `--also`.
 #[test]
 fn a_tentative_lease_of_an_owner_takes_back_the_number_that_a_step_has_confirmed() {
     assert_eq!(number_after_giving_up(Some(OWNERS[0]), &[5]), None);
