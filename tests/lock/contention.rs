@@ -30,6 +30,12 @@ fn locked(store: &Store, key: &str, options: &[&str], script: &str) -> Done {
     store.run(&args)
 }
 
+/// Returns a script that waits until this many commands have entered the journal of the store.
+fn await_entries(store: &Store, count: usize) -> String {
+    let path = store.path("journal");
+    format!("timeout 60 sh -c \"until [ \\$(grep -c enter '{}') -ge {count} ]; do sleep 0.02; done\"", path.display())
+}
+
 /// Returns whether a hand-over takes so long on this store that a test should make fewer of them.
 fn is_slow(store: &Store) -> bool {
     ["s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme))
@@ -109,11 +115,7 @@ fn slots_admit_exactly_that_many_holders(store: &Store) {
     const SLOTS: usize = 3;
     let journal = Journal::new(store);
     // The first holders wait for each other inside, so that all slots are in use at once on a slow machine, too.
-    let path = store.path("journal");
-    let body = format!(
-        "timeout 60 sh -c \"until [ \\$(grep -c enter '{}') -ge {SLOTS} ]; do sleep 0.02; done\"; sleep 0.03",
-        path.display()
-    );
+    let body = format!("{}; sleep 0.03", await_entries(store, SLOTS));
     in_parallel(12, |process| {
         for time in 0..8 {
             let script = journal.visit(&format!("{process}.{time}"), &body);
@@ -128,13 +130,18 @@ fn slots_admit_exactly_that_many_holders(store: &Store) {
 fn readers_and_writers_never_overlap(store: &Store) {
     let journal = Journal::new(store);
     let times = if is_slow(store) { 5 } else { 20 };
+    // The first two readers wait for each other inside, so that readers are together on a slow machine, too.
+    let read = format!("{}; sleep 0.03", await_entries(store, 2));
     // 70 % of the runs read and 30 % write. Each process does both, so readers arrive while a writer is inside.
     in_parallel(10, |process| {
         for time in 0..times {
             let reads = (process + time) % 10 < 7;
             let name = format!("{}-{process}.{time}", if reads { "reader" } else { "writer" });
-            // Readers stay until others can join them, although a hand-over takes a while on a slow machine.
-            let (options, body): (&[&str], _) = if reads { (&["-s"], "sleep 0.03") } else { (&[], "sleep 0.005") };
+            if !reads {
+                // A writer in the queue would keep the second reader out.
+                wait_for("the first two readers", || journal.entered().len() >= 2);
+            }
+            let (options, body): (&[&str], _) = if reads { (&["-s"], &*read) } else { (&[], "sleep 0.005") };
             locked(store, "k", options, &journal.visit(&name, body)).is(0, "", "");
         }
     });
