@@ -97,12 +97,17 @@ fn a_guard_killed_at_any_moment_remembers_its_fence_and_leaves_no_process() {
         let victim = Running::start(guard(&store, fence, &script).process_group(0));
         // More kills come early than late, because the machine may have been slower during the measurement.
         thread::sleep(life * moment * moment / (MOMENTS * MOMENTS));
+        let has_entered = || fs::read_to_string(&entered).is_ok_and(|text| text.trim() == fence.to_string());
+        // The last two kills come after the start, however slow the machine has become.
+        if moment > MOMENTS - 2 {
+            wait_for("the start of the command", has_entered);
+        }
         // Kills dlock alone or its whole process group.
         let killed = if moment % 2 == 0 { kill(victim.pid(), SIGKILL) } else { killpg(victim.pid(), SIGKILL) };
         killed.expect("it lives");
         victim.finish().died_of(SIGKILL);
         let older = guarded(&store, fence - 1, &store.alone());
-        if fs::read_to_string(&entered).is_ok_and(|text| text.trim() == fence.to_string()) {
+        if has_entered() {
             is_refused(&older, fence - 1, fence);
             late += 1;
         } else if older.status.success() {
