@@ -1,6 +1,6 @@
 //! Finds the programs that tests need, and skips a test if one is missing.
 //!
-//! The tier of the run decides which versions of a server are used. What else is installed changes nothing.
+//! The tier of the run decides which versions of a server are used. A further version that is installed adds no test.
 
 use std::collections::BTreeMap;
 use std::process::Command;
