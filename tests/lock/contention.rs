@@ -69,11 +69,9 @@ fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
 #[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind), crowd)]
 fn two_hundred_processes_that_start_at_once_all_get_the_key(store: &Store) {
     let journal = Journal::new(store);
-    // So many clients take all the time of a server that shares their processors and has to answer their polls.
-    let options: &[&str] = if is_slow(store) { &["--store-timeout", "2m"] } else { &[] };
     let start = |number: usize| {
         let script = journal.visit(&number.to_string(), ":");
-        let mut run = store.dlock(&[&["run", "k"], options, &["--", "sh", "-c", &script]].concat());
+        let mut run = store.dlock(&["run", "k", "--", "sh", "-c", &script]);
         // Pipes to all of them could exceed the limit on open files of this process.
         run.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("dlock starts")
     };
