@@ -66,7 +66,7 @@ fn concurrent_runs_lose_no_update_and_fences_rise(store: &Store) {
     assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
 }
 
-#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind), crowd)]
+#[test(ci(file, redis, postgres, mysql, nats, etcd), all(each_kind), alone)]
 fn two_hundred_processes_that_start_at_once_all_get_the_key(store: &Store) {
     let journal = Journal::new(store);
     let start = |number: usize| {
