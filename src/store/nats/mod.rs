@@ -4,6 +4,7 @@
 //! read. Each waiter and each holder subscribes to a subject of its own, on which other clients notify it of changes.
 
 mod address;
+mod creation;
 mod doctor;
 mod entries;
 mod error;
@@ -20,7 +21,7 @@ mod wire;
 
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as NatsAddress;
@@ -48,6 +49,8 @@ pub struct NatsBackend {
     servers: Mutex<Vec<KnownServer>>,
     /// The index of the server to try first. It moves on when a server fails.
     first_server: AtomicUsize,
+    /// Whether the server is known to have finished creating the bucket; see [`creation`].
+    bucket_is_complete: AtomicBool,
 }
 
 impl NatsBackend {
@@ -65,6 +68,7 @@ impl NatsBackend {
             credentials: CurrentCredentials::new(address.clone()),
             servers: Mutex::new(address.hosts.iter().cloned().map(KnownServer::in_url).collect()),
             first_server: AtomicUsize::new(0),
+            bucket_is_complete: AtomicBool::new(false),
         }
     }
 
@@ -194,7 +198,13 @@ impl Server for NatsBackend {
         let servers = lock(&self.servers).clone();
         let first = self.first_server.load(Ordering::Relaxed);
         let credentials = self.credentials.get();
-        let connection = Connection::open(&servers, first, &credentials.access, &credentials.tls, until)?;
+        let (access, tls) = (&credentials.access, &credentials.tls);
+        let mut connection = Connection::open(&servers, first, access, tls, &|info| self.bucket_check(info), until)?;
+        let info =
+            connection.first_reply(until).map_err(|failure| failure.at_server(&connection.server).unchanged())?;
+        if let Some(info) = info {
+            self.note_bucket(&info);
+        }
         let mut servers = lock(&self.servers);
         servers.truncate(self.address.hosts.len());
         let others = connection.info.servers().filter(|server| !self.address.hosts.contains(&server.endpoint));

@@ -60,9 +60,12 @@ impl NatsBackend {
             std::iter::once(plain(bucket.stream_api("INFO"), "")).chain(gets)
         };
         let no_bucket = || Ok(keys.iter().map(|_| Ok(None)).collect());
+        if !self.may_read(connection, until)? {
+            return no_bucket();
+        }
         let may_estimate = !needs_fresh_time && self.client.clock.estimate().is_some();
         // An old server does not report its time. The timestamp of a new message is later than the start of this operation.
-        let needs_probe = !connection.info.reports_time() && connection.info.cluster.is_none() && !may_estimate;
+        let needs_probe = connection.info.is_old_and_single() && !may_estimate;
         let probe = if needs_probe { vec![self.probe(), self.get(&bucket.clock())] } else { Vec::new() };
         let parse_info = |reply: &[u8]| schema::parse_info(reply, &self.address);
         // Without a bucket, there may be no reply to a message. And only the current leader of a cluster can store one, so
@@ -102,7 +105,7 @@ impl NatsBackend {
     }
 
     /// Returns a request to store a message whose timestamp tells the time of an old server.
-    fn probe(&self) -> Request {
+    pub(super) fn probe(&self) -> Request {
         plain(self.address.bucket.publish_subject(&self.address.bucket.clock()), "")
     }
 

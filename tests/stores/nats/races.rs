@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::ledger;
 use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, shared_cluster, usual_nats};
 use crate::support::race::{race, rounds};
-use crate::support::{Running, Store, has, wait_for};
+use crate::support::{DLOCK, Running, Store, command, has, wait_for};
 
 #[test(ci(nats), crowd)]
 fn one_of_eight_racing_clients_gets_the_key() {
@@ -26,6 +26,29 @@ fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
         let store = Store::on_nats_cluster(shared_cluster(program));
         store.run(&["setup"]).store_id();
         race(&|| Box::new(ledger(store.url())), rounds(60), &|| store.bucket().delete("key.k"));
+    });
+}
+
+#[test(ci(nats), crowd)]
+fn concurrent_first_runs_do_not_crash_the_server() {
+    const BUCKETS: u32 = 100;
+    const CLIENTS: u32 = 12;
+    on_both(|program| {
+        let store = Store::on_own_nats(Server::start(program, ""));
+        for bucket in 0..BUCKETS {
+            let url = format!("{}?prefix=b{bucket}", store.url());
+            let start = |client: u32| {
+                // All of them start when their standard input is closed.
+                let words =
+                    ["-c", r#"read -r _; exec "$0" run -S "$1" "$2" -- true"#, DLOCK, &url, &client.to_string()];
+                Running::start(command("sh").args(words))
+            };
+            let mut runs: Vec<Running> = (0..CLIENTS).map(start).collect();
+            runs.iter_mut().for_each(Running::close_stdin);
+            for run in runs {
+                run.finish().is(0, "", "");
+            }
+        }
     });
 }
 

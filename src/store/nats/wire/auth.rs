@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
-use super::connection::{Connection, KnownServer, Received};
+use super::connection::{Connection, KnownServer, Received, Request, ServerInfo};
 use super::nkey::Seed;
 use crate::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
@@ -18,11 +18,14 @@ use crate::user_file;
 
 impl Connection {
     /// Connects to the first of the `servers` that accepts the credentials, starting with the one at index `first`.
+    ///
+    /// `first_request` may return a request to send to this server together with the login.
     pub(in crate::store) fn open(
         servers: &[KnownServer],
         first: usize,
         address: &Address,
         config: &TlsConfig,
+        first_request: &dyn Fn(&ServerInfo) -> Option<Request>,
         until: BootInstant,
     ) -> Result<Self, RequestError> {
         let mut error = None;
@@ -30,7 +33,7 @@ impl Connection {
         for (at, server) in servers.iter().cycle().skip(first % count).take(count).enumerate() {
             // The servers share the time, so that a silent one leaves time for the others.
             let share = until.left() / u32::try_from(count - at).unwrap_or(u32::MAX);
-            match connect(server, address, config, BootInstant::now().after(share)) {
+            match connect(server, address, config, first_request, BootInstant::now().after(share)) {
                 Ok(connection) => return Ok(connection),
                 // A refused login says more than the absence of another server, but only at a server of the URL.
                 Err(failure) if error.is_none() || failure.is_refusal() && server.cluster.is_none() => {
@@ -48,6 +51,7 @@ fn connect(
     KnownServer { endpoint: server, cluster }: &KnownServer,
     address: &Address,
     config: &TlsConfig,
+    first_request: &dyn Fn(&ServerInfo) -> Option<Request>,
     until: BootInstant,
 ) -> Result<Connection, RequestError> {
     let socket = DeadlineSocket::over(server.connect(until)?, until);
@@ -96,7 +100,7 @@ fn connect(
         connection.buffered = BufferedStream::over(stream);
     }
     let options = connect_options(address, info.nonce.as_deref())?;
-    connection.log_in(&options.to_string(), until)?;
+    connection.log_in(&options.to_string(), first_request(&connection.info), until)?;
     Ok(connection)
 }
 

@@ -85,10 +85,30 @@ impl Connection {
     }
 
     /// Sends the CONNECT message, and waits until the server has accepted it.
-    pub(in crate::store) fn log_in(&mut self, connect: &str, until: BootInstant) -> Result<(), RequestError> {
-        let text = format!("CONNECT {connect}\r\nSUB {}.* {REPLIES}\r\nPING\r\n", self.inbox);
-        self.write(text.as_bytes(), until)?;
+    ///
+    /// The `first` request goes along in the same round trip. [`Self::first_reply`] returns its reply.
+    pub(in crate::store) fn log_in(
+        &mut self,
+        connect: &str,
+        first: Option<Request>,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        let mut bytes = format!("CONNECT {connect}\r\nSUB {}.* {REPLIES}\r\nPING\r\n", self.inbox).into_bytes();
+        if let Some(request) = first {
+            self.encode(&mut bytes, &request, &format!("{}.0", self.inbox))?;
+            self.next_request = 1;
+        }
+        self.write(&bytes, until)?;
         self.await_pong(until)
+    }
+
+    /// Waits for the reply to the request of [`Self::log_in`], if it had one. Must be called right after the login.
+    pub(in crate::store) fn first_reply(&mut self, until: BootInstant) -> Result<Option<Vec<u8>>, RequestError> {
+        let mut reply = [None];
+        if self.next_request > 0 {
+            self.receive_replies(0, &mut reply, 1..1, until)?;
+        }
+        Ok(reply[0].take())
     }
 
     /// Sends requests in one round trip, and returns the reply to each.

@@ -35,6 +35,11 @@ impl ServerInfo {
         self.release_line() >= (2, 10)
     }
 
+    /// Returns whether the server is older than 2.10, and in no cluster.
+    pub(in crate::store) fn is_old_and_single(&self) -> bool {
+        !self.reports_time() && self.cluster.is_none()
+    }
+
     /// Returns the servers of the cluster.
     pub(in crate::store) fn servers(&self) -> impl Iterator<Item = KnownServer> {
         self.connect_urls.iter().filter_map(|address| {
