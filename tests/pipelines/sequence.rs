@@ -1,5 +1,6 @@
 //! `--sequence`: only the newest build gets the key.
 
+use std::fs::{self, File};
 use std::process::{Child, Stdio};
 
 use nix::sys::signal::Signal;
@@ -218,21 +219,23 @@ fn a_build_number_is_a_whole_number() {
 fn the_numbers_of_shuffled_builds_never_fall(store: &Store) {
     const BUILDS: u32 = 300;
     let journal = Journal::new(store);
+    let messages = |index: u32| store.path(&format!("messages-{index}"));
     let mut builds: Vec<(bool, Child)> = Vec::new();
     for index in 0..BUILDS {
         // Each group of twenty comes in another order.
         let number = (index / 20 * 20 + (index * 7 + index / 20) % 20).to_string();
         let script = journal.visit(&number, "sleep 0.02");
         let mut run = store.dlock(&["run", "k", "--sequence", &number, "--ttl", "3s", "--", "sh", "-c", &script]);
-        let run = run.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let stderr = File::create(messages(index)).expect("the directory exists");
+        let run = run.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
         builds.push((index % 10 == 3, run.expect("dlock starts")));
         if let Some((true, victim)) = builds.iter_mut().rev().nth(6) {
             victim.kill().expect("it is a child");
         }
     }
-    for (is_killed, mut build) in builds {
+    for (index, (is_killed, mut build)) in (0..).zip(builds) {
         let code = build.wait().expect("it is a child").code();
-        assert!(is_killed || matches!(code, Some(0 | 75)), "{code:?}");
+        assert!(is_killed || matches!(code, Some(0 | 75)), "{code:?}: {:?}", fs::read_to_string(messages(index)));
     }
     let numbers: Vec<u32> = journal.entered().iter().map(|name| name.parse().expect("a number")).collect();
     assert_rule!(numbers.is_sorted(), "{numbers:?}");
