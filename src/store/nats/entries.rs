@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::NatsBackend;
 use super::error::RequestError;
-use super::swap::parse_swap_reply;
+use super::swap::{parse_swap_reply, swap};
 use super::value::{Snapshot, Value, Version, swap_headers};
 use super::wire::connection::{Connection, Request, plain};
 use crate::clock::{BootInstant, jitter};
@@ -47,7 +47,7 @@ impl NatsBackend {
         record: &Record,
         until: BootInstant,
     ) -> Result<u64, RequestError> {
-        let reply = connection.request(&[self.get(&self.address.bucket.overflow(&record.key, END))], until)?;
+        let reply = connection.request(&[self.get_end(&record.key)], until)?;
         let end = parse_entry(&reply[0])?.and_then(|(end, _)| number(&end));
         // A record that a user has deleted counts from 0 again. A small distance comes from clients that have just joined.
         Ok(end.filter(|end| *end > record.overflow_start + 2 * MAX_GAP).map_or(record.overflow_start, |end| end + 1))
@@ -63,7 +63,7 @@ impl NatsBackend {
         until: BootInstant,
     ) -> Result<Option<String>, RequestError> {
         let record = &snapshot.current;
-        let get_end = || self.get(&self.address.bucket.overflow(&record.key, END));
+        let get_end = || self.get_end(&record.key);
         // The slots of entries before this one can be used again.
         let first = if record.has_overflow { record.overflow_start } else { u64::MAX };
         let mut end = record.overflow_start.checked_sub(1);
@@ -105,17 +105,13 @@ impl NatsBackend {
         snapshot: &Snapshot,
         entry: &str,
         in_slot: u64,
-        mut at_end: u64,
+        at_end: u64,
         until: BootInstant,
     ) -> Result<bool, RequestError> {
-        let (key, bucket, own) = (&snapshot.current.key, &self.address.bucket, number(entry).unwrap_or_default());
-        let swap = |subject, entry: &str, sequence| {
-            let headers = swap_headers(snapshot, &bucket.stream(), sequence, None);
-            Request { headers, ..plain(subject, entry) }
-        };
+        let (key, own) = (&snapshot.current.key, number(entry).unwrap_or_default());
         // Even if the first write fails, there is an entry with this number.
-        let end = |sequence| swap(bucket.publish_subject(&bucket.overflow(key, END)), &numbered(own, ""), sequence);
-        let replies = connection.request(&[swap(self.slot(key, own), entry, in_slot), end(at_end)], until)?;
+        let writes = [self.replace(snapshot, self.slot(key, own), entry, in_slot), self.set_end(snapshot, own, at_end)];
+        let replies = connection.request(&writes, until)?;
         // An old cluster may accept two competing writes.
         let must_check = snapshot.version.stream.is_some();
         if parse_swap_reply(&replies[0])?.is_none()
@@ -123,15 +119,45 @@ impl NatsBackend {
         {
             return Ok(false);
         }
-        let mut is_noted = parse_swap_reply(&replies[1])?.is_some();
-        while !is_noted {
-            // The next client must not come before this one.
-            let known = parse_entry(&connection.request(&[self.get(&bucket.overflow(key, END))], until)?[0])?;
-            at_end = known.as_ref().map_or(0, |(_, sequence)| *sequence);
-            is_noted = known.and_then(|(end, _)| number(&end)) >= Some(own)
-                || parse_swap_reply(&connection.request(&[end(at_end)], until)?[0])?.is_some();
+        if parse_swap_reply(&replies[1])?.is_none() {
+            self.advance_end(connection, snapshot, own, until)?;
         }
         Ok(true)
+    }
+
+    /// Raises the number under [`END`] to at least `own`, so that the next client does not come before that entry.
+    pub(super) fn advance_end(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot,
+        own: u64,
+        until: BootInstant,
+    ) -> Result<(), RequestError> {
+        loop {
+            let known = parse_entry(&connection.request(&[self.get_end(&snapshot.current.key)], until)?[0])?;
+            let sequence = known.as_ref().map_or(0, |(_, sequence)| *sequence);
+            if known.and_then(|(end, _)| number(&end)) >= Some(own)
+                || swap(connection, self.set_end(snapshot, own, sequence), until)?.is_some()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    fn get_end(&self, key: &Key) -> Request {
+        self.get(&self.address.bucket.overflow(key, END))
+    }
+
+    fn set_end(&self, snapshot: &Snapshot, number: u64, sequence: u64) -> Request {
+        let bucket = &self.address.bucket;
+        let subject = bucket.publish_subject(&bucket.overflow(&snapshot.current.key, END));
+        self.replace(snapshot, subject, &numbered(number, ""), sequence)
+    }
+
+    /// Returns a request to replace the message with this `sequence` number by an entry.
+    fn replace(&self, snapshot: &Snapshot, subject: String, entry: &str, sequence: u64) -> Request {
+        let headers = swap_headers(snapshot, &self.address.bucket.stream(), sequence, None);
+        Request { headers, ..plain(subject, entry) }
     }
 
     /// Returns the subject to publish to, so that the bucket stores the entry with this number.

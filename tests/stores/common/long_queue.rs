@@ -59,6 +59,12 @@ fn waiters_of_a_very_long_queue_get_the_key_in_order(kind: &str) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
+    if store.url().starts_with("nats") {
+        // The status shows a waiter there shortly before its request ends. Until then, others may pass it.
+        for waiter in &waiters {
+            store.await_listening(waiter);
+        }
+    }
     let names: Vec<String> = (0..30).map(|number| format!("w{number}")).collect();
     let note = ["--note", &"ü".repeat(450)];
     waiters.extend(names.iter().map(|name| store.waiting("k", &note, &journal.visit(name, ":"))));

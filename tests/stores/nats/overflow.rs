@@ -66,6 +66,21 @@ fn observers_see_waiters_join_and_leave() {
     finish(runs);
 }
 
+/// New waiters take the number after the end, so they would pass an entry beyond it.
+#[test(all(nats))]
+fn a_waiter_that_asks_again_moves_the_end_of_the_queue_to_its_entry() {
+    let Some(store) = store("") else { return };
+    let runs = queue(&store, RECORD + 2, &[]);
+    let end = || store.bucket().value("more.k.end");
+    let right_end = end().expect("two waiters have entries");
+    // This remains if the last waiter has written its entry, has lost the race for the end, and has then run out of time.
+    let earlier_end = format!("{:020} ", 0);
+    assert_ne!(right_end, earlier_end.as_bytes());
+    store.bucket().client().request("$KV.dlock.more.k.end", "", earlier_end.as_bytes()).expect("the server answers");
+    wait_for("the end to move", || end().as_ref() == Some(&right_end));
+    finish(runs);
+}
+
 #[test(all(nats))]
 fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries() {
     let Some(store) = store("") else { return };
