@@ -21,7 +21,7 @@ mod wire;
 
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as NatsAddress;
@@ -49,8 +49,6 @@ pub struct NatsBackend {
     servers: Mutex<Vec<KnownServer>>,
     /// The index of the server to try first. It moves on when a server fails.
     first_server: AtomicUsize,
-    /// Whether the server is known to have finished creating the bucket; see [`creation`].
-    bucket_is_complete: AtomicBool,
 }
 
 impl NatsBackend {
@@ -68,7 +66,6 @@ impl NatsBackend {
             credentials: CurrentCredentials::new(address.clone()),
             servers: Mutex::new(address.hosts.iter().cloned().map(KnownServer::in_url).collect()),
             first_server: AtomicUsize::new(0),
-            bucket_is_complete: AtomicBool::new(false),
         }
     }
 
@@ -200,11 +197,8 @@ impl Server for NatsBackend {
         let credentials = self.credentials.get();
         let (access, tls) = (&credentials.access, &credentials.tls);
         let mut connection = Connection::open(&servers, first, access, tls, &|info| self.bucket_check(info), until)?;
-        let info =
-            connection.first_reply(until).map_err(|failure| failure.at_server(&connection.server).unchanged())?;
-        if let Some(info) = info {
-            self.note_bucket(&info);
-        }
+        self.finish_login(&mut connection, until)
+            .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
         let mut servers = lock(&self.servers);
         servers.truncate(self.address.hosts.len());
         let others = connection.info.servers().filter(|server| !self.address.hosts.contains(&server.endpoint));

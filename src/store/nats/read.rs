@@ -60,7 +60,7 @@ impl NatsBackend {
             std::iter::once(plain(bucket.stream_api("INFO"), "")).chain(gets)
         };
         let no_bucket = || Ok(keys.iter().map(|_| Ok(None)).collect());
-        if !self.may_read(connection, until)? {
+        if !self.check_bucket(connection, until)? {
             return no_bucket();
         }
         let may_estimate = !needs_fresh_time && self.client.clock.estimate().is_some();
@@ -73,7 +73,10 @@ impl NatsBackend {
         let can_probe = |info: &[u8]| matches!(parse_info(info), Ok(Some(info)) if !info.is_old_cluster());
         let mut replies = connection.request_with(&requests().collect::<Vec<_>>(), &probe, can_probe, until)?;
         let probed = replies.split_off(2 * keys.len() + 1);
-        let Some(info) = parse_info(&replies[0])? else { return no_bucket() };
+        let Some(info) = parse_info(&replies[0])? else {
+            connection.bucket_is_complete = false;
+            return no_bucket();
+        };
         if info.may_be_outdated() {
             return Err(RequestError::Server(ServerError::Unavailable));
         }

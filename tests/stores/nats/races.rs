@@ -6,9 +6,12 @@
 use std::thread;
 use std::time::Duration;
 
+use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _};
+use serde_json::json;
+
 use super::ledger;
 use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, shared_cluster, usual_nats};
-use crate::support::race::{race, rounds};
+use crate::support::race::{WITHIN, key, race, rounds};
 use crate::support::{DLOCK, Running, Store, command, has, wait_for};
 
 #[test(ci(nats), crowd)]
@@ -50,6 +53,27 @@ fn concurrent_first_runs_do_not_crash_the_server() {
             }
         }
     });
+}
+
+/// Another client may be creating the bucket again, and such a read would then crash the server.
+#[test(all(nats))]
+fn a_client_reads_no_message_of_a_bucket_that_an_old_server_has_lost() {
+    if !has(NATS_2_9) {
+        return;
+    }
+    let store = Store::on_own_nats(Server::start(NATS_2_9, ""));
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let address = NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL");
+    let backend = NatsBackend::new(&address, true, WITHIN);
+    let has_record = || backend.read(&key()).expect("the server answers").is_some();
+    assert!(has_record());
+    store.bucket().client().api("STREAM.DELETE.KV_dlock", &json!({}));
+    assert!(!has_record());
+    let mut listener = store.bucket().client();
+    listener.subscribe("$JS.API.STREAM.>");
+    assert!(!has_record());
+    let requests = listener.received();
+    assert!(requests.contains("STREAM.INFO") && !requests.contains("MSG.GET"), "{requests}");
 }
 
 #[test(all(nats), alone)]

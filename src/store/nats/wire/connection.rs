@@ -33,6 +33,8 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) buffered: BufferedStream,
     /// The last INFO message of the server.
     pub(in crate::store) info: ServerInfo,
+    /// Whether the server is known to have finished creating the bucket.
+    pub(in crate::store) bucket_is_complete: bool,
     /// The prefix of the subjects for replies.
     inbox: String,
     next_request: u64,
@@ -75,6 +77,7 @@ impl Connection {
             server: server.clone(),
             buffered: BufferedStream::over(stream),
             info: ServerInfo::default(),
+            bucket_is_complete: false,
             inbox,
             next_request: 0,
             subject: None,
@@ -94,6 +97,7 @@ impl Connection {
         until: BootInstant,
     ) -> Result<(), RequestError> {
         let mut bytes = format!("CONNECT {connect}\r\nSUB {}.* {REPLIES}\r\nPING\r\n", self.inbox).into_bytes();
+        // The request follows the PING, because the wait for the PONG would miss an earlier reply.
         if let Some(request) = first {
             self.encode(&mut bytes, &request, &format!("{}.0", self.inbox))?;
             self.next_request = 1;
