@@ -110,7 +110,8 @@ impl NatsBackend {
     ) -> Result<bool, RequestError> {
         let (key, own) = (&snapshot.current.key, number(entry).unwrap_or_default());
         // Even if the first write fails, there is an entry with this number.
-        let writes = [self.replace(snapshot, self.slot(key, own), entry, in_slot), self.set_end(snapshot, own, at_end)];
+        let writes =
+            [self.swap_request(snapshot, self.slot(key, own), entry, in_slot), self.set_end(snapshot, own, at_end)];
         let replies = connection.request(&writes, until)?;
         // An old cluster may accept two competing writes.
         let must_check = snapshot.version.stream.is_some();
@@ -151,13 +152,13 @@ impl NatsBackend {
     fn set_end(&self, snapshot: &Snapshot, number: u64, sequence: u64) -> Request {
         let bucket = &self.address.bucket;
         let subject = bucket.publish_subject(&bucket.overflow(&snapshot.current.key, END));
-        self.replace(snapshot, subject, &numbered(number, ""), sequence)
+        self.swap_request(snapshot, subject, &numbered(number, ""), sequence)
     }
 
-    /// Returns a request to replace the message with this `sequence` number by an entry.
-    fn replace(&self, snapshot: &Snapshot, subject: String, entry: &str, sequence: u64) -> Request {
+    /// Returns a request to replace the message with this `sequence` number.
+    fn swap_request(&self, snapshot: &Snapshot, subject: String, text: &str, sequence: u64) -> Request {
         let headers = swap_headers(snapshot, &self.address.bucket.stream(), sequence, None);
-        Request { headers, ..plain(subject, entry) }
+        Request { headers, ..plain(subject, text) }
     }
 
     /// Returns the subject to publish to, so that the bucket stores the entry with this number.

@@ -145,7 +145,8 @@ impl Overflow for NatsBackend {
         };
         if write.was_in_overflow {
             // The request that has written the entry may have ended early.
-            self.advance_end(connection, write.before, number(entry).unwrap_or_default(), until)?;
+            let own = number(entry).unwrap_or_default();
+            self.advance_end(connection, write.before, own, until).map_err(RequestError::after_lost_writes)?;
         } else {
             // After a timeout, the server answers, but is busy with many clients that come at the same time.
             let added = self.append_entry(connection, me, write.before, entry, until);

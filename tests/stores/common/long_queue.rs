@@ -60,7 +60,7 @@ fn waiters_of_a_very_long_queue_get_the_key_in_order(kind: &str) {
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
     if store.url().starts_with("nats") {
-        // The status shows a waiter there shortly before its request ends. Until then, others may pass it.
+        // On NATS, the status shows a waiter shortly before its request ends. Until then, others may pass it.
         for waiter in &waiters {
             store.await_listening(waiter);
         }

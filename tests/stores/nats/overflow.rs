@@ -73,7 +73,7 @@ fn a_waiter_that_asks_again_moves_the_end_of_the_queue_to_its_entry() {
     let runs = queue(&store, RECORD + 2, &[]);
     let end = || store.bucket().value("more.k.end");
     let right_end = end().expect("two waiters have entries");
-    // This remains if the last waiter has written its entry, has lost the race for the end, and has then run out of time.
+    // This state remains if the last waiter writes its entry, loses the race for the end, and then runs out of time.
     let earlier_end = format!("{:020} ", 0);
     assert_ne!(right_end, earlier_end.as_bytes());
     store.bucket().client().request("$KV.dlock.more.k.end", "", earlier_end.as_bytes()).expect("the server answers");
