@@ -218,14 +218,21 @@ pub(super) fn parse_info(info: &[u8], address: &Address) -> Result<Option<Stream
 /// Creates the bucket if it does not exist.
 pub(super) fn create(connection: &mut Connection, address: &Address, until: BootInstant) -> Result<(), RequestError> {
     let mut settings = settings(&address.bucket);
-    match create_with(connection, &address.bucket, &settings, until)? {
+    let error = match create_with(connection, &address.bucket, &settings, until)? {
         Some(error) if error.needs_size() => {
             settings["max_bytes"] = DEMANDED_SIZE.into();
             create_with(connection, &address.bucket, &settings, until)?
         }
         error => error,
+    };
+    let Some(error) = error else { return Ok(()) };
+    // If another client creates the bucket at the same time, the server may take that one for an obstacle.
+    let info = connection.request(&[plain(address.bucket.stream_api("INFO"), "")], until)?;
+    if matches!(parse_info(&info[0], address), Ok(Some(_))) {
+        Ok(())
+    } else {
+        Err(RequestError::from(error).unchanged())
     }
-    .map_or(Ok(()), |error| Err(RequestError::from(error).unchanged()))
 }
 
 /// Creates the bucket with these settings. Returns the error of JetStream, if any.
