@@ -357,7 +357,7 @@ fn a_nested_run_reenters_the_lease_however_the_store_was_named() {
     write(&store, "sub/name.toml", &format!("store = 'b'\n{names}"));
     write(&store, "home/.config/dlock/config.toml", "store = 'file:../../../locks'");
     let (dir, url) = (store.dir.path().display(), format!("file:{}", store.path("sub/../locks").display()));
-    let script = format!("{SHOW_SETTINGS}cd sub; {DLOCK} run -n k -- sh -c '{SHOW_SETTINGS}echo in'");
+    let script = format!("{SHOW_SETTINGS}cd sub; '{DLOCK}' run -n k -- sh -c '{SHOW_SETTINGS}echo in'");
     let cases: [(&[&str], (&str, &str), String); 9] = [
         (&["-S", "file:../locks"], ("DLOCK_CONFIG", "plain.toml"), format!("{url} none {dir}/sub/plain.toml")),
         (&["--config", "plain.toml"], ("DLOCK_STORE", "file:../locks"), format!("{url} none {dir}/sub/plain.toml")),
@@ -400,7 +400,7 @@ fn passwords_in_config_files_do_not_reach_the_environment() {
         let names = format!("[stores.a]\nurl = '{url}'\n[stores.b]\nurl_file = 'url'");
         write(store, "by_name.toml", &format!("store = 'a'\n{names}"));
         write(store, "names.toml", &names);
-        let script = format!("env; cd /; {DLOCK} run -n k -- env");
+        let script = format!("env; cd /; '{DLOCK}' run -n k -- env");
         let cases: [&[&str]; 4] = [
             &["--config", "by_url.toml"],
             &["--config", "by_name.toml"],

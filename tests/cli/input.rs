@@ -227,7 +227,7 @@ fn an_invalid_store_is_bad_configuration() {
 fn a_nested_command_gets_the_url_file_and_not_its_content() {
     let store = Store::new();
     fs::write(store.path("url"), format!("file:{}\n", store.path("locks").display())).expect("a file");
-    let script = format!("echo ${{DLOCK_STORE-none}} $DLOCK_STORE_FILE; {DLOCK} run -n k -- echo in");
+    let script = format!("echo ${{DLOCK_STORE-none}} $DLOCK_STORE_FILE; '{DLOCK}' run -n k -- echo in");
     let mut dlock = store.dlock(&["run", "--store-file", "url", "k", "--", "sh", "-c", &script]);
     let done = finish(dlock.env_remove("DLOCK_STORE").current_dir(store.dir.path()));
     done.is(0, &format!("none {}\nin\n", store.path("url").display()), "");
@@ -240,7 +240,7 @@ fn a_nested_command_sees_either_the_url_or_the_url_file() {
     // Some editors begin a file with a byte order mark.
     std::fs::write(&file, format!("\u{feff}{}\r\n", store.url())).expect("the test's directory is writable");
     let file = file.to_string_lossy();
-    let inner = format!("{DLOCK} run k -- sh -c 'echo ${{DLOCK_STORE-none}} ${{DLOCK_STORE_FILE-none}}'");
+    let inner = format!("'{DLOCK}' run k -- sh -c 'echo ${{DLOCK_STORE-none}} ${{DLOCK_STORE_FILE-none}}'");
     let mut by_url = store.dlock(&["run", "-S", store.url(), "k", "--", "sh", "-c", &inner]);
     finish(by_url.env_remove("DLOCK_STORE").env("DLOCK_STORE_FILE", &*file)).is(
         0,
@@ -268,7 +268,7 @@ fn help_fits_on_a_screen_and_groups_the_options() {
 
 /// Runs dlock with the arguments in `script` and a limit on file descriptors. Kills it after 30 s.
 fn with_descriptors(store: &Store, limit: u32, script: &str) -> Done {
-    let script = format!("ulimit -n {limit}; exec {DLOCK} {script}");
+    let script = format!("ulimit -n {limit}; exec '{DLOCK}' {script}");
     let mut shell = command("timeout");
     shell.args(["-s", "KILL", "30", "sh", "-c", &script]);
     finish(shell.env("DLOCK_STORE", format!("file:{}", store.path("locks").display())).stdin(Stdio::null()))

@@ -50,8 +50,8 @@ fn a_nested_dlock_uses_the_store_that_was_read_from_a_pipe() {
     ] {
         let script = format!(
             "[ -p fifo ] || mkfifo fifo; case '{options}' in *fifo) cat config >fifo & esac
-            {DLOCK} run k {options} -- sh -c 'exec </dev/null 7</dev/null
-                echo $DLOCK_FENCE; {DLOCK} fence k; {DLOCK} run -n k -- {DLOCK} fence k'"
+            '{DLOCK}' run k {options} -- sh -c 'exec </dev/null 7</dev/null
+                echo $DLOCK_FENCE; \"$0\" fence k; \"$0\" run -n k -- \"$0\" fence k' '{DLOCK}'"
         );
         let mut bash = command("bash");
         bash.args(["-c", &script]).current_dir(store.dir.path()).env_remove("DLOCK_CONFIG");
@@ -88,11 +88,10 @@ fn a_nested_dlock_whose_config_file_is_gone_uses_no_other_store() {
     }
     let store = Store::new();
     write(&store, "config", "store = 'LOCKS'");
-    let job = format!(
-        "(until [ -e go ]; do sleep 0.02; done; {DLOCK} run k -- true; echo $? >code) >/dev/null 2>said </dev/null &"
-    );
+    let job =
+        r#"(until [ -e go ]; do sleep 0.02; done; "$0" run k -- true; echo $? >code) >/dev/null 2>said </dev/null &"#;
     let mut bash = command("bash");
-    bash.args(["-c", &format!("{DLOCK} run k --config <(cat config) -- sh -c '{job}'; touch go")]);
+    bash.args(["-c", &format!("'{DLOCK}' run k --config <(cat config) -- sh -c '{job}' '{DLOCK}'; touch go")]);
     bash.current_dir(store.dir.path()).env_remove("DLOCK_CONFIG").env("HOME", store.path("home"));
     finish(&mut bash).is(0, "", "");
     let code = || fs::read_to_string(store.path("code")).unwrap_or_default();

@@ -367,8 +367,10 @@ mod watched_by_programs {
         }
         let _holder = store.hold("k");
         let mut command = crate::support::command("bash");
-        let script =
-            format!("{} status --watch --json | head -n 1 >/dev/null; exit ${{PIPESTATUS[0]}}", crate::support::DLOCK);
+        let script = format!(
+            "'{}' status --watch --json | head -n 1 >/dev/null; exit ${{PIPESTATUS[0]}}",
+            crate::support::DLOCK
+        );
         command.args(["-c", &script]).env("DLOCK_STORE", store.url());
         let start = std::time::Instant::now();
         crate::support::finish(&mut command).is(0, "", "");

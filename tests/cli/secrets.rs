@@ -159,7 +159,7 @@ fn a_refused_login_reads_the_same_with_a_short_or_ordinary_password() {
 fn others_see_no_password_in_a_note() {
     let store = Store::new();
     let url = format!("redis://:{MARKER}@h");
-    let show = format!("{DLOCK} status --json; {DLOCK} status; {DLOCK} history k");
+    let show = format!("'{DLOCK}' status --json; '{DLOCK}' status; '{DLOCK}' history k");
     let by_option = store.run(&["run", "--note", &url, "k", "--", "sh", "-c", &show]);
     let by_variable = finish(store.dlock(&["run", "k", "--", "sh", "-c", &show]).env("DLOCK_NOTE", &url));
     for done in [by_option, by_variable] {

@@ -38,7 +38,7 @@ struct Scene {
 fn scene(store: &Store) -> Scene {
     let holder = store.holding("deploy/prod", &["--note", NOTE, "--ttl", "1h"], "echo ready; cat >/dev/null");
     let waiter = store.waiting("deploy/prod", &["--slots", "2"], "true");
-    let script = format!("{DLOCK} acquire schema -s --ttl 2h --note 'by hand' >/dev/null; :");
+    let script = format!("'{DLOCK}' acquire schema -s --ttl 2h --note 'by hand' >/dev/null; :");
     finish(command("sh").args(["-c", &script]).env("DLOCK_STORE", store.url())).is(0, "", "");
     store.run(&["run", "free", "--", "true"]).is(0, "", "");
     Scene { _holder: holder, _waiter: waiter }

@@ -77,7 +77,7 @@ fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
         let mut shell = command("bash");
         // With a file size limit of 0, every write to a file fails.
         let limit = if stdout.contains("FILE") { "ulimit -f 0;" } else { "" };
-        shell.args(["-c", &format!("{limit} exec {DLOCK} acquire k {stdout}")]);
+        shell.args(["-c", &format!("{limit} exec '{DLOCK}' acquire k {stdout}")]);
         // The limit also fails the writes of the file store. The exit code is the same, but the message differs.
         let done = finish(shell.env("DLOCK_STORE", store.url()).env("FILE", store.path("id")));
         assert_eq!(done.status.code(), Some(71), "{stdout}: {done:?}");
@@ -179,7 +179,7 @@ fn acquire_json_has_key_lease_fence_and_end(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_records_the_calling_script_as_the_holder(store: &Store) {
-    let script = format!("{} acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK);
+    let script = format!("'{}' acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK);
     let mut shell = crate::support::command("sh");
     shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     let mut script = Running::start(&mut shell);

@@ -116,9 +116,9 @@ fn a_killed_dlock_frees_all_keys_after_its_command_has_ended(store: &Store) {
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn an_inner_run_enters_each_key_again(store: &Store) {
     let inner = format!(
-        "for key in a b c; do {DLOCK} run -n $key -- echo $key || exit; done; \
-         {DLOCK} run -n c --also d --also a -- echo all; \
-         {DLOCK} run -n d --also b -- {DLOCK} run -n b --also d -- echo deeper"
+        "for key in a b c; do '{DLOCK}' run -n $key -- echo $key || exit; done; \
+         '{DLOCK}' run -n c --also d --also a -- echo all; \
+         '{DLOCK}' run -n d --also b -- '{DLOCK}' run -n b --also d -- echo deeper"
     );
     let done = store.run(&["run", "b", "--also", "a", "--also", "c", "--", "sh", "-c", &inner]);
     done.is(0, "a\nb\nc\nall\ndeeper\n", "");

@@ -214,7 +214,7 @@ fn a_resource_and_a_lock_of_the_same_name_are_independent() {
 #[test]
 fn a_nested_guard_reenters_the_resource_and_checks_its_own_fence() {
     let store = Store::new();
-    let inner = |fence: &str| format!("{DLOCK} guard db{fence} -- sh -c 'echo $DLOCK_FENCE'");
+    let inner = |fence: &str| format!("'{DLOCK}' guard db{fence} -- sh -c 'echo $DLOCK_FENCE'");
     guarded(&store, 5, &inner("")).is(0, "5\n", "");
     guarded(&store, 5, &inner(" --fence 8")).is(0, "8\n", "");
     is_refused(&guarded(&store, 5, "echo in"), 5, 8);
@@ -320,7 +320,7 @@ fn guard_refuses_a_store_on_a_server() {
 
 /// Returns the start of a command line that guards `db` in a directory, wherever the lock is.
 fn guard_in(store: &Store) -> String {
-    format!("{DLOCK} -S 'file:{}' guard db", store.path("guards").display())
+    format!("'{DLOCK}' -S 'file:{}' guard db", store.path("guards").display())
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]

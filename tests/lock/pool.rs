@@ -30,7 +30,7 @@ fn waiting(store: &Store, options: &[&str]) -> Running {
 fn a_run_takes_the_first_free_key_and_no_other(store: &Store) {
     store.run(&either(&["--or", "b"], PRINT_KEY)).is(0, "b\n", "");
     let holder = store.hold("b");
-    let script = format!("echo $DLOCK_KEY; {DLOCK} check >/dev/null && {DLOCK} run -n c -- echo free");
+    let script = format!("echo $DLOCK_KEY; '{DLOCK}' check >/dev/null && '{DLOCK}' run -n c -- echo free");
     store.run(&either(&["-n", "--or", "c"], &script)).is(0, "a\nfree\n", "");
     holder.finish().is(0, "", "");
 }

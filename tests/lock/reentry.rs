@@ -26,7 +26,7 @@ fn run(store: &Store, words: &[String]) -> crate::support::Done {
 
 #[test(quick(file, redis), all(every_store, pooler))]
 fn a_nested_run_of_the_same_key_reenters_its_lease(store: &Store) {
-    let inner = format!("echo $DLOCK_FENCE $DLOCK_LEASE; {DLOCK} run -n k -- sh -c 'echo $DLOCK_FENCE $DLOCK_LEASE'");
+    let inner = format!("echo $DLOCK_FENCE $DLOCK_LEASE; '{DLOCK}' run -n k -- sh -c 'echo $DLOCK_FENCE $DLOCK_LEASE'");
     let done = store.run(&["run", "k", "--", "sh", "-c", &inner]);
     let lines: Vec<&str> = done.stdout.lines().collect();
     assert!(lines.len() == 2 && lines[0] == lines[1], "{done:#?}");
@@ -37,9 +37,9 @@ fn a_nested_run_of_the_same_key_reenters_its_lease(store: &Store) {
 fn max_reentry_limits_the_depth_of_nested_runs(store: &Store) {
     run(store, &nested(17, "echo in")).is(0, "in\n", "");
     run(store, &nested(18, "echo in")).says(75, &["'k' can be reentered at most 16 levels deep"]);
-    let inner = format!("{DLOCK} run -E 9 --max-reentry 0 k -- echo in");
+    let inner = format!("'{DLOCK}' run -E 9 --max-reentry 0 k -- echo in");
     store.run(&["run", "k", "--", "sh", "-c", &inner]).says(9, &["cannot be reentered"]);
-    let inner = format!("{DLOCK} run --max-reentry 1 k -- echo in");
+    let inner = format!("'{DLOCK}' run --max-reentry 1 k -- echo in");
     store.run(&["run", "k", "--", "sh", "-c", &inner]).is(0, "in\n", "");
 }
 
@@ -48,7 +48,7 @@ fn a_nested_run_in_the_background_keeps_the_lease_until_it_ends(store: &Store) {
     let fifo = store.path("fifo");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::from_bits_truncate(0o600)).expect("a fifo");
     let inner = format!(
-        "{DLOCK} run k -- sh -c 'echo $$ >pid; read x <fifo' >/dev/null 2>&1 & until [ -s pid ]; do sleep 0.01; done"
+        "'{DLOCK}' run k -- sh -c 'echo $$ >pid; read x <fifo' >/dev/null 2>&1 & until [ -s pid ]; do sleep 0.01; done"
     );
     finish(store.dlock(&["run", "k", "--", "sh", "-c", &inner]).current_dir(store.dir.path())).is(0, "", "");
     let _ = await_number(&store.path("pid"));
@@ -59,9 +59,9 @@ fn a_nested_run_in_the_background_keeps_the_lease_until_it_ends(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind))]
 fn a_shared_run_reenters_an_exclusive_lease_but_not_the_reverse(store: &Store) {
-    let inner = format!("{DLOCK} run -s k -- echo in");
+    let inner = format!("'{DLOCK}' run -s k -- echo in");
     store.run(&["run", "k", "--", "sh", "-c", &inner]).is(0, "in\n", "");
-    let inner = format!("{DLOCK} run k -- echo in");
+    let inner = format!("'{DLOCK}' run k -- echo in");
     store.run(&["run", "-s", "k", "--", "sh", "-c", &inner]).says(75, &["as shared", "entered as exclusive"]);
 }
 
@@ -81,9 +81,9 @@ fn a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended(store: &Store) {
 fn a_nested_run_reenters_by_store_identity_and_not_by_path() {
     let store = Store::new();
     std::os::unix::fs::symlink(store.dir.path(), store.path("alias")).expect("a link");
-    let other = format!("{DLOCK} -S file:{} run -n k -- echo in", store.path("other").display());
+    let other = format!("'{DLOCK}' -S file:{} run -n k -- echo in", store.path("other").display());
     store.run(&["run", "k", "--", "sh", "-c", &other]).is(0, "in\n", "");
-    let same = format!("{DLOCK} -S file:{} run -n k -- echo in", store.path("alias/locks").display());
+    let same = format!("'{DLOCK}' -S file:{} run -n k -- echo in", store.path("alias/locks").display());
     store.run(&["run", "k", "--", "sh", "-c", &same]).is(0, "in\n", "");
 }
 

@@ -178,7 +178,7 @@ fn ctrl_z_stops_the_work_and_fg_and_bg_continue_it() {
     let mut terminal = Terminal::start(&store, shell.current_dir(store.dir.path()));
     terminal.shows("> ");
     let script = "echo $$ >command; cat fifo & echo $! >work; tail -f /dev/null --pid $! &";
-    terminal.types(&format!("mkfifo fifo; {DLOCK} run k --wait-for-background -- sh -c '{script}'\n"));
+    terminal.types(&format!("mkfifo fifo; '{DLOCK}' run k --wait-for-background -- sh -c '{script}'\n"));
     let [command, work] = ["command", "work"].map(|name| await_number(&store.path(name)));
     wait_for("the end of the command", || state(command).is_none());
     let dlock = store.status("k")["holders"][0]["pid"].as_i64().and_then(|pid| pid.try_into().ok()).expect("a holder");

@@ -269,8 +269,13 @@ fn without_and_with_dlock(script: &str) -> [Done; 2] {
     let store = Store::new();
     let url = format!("file:{}", store.path("locks").display());
     ["", "run"].map(|run| {
-        let dlock = if run.is_empty() { String::new() } else { format!("{DLOCK} run k --") };
-        finish(command("bash").args(["-c", script]).env("dlock", dlock).env("DLOCK_STORE", &url).stdin(Stdio::null()))
+        let dlock = if run.is_empty() { String::new() } else { format!("'{DLOCK}' run k --") };
+        finish(
+            command("bash")
+                .args(["-c", &script.replace("$dlock", &dlock)])
+                .env("DLOCK_STORE", &url)
+                .stdin(Stdio::null()),
+        )
     })
 }
 

@@ -16,7 +16,7 @@ use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
 #[test(quick(file, redis), ci(file, redis), all(each_kind))]
 fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
     let daemon =
-        format!("until [ -e go ]; do sleep 0.02; done; exec {DLOCK} run -w 20 k -- sh -c 'echo $DLOCK_HELD >got'");
+        format!("until [ -e go ]; do sleep 0.02; done; exec '{DLOCK}' run -w 20 k -- sh -c 'echo $DLOCK_HELD >got'");
     let script = format!("({daemon}) >/dev/null 2>&1 & echo $DLOCK_HELD");
     let run = finish(store.dlock(&["run", "k", "--", "sh", "-c", &script]).current_dir(store.dir.path()));
     assert!(run.status.success(), "{run:#?}");
@@ -39,7 +39,7 @@ fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &
     };
     run(&[]).says(75, &["'k' is held by", "that run waits for this command", "DLOCK_HELD"]);
     // A job in the background can outlive the run.
-    let job = format!("env -i {DLOCK} -S '{}' run k -- sh -c 'echo in >got' 2>said", store.url());
+    let job = format!("env -i '{DLOCK}' -S '{}' run k -- sh -c 'echo in >got' 2>said", store.url());
     let script = format!("{job} & until [ -s said ]; do sleep 0.02; done");
     finish(store.dlock(&["run", "k", "--", "sh", "-c", &script]).current_dir(store.dir.path())).is(0, "", "");
     wait_for("the job to get the key", || fs::read_to_string(store.path("got")).is_ok_and(|got| got == "in\n"));
@@ -115,7 +115,7 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
 /// Starts a waiter for `k` whose standard streams are pipes. `wrapper` and `redirection` are words for the shell.
 fn waiter_on_pipes(store: &Store, wrapper: &str, redirection: &str) -> Child {
     let mut shell = command("sh");
-    let script = format!("exec {wrapper} {DLOCK} run k -- touch got {redirection}");
+    let script = format!("exec {wrapper} '{DLOCK}' run k -- touch got {redirection}");
     shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir(store.dir.path());
     shell.spawn().expect("sh starts")
@@ -223,7 +223,7 @@ fn a_waiter_over_ssh_ends_with_its_client() {
     }
     let server = SshServer::start();
     let (store, holder) = (&server.store, server.store.hold("k"));
-    let line = format!("DLOCK_STORE='{}' exec {DLOCK} run k -- touch '{}'", store.url(), store.path("got").display());
+    let line = format!("DLOCK_STORE='{}' exec '{DLOCK}' run k -- touch '{}'", store.url(), store.path("got").display());
     let client = Running::start(&mut server.ssh(&line));
     store.await_waiting("k", 1);
     client.signal(Signal::SIGKILL);
@@ -283,7 +283,7 @@ fn a_cron_job_whose_output_is_cut_off_still_gets_the_key() {
     let holder = store.hold("k");
     fs::create_dir(store.path("busybox")).expect("a folder");
     let line = |got: &str| {
-        let job = format!("DLOCK_STORE='{}' {DLOCK} run k -- touch '{}'", store.url(), store.path(got).display());
+        let job = format!("DLOCK_STORE='{}' '{DLOCK}' run k -- touch '{}'", store.url(), store.path(got).display());
         format!("{{ echo begun; exec env {job}; }} 2>&1 | head -1\n")
     };
     fs::write(store.path("crontab"), format!("* * * * * root {}", line("got"))).expect("a file");

@@ -38,7 +38,7 @@ fn ctrl_c_reaches_the_command_once() {
 #[test(quick, ci)]
 fn ctrl_c_ends_a_shell_loop_around_dlock() {
     let store = Store::new();
-    let script = format!("while :; do {DLOCK} run k -- sh -c 'echo rea''dy; exec sleep 1000'; done");
+    let script = format!("while :; do '{DLOCK}' run k -- sh -c 'echo rea''dy; exec sleep 1000'; done");
     let mut terminal = Terminal::start(&store, command("bash").args(["-c", &script]));
     terminal.shows("ready");
     terminal.types("\u{3}");
@@ -82,7 +82,7 @@ fn ctrl_z_stops_the_job_and_fg_and_bg_continue_it() {
     shell.args(["--norc", "--noprofile", "--noediting", "-i"]).env("PS1", "> ").env("HISTFILE", "/dev/null");
     let mut terminal = Terminal::start(&store, &mut shell);
     terminal.shows("> ");
-    terminal.types(&format!("{DLOCK} run k -- sh -c 'echo rea''dy; while read x; do echo got-$x; done'\n"));
+    terminal.types(&format!("'{DLOCK}' run k -- sh -c 'echo rea''dy; while read x; do echo got-$x; done'\n"));
     terminal.shows("ready");
     for word in ["one", "two"] {
         terminal.types("\u{1a}");
@@ -115,7 +115,7 @@ fn ctrl_z_stops_a_waiter_and_fg_continues_its_wait() {
     shell.args(["--norc", "--noprofile", "--noediting", "-i"]).env("PS1", "> ").env("HISTFILE", "/dev/null");
     let mut terminal = Terminal::start(&store, &mut shell);
     terminal.shows("> ");
-    terminal.types(&format!("{DLOCK} run k -- echo go''t\n"));
+    terminal.types(&format!("'{DLOCK}' run k -- echo go''t\n"));
     store.await_waiting("k", 1);
     terminal.types("\u{1a}");
     terminal.shows("Stopped");
@@ -174,7 +174,7 @@ fn status_uses_bold_only_where_the_terminal_allows_it() {
 fn a_terminal_paused_with_ctrl_s_does_not_block_dlock() {
     let store = Store::new();
     let _holder = store.hold("k");
-    let script = format!("echo rea''dy; read x; {DLOCK} run -n k -- true; echo $? >code");
+    let script = format!("echo rea''dy; read x; '{DLOCK}' run -n k -- true; echo $? >code");
     let mut terminal = Terminal::start(&store, command("sh").args(["-c", &script]).current_dir(store.dir.path()));
     terminal.shows("ready");
     terminal.types("\u{13}\n");

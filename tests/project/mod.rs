@@ -4,4 +4,5 @@ mod architecture;
 mod dependencies;
 mod generated;
 pub(crate) mod manual;
+mod quoting;
 mod selection;

@@ -184,7 +184,7 @@ fn a_key_that_was_never_held_has_no_history(store: &Store) {
 #[test(quick(file, redis), all(each_kind))]
 fn history_shows_a_holder_whose_grant_event_was_dropped(store: &Store) {
     let _reader = store.holding("k", &["-s", "--note", "first"], "echo ready; cat >/dev/null");
-    let many = format!("i=0; while [ $i -lt 17 ]; do {DLOCK} run -s k -- true || exit; i=$((i + 1)); done");
+    let many = format!("i=0; while [ $i -lt 17 ]; do '{DLOCK}' run -s k -- true || exit; i=$((i + 1)); done");
     let mut shell = crate::support::command("sh");
     crate::support::finish(shell.args(["-c", &many]).env("DLOCK_STORE", store.url())).is(0, "", "");
     let rows = rows(store, "k");

@@ -178,7 +178,7 @@ fn a_full_disk_is_reported_and_loses_no_record() {
     let store = used_store();
     // A file size limit makes writes fail as on a full disk.
     let limited = |script: &str| {
-        let script = format!("ulimit -f 16; exec {DLOCK} {script}");
+        let script = format!("ulimit -f 16; exec '{DLOCK}' {script}");
         let mut shell = command("sh");
         shell.args(["-c", &script]).env("DLOCK_STORE", format!("file:{}", store.path("locks").display()));
         finish(&mut shell)

@@ -333,7 +333,7 @@ fn no_other_process_sees_a_password_from_a_file() {
         store.server().ask(&["ACL", "SETUSER", "bob", "on", &format!(">{SECRET}"), "~*", "+@all"]);
         fs::write(store.path("url"), store.server().url().replace("//", &format!("//bob:{SECRET}@"))).expect("a file");
         for by_flag in [true, false] {
-            let script = format!("{DLOCK} run -n k -- true && echo ready; cat >/dev/null");
+            let script = format!("'{DLOCK}' run -n k -- true && echo ready; cat >/dev/null");
             let mut dlock = from_file(store, by_flag, &["-v"]);
             let mut running = Running::start(dlock.args(["run", "k", "--", "sh", "-c", &script]));
             running.await_line("ready");
