@@ -7,17 +7,17 @@
 //! If a user deletes the bucket, the next read on each open connection comes without a check.
 
 use super::error::RequestError;
-use super::wire::connection::{Connection, Request, ServerInfo, plain};
+use super::wire::connection::{Connection, Request, ServerInfo};
 use super::{NatsBackend, schema};
 use crate::clock::BootInstant;
 
 impl NatsBackend {
     /// Returns the request for the state of the bucket, or `None` if reads on this server need no check.
-    pub(super) fn bucket_check(&self, server: &ServerInfo) -> Option<Request> {
-        server.is_old_and_single().then(|| plain(self.address.bucket.stream_api("INFO"), ""))
+    pub(super) fn creation_check(&self, server: &ServerInfo) -> Option<Request> {
+        server.is_old_and_single().then(|| schema::info_request(&self.address))
     }
 
-    /// Receives the reply to the [`Self::bucket_check`] of a login. If it is an error, the next read asks again and reports it.
+    /// Receives the reply to the [`Self::creation_check`] of a login. If it is an error, the next read asks again and reports it.
     pub(super) fn finish_login(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
         if let Some(reply) = connection.first_reply(until)? {
             let info = schema::parse_info(&reply, &self.address);
@@ -29,11 +29,15 @@ impl NatsBackend {
     /// Returns whether the bucket may be read. If not, it is missing or still being created.
     ///
     /// To find out, this may write a message. The server answers writes only after it has set up the bucket.
-    pub(super) fn check_bucket(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+    pub(super) fn may_read_bucket(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
         if connection.bucket_is_complete {
             return Ok(true);
         }
-        let Some(check) = self.bucket_check(&connection.info) else { return Ok(true) };
+        let Some(check) = self.creation_check(&connection.info) else { return Ok(true) };
         let exists = |info: &[u8]| matches!(schema::parse_info(info, &self.address), Ok(Some(_)));
         let replies = connection.request_with(&[check], &[self.probe()], exists, until)?;
         let Some(info) = schema::parse_info(&replies[0], &self.address)? else { return Ok(false) };

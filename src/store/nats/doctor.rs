@@ -90,8 +90,7 @@ impl NatsBackend {
 
     fn collect(&self, connection: &mut Connection, until: BootInstant) -> Result<Facts, RequestError> {
         let bucket = &self.address.bucket;
-        let replies = connection.request(&[plain(bucket.stream_api("INFO"), "")], until)?;
-        let stream = schema::parse_info(&replies[0], &self.address)?;
+        let stream = schema::read_info(connection, &self.address, until)?;
         Ok(Facts {
             info: connection.info.clone(),
             bucket: bucket.name.clone(),

@@ -166,10 +166,7 @@ impl Remote for NatsBackend {
 
     /// Creates the bucket if it is missing, and checks its settings.
     fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
-        let read_info = |connection: &mut Connection| {
-            let info = connection.request(&[plain(self.address.bucket.stream_api("INFO"), "")], self.until())?;
-            schema::parse_info(&info[0], &self.address)
-        };
+        let read_info = |connection: &mut Connection| schema::read_info(connection, &self.address, self.until());
         self.with_connection(until, |connection| {
             if read_info(connection)?.is_none() {
                 schema::create(connection, &self.address, self.until())?;
@@ -196,7 +193,7 @@ impl Server for NatsBackend {
         let first = self.first_server.load(Ordering::Relaxed);
         let credentials = self.credentials.get();
         let (access, tls) = (&credentials.access, &credentials.tls);
-        let mut connection = Connection::open(&servers, first, access, tls, &|info| self.bucket_check(info), until)?;
+        let mut connection = Connection::open(&servers, first, access, tls, &|info| self.creation_check(info), until)?;
         self.finish_login(&mut connection, until)
             .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
         let mut servers = lock(&self.servers);

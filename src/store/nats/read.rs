@@ -57,10 +57,10 @@ impl NatsBackend {
         let bucket = &self.address.bucket;
         let requests = || {
             let gets = keys.iter().flat_map(|key| [self.get(&bucket.record(key)), self.get(&bucket.liveness(key))]);
-            std::iter::once(plain(bucket.stream_api("INFO"), "")).chain(gets)
+            std::iter::once(schema::info_request(&self.address)).chain(gets)
         };
         let no_bucket = || Ok(keys.iter().map(|_| Ok(None)).collect());
-        if !self.check_bucket(connection, until)? {
+        if !self.may_read_bucket(connection, until)? {
             return no_bucket();
         }
         let may_estimate = !needs_fresh_time && self.client.clock.estimate().is_some();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::address::{Address, Bucket, Storage};
 use super::error::{ApiError, RequestError, ServerError};
-use super::wire::connection::{Connection, plain};
+use super::wire::connection::{Connection, Request, plain};
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
 use crate::store::api::error::shown;
@@ -200,6 +200,20 @@ pub(super) fn fault(config: &Config, bucket: &Bucket) -> Option<String> {
     None
 }
 
+/// Returns the request for the properties of the bucket's stream.
+pub(super) fn info_request(address: &Address) -> Request {
+    plain(address.bucket.stream_api("INFO"), "")
+}
+
+/// Requests the properties of the bucket's stream. Returns them as [`parse_info`] does.
+pub(super) fn read_info(
+    connection: &mut Connection,
+    address: &Address,
+    until: BootInstant,
+) -> Result<Option<StreamInfo>, RequestError> {
+    parse_info(&connection.request(&[info_request(address)], until)?[0], address)
+}
+
 /// Parses the properties of the bucket's stream, and checks its settings.
 ///
 /// Returns `None` if there is no bucket.
@@ -227,7 +241,7 @@ pub(super) fn create(connection: &mut Connection, address: &Address, until: Boot
     };
     let Some(error) = error else { return Ok(()) };
     // If another client creates the bucket at the same time, the server may take that one for an obstacle.
-    let info = connection.request(&[plain(address.bucket.stream_api("INFO"), "")], until)?;
+    let info = connection.request(&[info_request(address)], until)?;
     if matches!(parse_info(&info[0], address), Ok(Some(_))) {
         Ok(())
     } else {
