@@ -71,7 +71,7 @@ fn prompt(store: &Store, shell: &str) -> Terminal {
     prepare(store, &mut program);
     let mut terminal = Terminal::start_sized(store, &mut program, 50, 400);
     let completions = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("completions");
-    terminal.types(&setup.replace("COMPLETIONS", &completions.display().to_string()));
+    terminal.types(&setup.replace("COMPLETIONS", &format!("'{}'", completions.display())));
     terminal.types("\necho rea''dy\n");
     terminal.shows("ready");
     clear(&mut terminal);

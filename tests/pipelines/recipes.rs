@@ -247,7 +247,8 @@ fn gitlab_deploys_only_the_default_branch_and_never_without_its_store() {
 fn no_older_build_deploys_over_a_hotfix() {
     let block = blocks_in(&page("ci"), "sh").into_iter().find(|block| block.contains("hotfix")).expect("the recipe");
     let (store, [pause, hotfix]) = (Store::new(), [0, 1].map(|line| block.lines().nth(line).expect("two lines")));
-    let run = |line: &str| finish(&mut store.dlock_of("sh", &["-c", &line.replacen("dlock", DLOCK, 1)]));
+    let run =
+        |line: &str| finish(&mut store.dlock_of("sh", &["-c", &line.replacen("dlock", &format!("'{DLOCK}'"), 1)]));
     run(pause).is(0, "", "");
     let older = store.waiting("deploy/prod", &["--sequence", "41"], "echo older");
     run(hotfix).is(0, "deploying the hotfix\n", "");
@@ -258,8 +259,8 @@ fn no_older_build_deploys_over_a_hotfix() {
 fn a_block_of_flock_holds_its_key_in_the_background() {
     let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
     let store = Store::new();
-    let block = block.trim_end().replace("dlock ", &format!("'{DLOCK}' ")).replace("report", "echo ready; cat <&3");
-    let mut script = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec 3<&0; {block} &")]));
+    let block = block.trim_end().replace("dlock ", r#""$0" "#).replace("report", "echo ready; cat <&3");
+    let mut script = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec 3<&0; {block} &"), DLOCK]));
     script.await_line("ready");
     wait_for("the end of the script", || script.has_ended());
     store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
@@ -274,8 +275,8 @@ fn a_block_of_flock_holds_its_key_for_its_command_after_a_kill() {
     }
     let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
     let store = Store::new();
-    let block = block.replace("dlock ", &format!("'{DLOCK}' ")).replace("report", "echo \"$pid\"; cat");
-    let mut script = Running::start(&mut store.dlock_of("bash", &["-c", &format!("{block}\n:")]));
+    let block = block.replace("dlock ", r#""$0" "#).replace("report", "echo \"$pid\"; cat");
+    let mut script = Running::start(&mut store.dlock_of("bash", &["-c", &format!("{block}\n:"), DLOCK]));
     let pid = script.read_line().and_then(|pid| pid.parse().ok()).expect("the process of the block");
     let assert_held = || store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
     assert_held();

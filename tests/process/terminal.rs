@@ -133,9 +133,9 @@ fn dlock_ends_pipelines_like_its_command_does() {
         let url = format!("file:{}", store.path("locks").display());
         finish(command("bash").args(["-c", script, DLOCK]).env("DLOCK_STORE", url))
     };
-    sh("yes | $0 run k -- head -1").is(0, "y\n", "");
-    sh("$0 run k -- yes | head -1; exit ${PIPESTATUS[0]}").is(141, "y\n", "");
-    sh("printf 'a\\nb\\n' | $0 run k -- cat | $0 run j -- tail -1").is(0, "b\n", "");
+    sh(r#"yes | "$0" run k -- head -1"#).is(0, "y\n", "");
+    sh(r#""$0" run k -- yes | head -1; exit ${PIPESTATUS[0]}"#).is(141, "y\n", "");
+    sh(r#"printf 'a\nb\n' | "$0" run k -- cat | "$0" run j -- tail -1"#).is(0, "b\n", "");
 }
 
 /// Runs `status` on a terminal with this many columns and these variables, and returns the final screen, too.
