@@ -162,8 +162,8 @@ fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &St
 fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let steps = [
-            format!("lease=$({} acquire {key} --while $$); echo ready; read line", first.binary),
-            format!("{} release {key} $lease; echo released; read line; echo spared", second.binary),
+            format!("lease=$('{}' acquire {key} --while $$); echo ready; read line", first.binary),
+            format!("'{}' release {key} $lease; echo released; read line; echo spared", second.binary),
         ];
         let mut script = Running::start(command("sh").args(["-c", &steps.join("; ")]).env("DLOCK_STORE", store.url()));
         script.await_line("ready");
@@ -260,7 +260,7 @@ fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
 #[test(ci(every_store))]
 fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
-        let inner = format!("echo $DLOCK_FENCE; {} run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
+        let inner = format!("echo $DLOCK_FENCE; '{}' run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
         let done = first.run(&["run", key, "--", "sh", "-c", &inner]);
         let lines: Vec<&str> = done.stdout.lines().collect();
         assert!(lines.len() == 2 && lines[0] == lines[1] && done.stderr.is_empty(), "{done:#?}");
