@@ -241,6 +241,7 @@ pub(super) fn create(connection: &mut Connection, address: &Address, until: Boot
     };
     let Some(error) = error else { return Ok(()) };
     // If another client creates the bucket at the same time, the server may take that one for an obstacle.
+    // If the reply shows no usable bucket, the first error is the one to report.
     let info = connection.request(&[info_request(address)], until)?;
     if matches!(parse_info(&info[0], address), Ok(Some(_))) {
         Ok(())
