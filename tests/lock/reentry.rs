@@ -81,9 +81,9 @@ fn a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended(store: &Store) {
 fn a_nested_run_reenters_by_store_identity_and_not_by_path() {
     let store = Store::new();
     std::os::unix::fs::symlink(store.dir.path(), store.path("alias")).expect("a link");
-    let other = format!("'{DLOCK}' -S file:{} run -n k -- echo in", store.path("other").display());
+    let other = format!("'{DLOCK}' -S 'file:{}' run -n k -- echo in", store.path("other").display());
     store.run(&["run", "k", "--", "sh", "-c", &other]).is(0, "in\n", "");
-    let same = format!("'{DLOCK}' -S file:{} run -n k -- echo in", store.path("alias/locks").display());
+    let same = format!("'{DLOCK}' -S 'file:{}' run -n k -- echo in", store.path("alias/locks").display());
     store.run(&["run", "k", "--", "sh", "-c", &same]).is(0, "in\n", "");
 }
 

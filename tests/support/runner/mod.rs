@@ -60,8 +60,23 @@ pub(crate) fn tier() -> Tier {
     OPTIONS.tier.unwrap_or(if names_tests { Tier::All } else { Tier::Quick })
 }
 
+/// Returns what the user has to change if a path would break the shell scripts of the tests, or `LD_PRELOAD`.
+fn unusable_path() -> Option<&'static str> {
+    if super::DLOCK.contains(['\'', '"']) {
+        return Some("the path of the binary has a quote; move the clone");
+    }
+    if env::temp_dir().to_string_lossy().contains([' ', '\'', '"']) {
+        return Some("TMPDIR has a space or a quote; name another directory there");
+    }
+    None
+}
+
 /// Runs or lists the tests that the command line selects.
 pub(crate) fn main() -> ExitCode {
+    if let Some(advice) = unusable_path() {
+        writeln!(std::io::stderr(), "the tests cannot run: {advice}").expect("stderr is open");
+        return ExitCode::FAILURE;
+    }
     let mut libtest = OPTIONS.libtest.clone();
     libtest.filter = None;
     let threads = env::var("RUST_TEST_THREADS").ok().map(|text| text.parse().expect("RUST_TEST_THREADS is a number"));
