@@ -65,13 +65,15 @@ impl Partition {
         [own, others].map(|names| self.store.bucket().leader_seen_from(&names))
     }
 
-    /// Reconnects all servers, and waits until they agree on a leader.
+    /// Reconnects all servers, and waits until they agree on the leaders of the bucket and of the metadata.
+    ///
+    /// The returning server may cause an election for each. Without the second leader, servers refuse reads.
     #[track_caller]
     fn heal(&self) {
         self.routes.heal();
         wait_slowly_for("the servers to agree", || {
             let [own, others] = self.leaders();
-            !own.is_empty() && own == others
+            !own.is_empty() && own == others && self.store.bucket().has_meta_leader()
         });
     }
 }

@@ -294,6 +294,13 @@ impl Place {
         self.stream_info(names)["cluster"]["leader"].as_str().unwrap_or_default().to_owned()
     }
 
+    /// Returns whether all servers name the same leader of JetStream's metadata, which has an election of its own.
+    pub(crate) fn has_meta_leader(&self) -> bool {
+        let leader_at = |host: &String| Some(monitor(host, "/jsz")?["meta_cluster"]["leader"].as_str()?.to_owned());
+        let leaders: Vec<_> = self.hosts.iter().map(leader_at).collect();
+        leaders.iter().all(|leader| leader.is_some() && *leader == leaders[0])
+    }
+
     /// Waits until all replicas are up to date. Those of a new bucket take a moment.
     #[track_caller]
     pub(crate) fn await_copies(&self) {
