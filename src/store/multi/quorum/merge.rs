@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::pauses;
 use super::tally::majority;
-use crate::model::{Event, EventKind, Holder, LevelId, MAX_EVENTS, Record, Timestamp, Waiter};
+use crate::model::{Event, EventKind, Holder, Level, MAX_EVENTS, Record, Timestamp, Waiter};
 
 /// Merges the records of the nodes that answered. The quorum has `nodes` nodes.
 ///
@@ -27,17 +27,10 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     merged.holders.sort_by_key(|holder| holder.pause.is_some());
     merged.queue = queue(&records, &merged.holders);
     merged.events = events(&records, may_be_majority).into();
-    merged.keep_success(success(&records));
+    merged.keep_success(latest(&records, Record::last_success));
     merged.secondary_success = records.iter().filter_map(|record| record.secondary_success).max();
-    let last_end = |event: &&Event| event.fence;
-    merged.scheduled_success = records
-        .iter()
-        .filter_map(|record| record.scheduled_success.as_deref())
-        .max_by_key(last_end)
-        .cloned()
-        .map(Box::new);
-    merged.attempt =
-        records.iter().filter_map(|record| record.attempt.as_deref()).max_by_key(last_end).cloned().map(Box::new);
+    merged.scheduled_success = latest(&records, |record| record.scheduled_success.as_deref()).map(Box::new);
+    merged.attempt = latest(&records, |record| record.attempt.as_deref()).map(Box::new);
     merged.starts =
         records.iter().filter_map(|record| record.starts.clone()).max_by_key(|starts| (starts.fence, starts.count));
     for mark in records.iter().flat_map(|record| &record.marks) {
@@ -88,9 +81,13 @@ fn holders(records: &[Record], may_be_majority: impl Fn(usize) -> bool) -> Vec<H
             .iter()
             .flat_map(|record| &record.holders)
             .filter(|other| (other.lease, other.fence) == (lease, fence));
-        let levels: Vec<LevelId> = same.flat_map(|other| &other.levels).map(|level| level.id).collect();
-        // A node may learn late that a level was released.
-        hold.levels.retain(|level| may_be_majority(levels.iter().filter(|other| **other == level.id).count()));
+        let levels: Vec<&Level> = same.flat_map(|other| &other.levels).collect();
+        let copies = |id| levels.iter().filter(move |other| other.id == id);
+        // A node may learn late that a level was released or renewed.
+        hold.levels.retain(|level| may_be_majority(copies(level.id).count()));
+        for level in &mut hold.levels {
+            level.until = level.until.map(|_| median(copies(level.id).filter_map(|other| other.until)));
+        }
     }
     holders.sort_by_key(|(count, hold)| (std::cmp::Reverse(*count), hold.fence));
     holders.into_iter().map(|(_, hold)| hold).collect()
@@ -139,13 +136,12 @@ fn events(records: &[Record], may_be_majority: impl Fn(usize) -> bool) -> VecDeq
     events.into()
 }
 
-/// Returns the last success that a node knows, with the median of its times.
-fn success(records: &[Record]) -> Option<Event> {
-    let last = records.iter().filter_map(Record::last_success).max_by_key(|event| event.fence)?;
-    let same = records.iter().filter_map(Record::last_success).filter(|event| event.tells_the_same_as(last));
-    let mut success = last.clone();
-    success.at = median(same.map(|event| event.at));
-    Some(success)
+/// Returns the latest of the events that `pick` takes from each node, with the median of its times.
+fn latest(records: &[Record], pick: impl Fn(&Record) -> Option<&Event>) -> Option<Event> {
+    let events = || records.iter().filter_map(&pick);
+    let mut latest = events().max_by_key(|event| event.fence)?.clone();
+    latest.at = median(events().filter(|event| event.tells_the_same_as(&latest)).map(|event| event.at));
+    Some(latest)
 }
 
 /// Returns the median, so that a single wrong clock does not matter.
@@ -193,6 +189,45 @@ mod tests {
         // The silent node may be as late as the first one.
         let record = merge(3, cooling()[..2].to_vec()).expect("there is one");
         assert!(!record.holders[0].is_cooling(), "{record:?}");
+    }
+
+    /// Returns the record of a node that has noted the success of a scheduled run at this time.
+    fn succeeded_at(micros: u64) -> Option<Record> {
+        let mut record = cooling().swap_remove(1)?;
+        let mut success = record.events.back()?.clone();
+        success.at = Timestamp::from_micros(micros);
+        record.scheduled_success = Some(Box::new(success.clone()));
+        record.attempt = Some(Box::new(success));
+        Some(record)
+    }
+
+    #[test]
+    fn the_times_of_a_job_depend_neither_on_one_clock_nor_on_the_order_of_the_answers() {
+        let mut records = [1, 2_000_000, 9_000_000_000].map(succeeded_at);
+        for _ in 0..records.len() {
+            let record = merge(3, records.to_vec()).expect("there is one");
+            let times = [record.scheduled_success, record.attempt].map(|event| event.map(|event| event.at));
+            assert_eq!(times, [Some(Timestamp::from_micros(2_000_000)); 2]);
+            records.rotate_left(1);
+        }
+    }
+
+    #[test]
+    fn a_lease_ends_when_it_ends_on_the_majority() {
+        let until = |micros| {
+            let mut record = cooling().swap_remove(0)?;
+            record.holders[0].levels[0].until = Some(Timestamp::from_micros(micros));
+            Some(record)
+        };
+        // One node has missed a renewal that made the lease longer, or shorter.
+        for missed in [2_000_000, 9_000_000_000] {
+            let mut records = [missed, 60_000_000, 60_000_000].map(until);
+            for _ in 0..records.len() {
+                let record = merge(3, records.to_vec()).expect("there is one");
+                assert_eq!(record.holders[0].levels[0].until, Some(Timestamp::from_micros(60_000_000)));
+                records.rotate_left(1);
+            }
+        }
     }
 
     #[test]
