@@ -278,7 +278,7 @@ fn both_versions_name_the_same_server_to_nested_runs(store: &Store) {
     store.run(&args).is(0, &old.stdout, "");
 }
 
-#[test(ci(every_store))]
+#[test(ci(ordered_stores, bare_quorum))]
 fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let id = first.run(&["acquire", "--ttl", "1m", key]).stdout;
@@ -317,7 +317,7 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(every_store))]
+#[test(ci(ordered_stores, bare_quorum))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
@@ -520,7 +520,7 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(ci(every_store))]
+#[test(ci(ordered_stores, bare_quorum))]
 fn both_versions_show_the_same_fence_and_history(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", key, "--", "sh", "-c", "exit 3"]).is(3, "", "");

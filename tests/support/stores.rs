@@ -60,6 +60,11 @@ pub(crate) const RING: Stores = server!("redis", "ring", |test| super::redis::on
 /// A quorum has code of its own. It keeps no queue order and supports only exclusive holders.
 pub(crate) const QUORUM: Stores = server!("redis", "quorum", |test| super::redis::on_a_share(Store::on_quorum, test));
 
+/// A quorum of three nodes, one of which is down, so that each request waits for the two others.
+///
+/// Meant for tests that compare the times of two reads. Otherwise a read leaves out a node that is a little late.
+pub(crate) const BARE_QUORUM: Stores = server!("redis", "bare_quorum", super::redis::on_a_bare_quorum);
+
 /// PostgreSQL behind a pooler that gives each transaction to another session.
 ///
 /// Meant for tests that depend on sessions or notifications. `DLOCK_TEST_POOLER=all` runs the others there as well.

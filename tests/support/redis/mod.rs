@@ -104,6 +104,18 @@ pub(crate) fn on_a_share(make: fn() -> Store, test: fn(&Store)) {
     }
 }
 
+/// Runs a test on a new quorum of three nodes, one of which is down.
+pub(crate) fn on_a_bare_quorum(test: fn(&Store)) {
+    if has(REDIS) {
+        let mut nodes = ServerList::start(REDIS, 3, &[]);
+        let store = Store::new().at(&nodes.url("quorum", &[0, 1, 2]));
+        // The first request sets up the quorum, and needs all nodes.
+        store.run(&["run", "first", "--", "true"]).is(0, "", "");
+        nodes.0[2].kill();
+        test(&store);
+    }
+}
+
 /// Runs a test for Redis and for Valkey in parallel, if they are installed. The test gets the name of the program.
 pub(crate) fn on_each(test: impl Fn(&'static str) + Sync) {
     thread::scope(|scope| {
