@@ -86,7 +86,8 @@ fn holders(records: &[Record], may_be_majority: impl Fn(usize) -> bool) -> Vec<H
         // A node may learn late that a level was released or renewed.
         hold.levels.retain(|level| may_be_majority(copies(level.id).count()));
         for level in &mut hold.levels {
-            level.until = level.until.map(|_| median(copies(level.id).filter_map(|other| other.until)));
+            let ends = || copies(level.id).filter_map(|other| other.until);
+            level.until = ends().filter(|end| may_be_majority(ends().filter(|other| other >= end).count())).max();
         }
     }
     holders.sort_by_key(|(count, hold)| (std::cmp::Reverse(*count), hold.fence));
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_times_of_a_job_depend_neither_on_one_clock_nor_on_the_order_of_the_answers() {
+    fn the_times_of_a_job_are_the_median_of_the_nodes() {
         let mut records = [1, 2_000_000, 9_000_000_000].map(succeeded_at);
         for _ in 0..records.len() {
             let record = merge(3, records.to_vec()).expect("there is one");
@@ -213,19 +214,25 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_when_it_ends_on_the_majority() {
-        let until = |micros| {
+    fn a_lease_lasts_as_long_as_a_majority_may_have_it() {
+        let [old, renewed, ahead] = [2, 60, 9000].map(|seconds| Some(Timestamp::from_micros(seconds * 1_000_000)));
+        let record_with = |until: &Option<Timestamp>| {
             let mut record = cooling().swap_remove(0)?;
-            record.holders[0].levels[0].until = Some(Timestamp::from_micros(micros));
+            record.holders[0].levels[0].until = Some((*until)?);
             Some(record)
         };
-        // One node has missed a renewal that made the lease longer, or shorter.
-        for missed in [2_000_000, 9_000_000_000] {
-            let mut records = [missed, 60_000_000, 60_000_000].map(until);
-            for _ in 0..records.len() {
-                let record = merge(3, records.to_vec()).expect("there is one");
-                assert_eq!(record.holders[0].levels[0].until, Some(Timestamp::from_micros(60_000_000)));
-                records.rotate_left(1);
+        // `None` stands for a node that has lost its data. Nodes that are not listed are silent.
+        for (nodes, mut answers, end) in [
+            (3, vec![old, renewed, renewed], renewed),
+            (3, vec![ahead, renewed, renewed], renewed),
+            (3, vec![old, renewed, None], old),
+            (3, vec![old, renewed], renewed),
+            (5, vec![old, old, renewed], renewed),
+        ] {
+            for _ in 0..answers.len() {
+                let record = merge(nodes, answers.iter().map(record_with).collect()).expect("there is one");
+                assert_eq!(record.holders[0].levels[0].until, end, "{answers:?} of {nodes} nodes");
+                answers.rotate_left(1);
             }
         }
     }
