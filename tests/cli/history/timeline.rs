@@ -1,5 +1,6 @@
 //! `dlock history --timeline` and the last line of `dlock status`, for nights that real runs play on a clock which jumps.
 
+use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
@@ -15,18 +16,25 @@ use crate::support::{Done, Running, Store, finish, wait_for};
 struct Night {
     store: Store,
     clock: WallClock,
+    /// The time to which the clock was last set.
+    set_to: Cell<Option<jiff::Timestamp>>,
     zone: &'static str,
 }
 
 impl Night {
     fn new() -> Self {
         let store = Store::new();
-        Self { clock: WallClock::new(&store), store, zone: "UTC" }
+        Self { clock: WallClock::new(&store), store, set_to: Cell::default(), zone: "UTC" }
     }
 
     /// Sets the clock to a time in UTC, such as `03-02 04:00` in the year 2026.
+    ///
+    /// If that is the same time as before, the clock runs on. Setting it again could put a later run before an earlier one.
     fn at(&self, time: &str) -> &Self {
         let time: jiff::Timestamp = format!("2026-{}:01Z", time.replace(' ', "T")).parse().expect("a time");
+        if self.set_to.replace(Some(time)) == Some(time) {
+            return self;
+        }
         let (new, link) = (self.store.path("new"), self.store.path("shift"));
         symlink((time.as_second() - jiff::Timestamp::now().as_second()).to_string(), &new).expect("a link");
         fs::rename(new, link).expect("it is ours");
