@@ -34,5 +34,7 @@ mod stores;
 mod support;
 
 fn main() -> std::process::ExitCode {
+    // Some tests run dlock as other users, who must be able to read the files of the test.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     support::runner::main()
 }
