@@ -2,11 +2,20 @@
 //!
 //! faketime(1) would also shift the timers on `CLOCK_BOOTTIME`, which no wrong clock does.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::SystemTime;
 
+use jiff::Timestamp;
+
 use super::{DLOCK, DYNAMIC_DLOCK, Store, command, finish};
+
+/// Returns the shift that sets the wall clock of a process to `time`.
+pub(crate) fn shift_to(time: Timestamp) -> i64 {
+    time.as_second() - Timestamp::now().as_second()
+}
 
 /// The compiled `wall_clock.c`.
 pub(crate) struct WallClock(PathBuf);
@@ -14,9 +23,6 @@ pub(crate) struct WallClock(PathBuf);
 impl WallClock {
     /// The variable with another name for the host of a shifted command.
     pub(crate) const HOST_NAME: &str = "WALL_CLOCK_HOST";
-
-    /// The variable with a symbolic link to the current shift, which replaces the fixed one.
-    pub(crate) const LINK: &str = "WALL_CLOCK_LINK";
 
     /// Compiles the library in the test's directory, and checks that it works.
     pub(crate) fn new(store: &Store) -> Self {
@@ -47,5 +53,17 @@ impl WallClock {
         }
         *command = dynamic;
         command.env("LD_PRELOAD", &self.0).env("WALL_CLOCK_SHIFT", seconds.to_string())
+    }
+
+    /// Gives a command the clock that [`Self::set`] changes, even while the command runs.
+    pub(crate) fn attach<'a>(&self, store: &Store, command: &'a mut Command) -> &'a mut Command {
+        self.shift(command, 0).env("WALL_CLOCK_LINK", store.path("shift"))
+    }
+
+    /// Sets the clock of the commands that were given to [`Self::attach`].
+    pub(crate) fn set(store: &Store, time: Timestamp) {
+        let new = store.path("new-shift");
+        symlink(shift_to(time).to_string(), &new).expect("a link");
+        fs::rename(new, store.path("shift")).expect("it is ours");
     }
 }

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
@@ -32,20 +31,17 @@ impl Night {
     /// If that is the same time as before, the clock runs on. Setting it again could put a later run before an earlier one.
     fn at(&self, time: &str) -> &Self {
         let time: jiff::Timestamp = format!("2026-{}:01Z", time.replace(' ', "T")).parse().expect("a time");
-        if self.set_to.replace(Some(time)) == Some(time) {
-            return self;
+        if self.set_to.replace(Some(time)) != Some(time) {
+            WallClock::set(&self.store, time);
         }
-        let (new, link) = (self.store.path("new"), self.store.path("shift"));
-        symlink((time.as_second() - jiff::Timestamp::now().as_second()).to_string(), &new).expect("a link");
-        fs::rename(new, link).expect("it is ours");
         self
     }
 
     /// Returns dlock on a host. The words of `line` are separated by blanks, and '_' stands for one.
     fn dlock(&self, host: &str, line: &str) -> Command {
         let mut command = self.store.dlock(&[]);
-        self.clock.shift(command.args(line.split(' ').map(|word| word.replace('_', " "))), 0);
-        command.env(WallClock::LINK, self.store.path("shift")).env(WallClock::HOST_NAME, host).env("TZ", self.zone);
+        self.clock.attach(&self.store, command.args(line.split(' ').map(|word| word.replace('_', " "))));
+        command.env(WallClock::HOST_NAME, host).env("TZ", self.zone);
         command
     }
 

@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use super::{has_zones, shift_to};
-use crate::support::wall_clock::WallClock;
+use super::has_zones;
+use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{Running, Store, finish, wait_for};
 
 /// The hosts in the order of their attempts, each with the night from which it has the new schedule.

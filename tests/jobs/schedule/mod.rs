@@ -9,16 +9,14 @@ mod turn;
 mod warnings;
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
-use std::time::SystemTime;
 
 use serde_json::Value;
 
 use crate::support::schema::assert_schema;
-use crate::support::wall_clock::WallClock;
+use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{DLOCK, Done, Running, Store, finish, install, skipped};
 
 /// Returns the option of a job that is due once a year. Its last time is long past, and its next one is far away.
@@ -45,23 +43,16 @@ fn run_job(store: &Store, key: &str, options: &str, script: &str) -> Done {
     finish(&mut job(store, key, options, script))
 }
 
-/// Returns the shift that sets the wall clock of a process to `time`.
-fn shift_to(time: jiff::Timestamp) -> i64 {
-    time.as_second() - SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs().cast_signed()
-}
-
 /// Starts a command on a host whose clock shows `time`. [`set_clock`] changes that clock.
 fn start_at(store: &Store, time: &str, command: &mut Command) -> Running {
     let clock = WallClock::new(store);
     set_clock(store, time);
-    Running::start(clock.shift(command, 0).env(WallClock::LINK, store.path("shift")))
+    Running::start(clock.attach(store, command))
 }
 
 /// Sets the clock of the commands that [`start_at`] has started.
 fn set_clock(store: &Store, time: &str) {
-    let new = store.path("new-shift");
-    symlink(shift_to(time.parse().expect("a time")).to_string(), &new).expect("a link");
-    fs::rename(new, store.path("shift")).expect("it is ours");
+    WallClock::set(store, time.parse().expect("a time"));
 }
 
 /// Runs dlock on a host whose clock shows `time`. The words of `line` are separated by blanks, and '_' stands for one.

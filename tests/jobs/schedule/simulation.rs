@@ -8,8 +8,8 @@ use nix::sys::signal::Signal;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
-use super::{has_zones, shift_to};
-use crate::support::wall_clock::WallClock;
+use super::has_zones;
+use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{DLOCK, Done, Running, Store, finish, wait_for};
 
 /// How many seconds the clock of each host is late.

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use super::{job, shift_to};
-use crate::support::wall_clock::WallClock;
+use super::job;
+use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{Running, Store, finish};
 
 const PASSES: &str = "'k' has failed on this host while another one asked for it";
