@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
 use std::process::Command;
 
 use nix::unistd::geteuid;
@@ -31,13 +32,18 @@ pub(crate) fn may_unshare() -> bool {
     probe.status.success() || skipped("namespaces cannot be made here")
 }
 
+/// Copies dlock to `path` for other users, who may have no access to the original.
+pub(crate) fn copy_dlock(path: &Path) {
+    // Another process writes the copy, because a parallel test that forks would inherit the open file, and a file that
+    // is open for writing cannot be executed.
+    finish(command("install").args(["-m", "755", DLOCK]).arg(path)).is(0, "", "");
+}
+
 /// Returns a dlock command that runs as another user, with umask 077 and `group` as its only group.
 pub(crate) fn user(store: &Store, user: u32, group: u32, args: &[&str]) -> Command {
-    // Other users may have no access to the folder of the binary, so they run a copy. `cp` writes it, because a
-    // parallel test that forks would inherit the open file, and a file that is open for writing cannot be executed.
     let binary = store.path("dlock");
     if !binary.exists() {
-        finish(command("cp").arg(DLOCK).arg(&binary)).is(0, "", "");
+        copy_dlock(&binary);
         set_mode(store.dir.path(), 0o755);
     }
     let mut setpriv = command("setpriv");

@@ -9,11 +9,11 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use super::access::{ENCODED, SECRET, strict};
-use crate::stores::file::users::{ALICE, is_root};
+use crate::stores::file::users::{ALICE, copy_dlock, is_root};
 use crate::support::certificates::revoke;
 use crate::support::fake::Fake;
 use crate::support::postgres::{ADMIN, Server, has_postgres, shared_server};
-use crate::support::{DLOCK, Done, Store, command, finish, has, wait_for};
+use crate::support::{Done, Store, command, finish, has, wait_for};
 
 /// Names and values of environment variables.
 type Variables<'a> = &'a [(&'a str, &'a str)];
@@ -283,7 +283,7 @@ fn a_service_is_read_from_the_same_file_as_by_psql() {
     // A service file without read permission is an error, and not ignored.
     fs::set_permissions(&named, Permissions::from_mode(0o0)).expect("the file belongs to the test");
     let binary = path("dlock");
-    finish(command("cp").args([DLOCK, &binary])).is(0, "", "");
+    copy_dlock(binary.as_ref());
     let user = [format!("--reuid={ALICE}"), format!("--regid={ALICE}"), "--clear-groups".into()];
     let mut alice = command("setpriv");
     alice.args(user).args([&*binary, "-S", "postgres://?service=prod", "run", "k", "--", "true"]);
