@@ -101,10 +101,12 @@ fn template() -> &'static Path {
     })
 }
 
+/// Returns the real path of a program. The user of the servers may have no access to a link in the clone.
 fn find(name: &str) -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let programs = std::env::split_paths(&path).map(|folder| folder.join(name));
-    programs.into_iter().find(|program| program.is_file()).expect("the program is installed")
+    let program = programs.into_iter().find(|program| program.is_file()).expect("the program is installed");
+    program.canonicalize().expect("it exists")
 }
 
 impl Server {
@@ -138,7 +140,7 @@ impl Server {
             }
             all.extend(["--mysqlx=OFF", "--secure-file-priv="].map(str::to_owned));
             // The server would look for its plug-ins beside the link by which it is started.
-            let server = fs::canonicalize(find(&program())).expect("it exists");
+            let server = find(&program());
             let folders = ["../lib/plugin", "../lib/mysql/plugin"].map(|folder| server.with_file_name(folder));
             let plugins = folders.into_iter().find(|folder| folder.is_dir());
             all.extend(plugins.map(|folder| format!("--plugin-dir={}", folder.display())));
