@@ -139,11 +139,6 @@ impl Server {
                 all.push("--skip-log-bin".into());
             }
             all.extend(["--mysqlx=OFF", "--secure-file-priv="].map(str::to_owned));
-            // The server would look for its plug-ins beside the link by which it is started.
-            let server = find(&program());
-            let folders = ["../lib/plugin", "../lib/mysql/plugin"].map(|folder| server.with_file_name(folder));
-            let plugins = folders.into_iter().find(|folder| folder.is_dir());
-            all.extend(plugins.map(|folder| format!("--plugin-dir={}", folder.display())));
         }
         let janitor = Some(start_janitor(&dir));
         let child = spawn(&host, &dir, &all);
