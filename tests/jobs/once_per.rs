@@ -125,8 +125,8 @@ fn of_many_hosts_that_try_at_once_one_runs_the_command(store: &Store) {
     let script = format!("echo >>'{}'", ran.display());
     let run = || Running::start(&mut store.dlock(&["run", "k", "--once-per", "1h", "--", "sh", "-c", &script]));
     let runs: Vec<Running> = std::iter::repeat_with(run).take(12).collect();
-    let codes: Vec<_> = runs.into_iter().map(|run| run.finish().status.code()).collect();
-    assert_rule_eq!(codes.iter().filter(|code| **code == Some(0)).count(), 1, "{codes:?}");
-    assert!(codes.iter().all(|code| [Some(0), Some(75)].contains(code)), "{codes:?}");
+    let runs: Vec<_> = runs.into_iter().map(Running::finish).collect();
+    assert_rule_eq!(runs.iter().filter(|run| run.status.success()).count(), 1, "{runs:#?}");
+    assert!(runs.iter().all(|run| matches!(run.status.code(), Some(0 | 75))), "{runs:#?}");
     assert_rule_eq!(fs::read_to_string(ran).expect("one run wrote it"), "\n");
 }
