@@ -169,11 +169,14 @@ impl Statements {
 }
 
 /// Returns the query for the other schemas that have a table of dlock with this name, unless the name includes its schema.
+///
+/// `to_regclass` reads a cache of the session, which may lack a table that `pg_class` has already. If it finds none, a table
+/// in the `search_path` is therefore the session's own, which another client has just created.
 pub(super) fn other_schemas(table: &Table) -> String {
     format!(
         "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
          WHERE {} AND relname = '{}' AND relkind IN ('r', 'p') AND relpersistence <> 't' \
-         AND pg_class.oid IS DISTINCT FROM to_regclass('{}') \
+         AND coalesce(pg_class.oid <> to_regclass('{}'), nspname <> ALL (current_schemas(true))) \
          AND (SELECT count(*) FROM pg_attribute WHERE attrelid = pg_class.oid AND attname IN ('key', 'record')) = 2 ORDER BY 1",
         table.container().is_none(),
         table.prefix(),

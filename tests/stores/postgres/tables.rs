@@ -59,6 +59,20 @@ fn no_client_creates_or_reports_a_second_store_in_another_schema() {
     holder.finish().is(0, "", "");
 }
 
+/// For a moment after its creation, a table is in `pg_class` although `to_regclass` does not find it. A function with the
+/// same name makes that moment last.
+#[test(ci(postgres))]
+fn a_table_that_another_client_has_just_created_is_not_taken_for_a_second_store() {
+    let Some(store) = own_store() else { return };
+    let created = store.run(&["setup"]);
+    store.postgres().ask(
+        "CREATE FUNCTION public.to_regclass(text) RETURNS regclass LANGUAGE sql AS 'SELECT NULL::regclass'; \
+         ALTER ROLE postgres SET search_path = public, pg_catalog",
+    );
+    assert_eq!(store.postgres().ask("SELECT to_regclass('dlock') IS NULL"), "t");
+    assert_eq!(store.run(&["setup"]).store_id(), created.store_id());
+}
+
 #[test(ci(postgres))]
 fn first_runs_of_users_with_a_schema_each_create_one_table() {
     let Some(admin) = own_store() else { return };
