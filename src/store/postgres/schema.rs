@@ -168,19 +168,32 @@ impl Statements {
     }
 }
 
-/// Returns the query for the other schemas that have a table of dlock with this name, unless the name includes its schema.
+/// Returns expressions for the OIDs of the session's tables for records and for liveness. That of a missing table is NULL.
 ///
-/// `to_regclass` reads a cache of the session, which may lack a table that `pg_class` has already. If it finds none, a table
-/// in the `search_path` is therefore the session's own, which another client has just created.
+/// They read the catalog. `to_regclass` reads a cache of the session, which may lack a table that another client has just created.
+pub(super) fn oids(table: &Table) -> [String; 2] {
+    let (path, name) = match table.prefix().split_once('.') {
+        Some((schema, name)) => (format!("ARRAY['{schema}'::name]"), name),
+        None => ("current_schemas(true)".into(), table.prefix()),
+    };
+    ["", "_life"].map(|suffix| {
+        format!(
+            "(SELECT pg_class.oid FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+             WHERE relname = '{name}{suffix}' AND nspname = ANY ({path}) ORDER BY array_position({path}, nspname) LIMIT 1)"
+        )
+    })
+}
+
+/// Returns the query for the other schemas that have a table of dlock with this name, unless the name includes its schema.
 pub(super) fn other_schemas(table: &Table) -> String {
+    let [own, _] = oids(table);
     format!(
         "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
          WHERE {} AND relname = '{}' AND relkind IN ('r', 'p') AND relpersistence <> 't' \
-         AND coalesce(pg_class.oid <> to_regclass('{}'), nspname <> ALL (current_schemas(true))) \
+         AND pg_class.oid IS DISTINCT FROM {own} \
          AND (SELECT count(*) FROM pg_attribute WHERE attrelid = pg_class.oid AND attname IN ('key', 'record')) = 2 ORDER BY 1",
         table.container().is_none(),
-        table.prefix(),
-        table.records()
+        table.prefix()
     )
 }
 
@@ -219,6 +232,7 @@ pub(super) fn script(table: &Table, user: &str) -> String {
     let problem = in_other_schema(table.prefix(), "%").replace('\'', "''").replacen("its ", "", 1);
     let (lock, elsewhere) = (CREATION_LOCK.replace("SELECT", "PERFORM"), other_schemas(table));
     let ([create, alter], create_liveness) = (create_records(table), create_liveness(table));
+    let [records_oid, liveness_oid] = oids(table);
     format!(
         "BEGIN;
 SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -226,14 +240,14 @@ DO $$
 DECLARE other name;
 BEGIN
   {lock};
-  IF to_regclass('{records}') IS NULL THEN
+  IF {records_oid} IS NULL THEN
     FOR other IN {elsewhere} LOOP
       RAISE '{problem}', other, other;
     END LOOP;
     {create};
     {alter};
   END IF;
-  IF to_regclass('{liveness}') IS NULL THEN
+  IF {liveness_oid} IS NULL THEN
     {create_liveness};
   END IF;
 END $$;

@@ -33,6 +33,9 @@ pub(super) const FOR_UPDATE: &str = "w";
 /// Reads whether logical replication fills the table `$1` from another server.
 const IS_SUBSCRIBED: &str = "SELECT EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass($1))";
 
+/// Reads whether statements find the tables `$1` and `$2`. They may miss a new table until its creator gives up [`CREATION_LOCK`].
+const CAN_USE_TABLES: &str = "SELECT to_regclass($1) IS NOT NULL AND to_regclass($2) IS NOT NULL";
+
 /// What a session sees of the tables.
 pub(super) struct Tables {
     is_standby: bool,
@@ -45,10 +48,9 @@ pub(super) struct Tables {
 impl PostgresBackend {
     pub(super) fn find_tables(&self, connection: &mut Connection, until: BootInstant) -> Result<Tables, RequestError> {
         let table = &self.address.table;
-        let found = "SELECT pg_is_in_recovery(), to_regclass($1) IS NOT NULL, to_regclass($2) IS NOT NULL";
-        let elsewhere = schema::other_schemas(table);
-        let statements = [with(found, [table.records(), table.liveness()]), plain(&elsewhere)];
-        let results = connection.execute(&statements, until)?;
+        let [records, liveness] = schema::oids(table);
+        let found = format!("SELECT pg_is_in_recovery(), {records} IS NOT NULL, {liveness} IS NOT NULL");
+        let results = connection.execute(&[plain(&found), plain(&schema::other_schemas(table))], until)?;
         let [found, elsewhere] = &results[..] else { return Err(RequestError::Protocol) };
         Ok(Tables {
             is_standby: found.is_true(0),
@@ -136,8 +138,7 @@ impl PostgresBackend {
 
     fn create_on(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
         let table = &self.address.table;
-        let found = self.find_tables(connection, until)?;
-        if found.has_records && found.has_liveness {
+        if ask(connection, with(CAN_USE_TABLES, [table.records(), table.liveness()]), until)? {
             return Ok(());
         }
         let publication = self.publication(connection, until)?;

@@ -67,10 +67,36 @@ fn a_table_that_another_client_has_just_created_is_not_taken_for_a_second_store(
     let created = store.run(&["setup"]);
     store.postgres().ask(
         "CREATE FUNCTION public.to_regclass(text) RETURNS regclass LANGUAGE sql AS 'SELECT NULL::regclass'; \
-         ALTER ROLE postgres SET search_path = public, pg_catalog",
+         ALTER ROLE postgres SET search_path = front, public, pg_catalog; CREATE SCHEMA front",
     );
     assert_eq!(store.postgres().ask("SELECT to_regclass('dlock') IS NULL"), "t");
     assert_eq!(store.run(&["setup"]).store_id(), created.store_id());
+    assert_eq!(schemas(&store), "public");
+}
+
+#[test(ci(postgres))]
+fn those_who_wait_for_the_creation_of_the_table_use_it_even_if_it_is_late_in_their_path() {
+    let Some(admin) = own_store() else { return };
+    let server = admin.postgres();
+    let [with_schema, without] = ["cron", "web"].map(|user| as_new_user(&admin, user));
+    server.ask("CREATE SCHEMA AUTHORIZATION cron; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC");
+    server.ask("CREATE SCHEMA front");
+    let [mut creator, mut late] = [(); 2].map(|()| server.session());
+    creator.write_line(&script(&admin).replace("COMMIT;", "SELECT 'created';"));
+    creator.await_line("created");
+    late.write_line(&format!("SET search_path = front, public; SELECT to_regclass('dlock'); {}", script(&admin)));
+    let runs = [with_schema, without].map(|store| {
+        let run = Running::start(&mut store.dlock(&["run", "k", "--", "echo", "in"]));
+        (store, run)
+    });
+    wait_for("three that wait", || server.ask("SELECT count(*) >= 3 FROM pg_locks WHERE NOT granted") == "t");
+    creator.write_line("COMMIT;");
+    assert_eq!(late.finish().stderr, "");
+    let runs = runs.map(|(_store, run)| run.finish());
+    assert_rule_eq!(schemas(&admin), "public");
+    for run in runs {
+        run.is(0, "in\n", "");
+    }
 }
 
 #[test(ci(postgres))]
