@@ -24,16 +24,15 @@ const SETTINGS: &str = "SELECT name, setting FROM pg_settings WHERE name IN \
 const STATE: &str = "SELECT pg_is_in_recovery(), (SELECT count(*) FROM pg_stat_replication), \
      (SELECT sum(numbackends) FROM pg_stat_database)";
 
-/// Reads whether the tables exist, whether the user may use them, and whether the user may create them. Reads as well their
-/// schema, and whether the records are logged.
+/// Reads whether the tables exist, whether the user may use them, and whether the user may create them in the schema `$3`. Reads
+/// as well their schema, and whether the records are logged.
 const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
          has_table_privilege(records, 'SELECT') AND has_table_privilege(records, 'INSERT') AND \
          has_table_privilege(records, 'UPDATE') AND has_table_privilege(life, 'SELECT') AND \
          has_table_privilege(life, 'INSERT') AND has_table_privilege(life, 'UPDATE') AND \
          has_table_privilege(life, 'DELETE'), \
-         (SELECT has_schema_privilege(oid, 'CREATE') FROM pg_namespace \
-          WHERE nspname = coalesce(nullif($3, ''), current_schema())), \
-         coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = records), nullif($3, ''), current_schema()), \
+         (SELECT has_schema_privilege(oid, 'CREATE') FROM pg_namespace WHERE nspname = $3), \
+         coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = records), nullif($3, '')), \
          (SELECT relpersistence = 'u' FROM pg_class WHERE oid = records) \
      FROM (SELECT to_regclass($1) AS records, to_regclass($2) AS life) AS tables";
 
@@ -97,7 +96,8 @@ impl PostgresBackend {
 
     fn collect(&self, connection: &mut Connection) -> Result<Facts, RequestError> {
         let table = &self.address.table;
-        let schema = table.container().unwrap_or_default().to_owned();
+        let found = self.find_tables(connection, self.until())?;
+        let schema = found.target.or_else(|| table.container().map(Into::into)).unwrap_or_default();
         let tables = with(TABLES, [table.records(), table.liveness(), schema]);
         let results = connection.execute(&[plain(SETTINGS), plain(STATE), tables], self.until())?;
         let [settings, state, tables] = &results[..] else { return Err(RequestError::Protocol) };
@@ -121,7 +121,7 @@ impl PostgresBackend {
             may_use: tables.value(1) == Some("t"),
             may_create: tables.value(2).map(|may| may == "t"),
             schema: tables.value(3).map(shown),
-            elsewhere: self.find_tables(connection, self.until())?.elsewhere,
+            elsewhere: found.elsewhere,
             publication: self.publication(connection, self.until())?,
             is_unlogged: tables.is_true(4),
             user: self.address.access.user.clone(),

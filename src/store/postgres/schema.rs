@@ -184,6 +184,15 @@ pub(super) fn oids(table: &Table) -> [String; 2] {
     })
 }
 
+/// Returns an expression for the schema that gets the session's new tables. It is NULL if there is none.
+///
+/// Its temporary schema does not count, because no other session sees a table there. The server chooses that one if
+/// `search_path` is `app, pg_temp`, and the user has no access to `app`.
+pub(super) fn target_schema(table: &Table) -> String {
+    let name = table.container().map_or_else(|| "current_schema()".into(), |schema| format!("'{schema}'"));
+    format!("(SELECT nspname FROM pg_namespace WHERE nspname = {name} AND nspname !~ '^pg_temp_')")
+}
+
 /// Returns the query for the other schemas that have a table of dlock with this name, unless the name includes its schema.
 pub(super) fn other_schemas(table: &Table) -> String {
     let [own, _] = oids(table);

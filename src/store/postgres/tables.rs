@@ -41,6 +41,8 @@ pub(super) struct Tables {
     is_standby: bool,
     has_records: bool,
     has_liveness: bool,
+    /// The schema that would get new tables.
+    pub(super) target: Option<String>,
     /// The other schemas with such a table of dlock. It is empty if the URL names the schema.
     pub(super) elsewhere: Vec<String>,
 }
@@ -48,14 +50,15 @@ pub(super) struct Tables {
 impl PostgresBackend {
     pub(super) fn find_tables(&self, connection: &mut Connection, until: BootInstant) -> Result<Tables, RequestError> {
         let table = &self.address.table;
-        let [records, liveness] = schema::oids(table);
-        let found = format!("SELECT pg_is_in_recovery(), {records} IS NOT NULL, {liveness} IS NOT NULL");
+        let ([records, liveness], target) = (schema::oids(table), schema::target_schema(table));
+        let found = format!("SELECT pg_is_in_recovery(), {records} IS NOT NULL, {liveness} IS NOT NULL, {target}");
         let results = connection.execute(&[plain(&found), plain(&schema::other_schemas(table))], until)?;
         let [found, elsewhere] = &results[..] else { return Err(RequestError::Protocol) };
         Ok(Tables {
             is_standby: found.is_true(0),
             has_records: found.is_true(1),
             has_liveness: found.is_true(2),
+            target: found.value(3).map(Into::into),
             elsewhere: names(elsewhere),
         })
     }
@@ -130,8 +133,6 @@ impl PostgresBackend {
                 let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
                 Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())
             }
-            // invalid_schema_name
-            Err(failure) if failure.code() == "3F000" => Err(RequestError::Server(ServerError::NoSchema).unchanged()),
             created => created.map_err(RequestError::unchanged),
         }
     }
@@ -148,6 +149,9 @@ impl PostgresBackend {
         found.check()?;
         let mut creation = if found.has_records { Vec::new() } else { schema::create_records(table).into() };
         creation.extend((!found.has_liveness).then(|| schema::create_liveness(table)));
+        if !creation.is_empty() && found.target.is_none() {
+            return Err(RequestError::Server(ServerError::NoSchema));
+        }
         let statements: Vec<_> = creation.iter().map(|text| plain(text)).chain([plain("COMMIT")]).collect();
         connection.execute(&statements, until)?;
         if let Some(publication) = publication {

@@ -255,7 +255,7 @@ fn doctor_counts_the_connections_of_all_users() {
     assert!((6..=20).contains(&used), "{connections}");
 }
 
-#[test(all(postgres))]
+#[test(ci(postgres))]
 fn a_user_without_a_schema_gets_instructions() {
     if !has_postgres() {
         return;
@@ -266,7 +266,8 @@ fn a_user_without_a_schema_gets_instructions() {
     store.sql(&format!("CREATE ROLE {user} LOGIN; CREATE SCHEMA {schema}"));
     let path_is = |path: &str| store.sql(&format!("ALTER ROLE {user} SET search_path = {path}"));
     let limited = as_user(&store, &user);
-    for path in ["''", "nothing", &schema] {
+    // A temporary table would be a store of its own for each session.
+    for path in ["''", "nothing", &schema, "pg_temp", &format!("{schema}, pg_temp")] {
         path_is(path);
         for args in [&["run", "k", "--", "true"][..], &["setup"]] {
             limited.run(args).says(78, &["no schema for user", "'?prefix=SCHEMA.t", "search_path", "USAGE"]);
@@ -282,10 +283,13 @@ fn a_user_without_a_schema_gets_instructions() {
     shared_server().ask(&named.run(&["setup", "--print"]).stdout);
     super::works(&named);
     // An administrator also gets an error about a missing schema.
-    let nowhere = store.url().replace("prefix=", "prefix=nothing.");
-    store.run(&["-S", &nowhere, "setup"]).says(78, &["it has no table 'nothing.t", "no schema 'nothing'"]);
-    let report = store.run(&["-S", &nowhere, "doctor"]).stdout;
-    assert!(report.contains("no schema for user"), "{report}");
+    for name in ["nothing", "pg_temp"] {
+        let nowhere = store.url().replace("prefix=", &format!("prefix={name}."));
+        let words = [format!("it has no table '{name}.t"), format!("no schema '{name}'")];
+        store.run(&["-S", &nowhere, "setup"]).says(78, &[&words[0], &words[1]]);
+        let report = store.run(&["-S", &nowhere, "doctor"]).stdout;
+        assert!(report.contains("no schema for user"), "{report}");
+    }
     path_is("public");
     super::works(&limited);
     store.sql(&format!("DROP SCHEMA {schema} CASCADE; DROP OWNED BY {user}; DROP ROLE {user}"));
