@@ -117,16 +117,12 @@ fn kill_masters(program: &'static str, replicas: &str) {
             let since = Instant::now();
             group.await_failover(old);
             let failover = since.elapsed();
-            let new = group.master_number();
             let since = Instant::now();
             contention.await_increments(PROCESSES);
-            let took = since.elapsed();
             // A new master may lack the last grants. It then offers the key again to each of their waiters, which takes
             // a second each, and may have to wait for the end of a lease.
             let limit = Duration::from_secs(if replicas == "0" { 3 + 2 * PROCESSES as u64 } else { 8 });
-            // On a busy machine, the sentinels may replace the new master as well.
-            let failovers = 1 + u32::from(group.master_number() != new);
-            assert_shorter!(took, limit * failovers, "{failovers} failovers, the first of which took {failover:?}");
+            assert_within!(since, limit, "after a failover of {failover:?}");
             group.servers[old].start_again();
             group.await_replicas();
         }

@@ -14,7 +14,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) sentinel: &'a [&'a str],
     /// Whether the servers use TLS among themselves and for clients, at `tls::PORT`.
     pub(crate) tls: bool,
-    /// A server that is silent for this long counts as down.
+    /// A server that is silent for this long counts as down. Sentinels wait at least two seconds.
     pub(crate) down_after: Duration,
 }
 

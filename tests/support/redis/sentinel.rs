@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use redis::{RedisResult, Value};
 
@@ -15,6 +16,12 @@ pub(crate) const NAME: &str = "mymaster";
 
 /// The number of data servers, and also of sentinels.
 const SERVERS: usize = 3;
+
+/// The shortest `down-after-milliseconds` with which the sentinels keep a new master.
+///
+/// A sentinel connects to its master at most once a second, even if the master has changed. With a limit of one
+/// second, it may take the new master for dead before it has connected, and start a second failover.
+const MIN_DOWN_AFTER: Duration = Duration::from_secs(2);
 
 /// A master, two replicas and three sentinels with a quorum of two. All are killed on drop.
 #[expect(clippy::struct_field_names, reason = "Redis calls these processes sentinels")]
@@ -67,7 +74,7 @@ impl Sentinels {
             format!("sentinel announce-ip {}", hosts[number]),
             format!("sentinel myid {}", id(number)),
             format!("sentinel monitor {NAME} {} {port} 2", hosts[0]),
-            format!("sentinel down-after-milliseconds {NAME} {}", setup.down_after.as_millis()),
+            format!("sentinel down-after-milliseconds {NAME} {}", setup.down_after.max(MIN_DOWN_AFTER).as_millis()),
             format!("sentinel failover-timeout {NAME} 3000"),
             format!("sentinel parallel-syncs {NAME} 1"),
         ]);
