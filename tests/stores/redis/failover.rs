@@ -31,6 +31,8 @@ fn on_each(test: impl Fn(&'static str)) {
 /// tokens.
 pub(super) struct Contention<'a> {
     store: &'a Store,
+    /// The `--ttl` of each run.
+    ttl: &'static str,
     over: AtomicBool,
 }
 
@@ -38,7 +40,7 @@ impl<'a> Contention<'a> {
     pub(super) fn new(store: &'a Store) -> Self {
         fs::write(store.path("counter"), "0\n").expect("a file");
         fs::write(store.path("written"), "").expect("a file");
-        Self { store, over: AtomicBool::new(false) }
+        Self { store, ttl: "3", over: AtomicBool::new(false) }
     }
 
     /// Returns how often the counter was incremented.
@@ -65,7 +67,7 @@ impl<'a> Contention<'a> {
         let raise = r#"read n <counter; sleep 0.01; echo $((n + 1)) >counter; echo "$DLOCK_FENCE" >>written"#;
         let script =
             format!("{}; '{DLOCK}' guard -S 'file:{dir}/guards' counter -- sh -c '{raise}'", self.store.alone());
-        let args = ["--store-timeout", STORE_TIMEOUT, "run", "k", "--ttl", "3", "--", "sh", "-c", &script];
+        let args = ["--store-timeout", STORE_TIMEOUT, "run", "k", "--ttl", self.ttl, "--", "sh", "-c", &script];
         thread::scope(|scope| {
             let contender = || {
                 let mut runs = Vec::new();
@@ -110,7 +112,8 @@ impl<'a> Contention<'a> {
 fn kill_masters(program: &'static str, replicas: &str) {
     let mut group = Sentinels::start(program, &Setup { server: &DURABLE, ..Setup::default() });
     let store = Store::new().at(&format!("{}?wait_replicas={replicas}", group.url()));
-    let contention = Contention::new(&store);
+    // A failover takes about three seconds, so the new master takes over a lease that has not ended.
+    let contention = Contention { ttl: "4", ..Contention::new(&store) };
     let runs = contention.during(|contention| {
         for _ in 0..3 {
             let old = group.kill_master();

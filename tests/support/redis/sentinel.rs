@@ -17,7 +17,7 @@ pub(crate) const NAME: &str = "mymaster";
 /// The number of data servers, and also of sentinels.
 const SERVERS: usize = 3;
 
-/// The shortest `down-after-milliseconds` with which the sentinels keep a new master.
+/// The minimum of `down-after-milliseconds`, as the manual advises it.
 ///
 /// A sentinel connects to its master at most once a second, even if the master has changed. With a limit of one
 /// second, it may take the new master for dead before it has connected, and start a second failover.
