@@ -25,7 +25,7 @@ const STATE: &str = "SELECT pg_is_in_recovery(), (SELECT count(*) FROM pg_stat_r
      (SELECT sum(numbackends) FROM pg_stat_database)";
 
 /// Reads whether the tables exist, whether the user may use them, and whether the user may create them in the schema `$3`. Reads
-/// as well their schema, and whether the records are logged.
+/// as well their schema, and the persistence of the records: `u` for unlogged, or `t` for temporary.
 const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
          has_table_privilege(records, 'SELECT') AND has_table_privilege(records, 'INSERT') AND \
          has_table_privilege(records, 'UPDATE') AND has_table_privilege(life, 'SELECT') AND \
@@ -33,7 +33,7 @@ const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
          has_table_privilege(life, 'DELETE'), \
          (SELECT has_schema_privilege(oid, 'CREATE') FROM pg_namespace WHERE nspname = $3), \
          coalesce((SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = records), nullif($3, '')), \
-         (SELECT relpersistence = 'u' FROM pg_class WHERE oid = records) \
+         (SELECT relpersistence FROM pg_class WHERE oid = records) \
      FROM (SELECT to_regclass($1) AS records, to_regclass($2) AS life) AS tables";
 
 /// The properties of a server that the checks use.
@@ -59,13 +59,14 @@ struct Facts {
     /// A publication that would include new tables.
     publication: Option<String>,
     is_unlogged: bool,
+    is_temporary: bool,
     user: String,
     prefix: String,
 }
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 14] = [
+const CHECKS: [Check; 15] = [
     is_old,
     is_new,
     is_a_standby,
@@ -77,6 +78,7 @@ const CHECKS: [Check; 14] = [
     has_no_tables,
     has_other_tables,
     is_unlogged,
+    is_temporary,
     lacks_characters,
     is_behind_a_pooler,
     is_not_encrypted,
@@ -123,7 +125,8 @@ impl PostgresBackend {
             schema: tables.value(3).map(shown),
             elsewhere: found.elsewhere,
             publication: self.publication(connection, self.until())?,
-            is_unlogged: tables.is_true(4),
+            is_unlogged: tables.value(4) == Some("u"),
+            is_temporary: tables.value(4) == Some("t"),
             user: self.address.access.user.clone(),
             prefix: table.prefix().to_owned(),
         })
@@ -307,6 +310,19 @@ fn is_unlogged(facts: &Facts) -> Option<Finding> {
             "a crash empties it, and no standby gets it: other clients can then acquire keys while the old holders still \
              run, and finished jobs run again",
             format!("run 'ALTER TABLE {prefix} SET LOGGED'"),
+        )
+    })
+}
+
+/// Finds a table that dlock 0.4.0 or older has left in a session of a pooler.
+fn is_temporary(facts: &Facts) -> Option<Finding> {
+    let prefix = &facts.prefix;
+    facts.is_temporary.then(|| {
+        Finding::warning(
+            FindingId::NotPersistent,
+            format!("table '{prefix}' is temporary"),
+            "each session of the server has a table of its own: two clients can hold the same key",
+            "name a schema other than pg_temp in the URL of each client, with '?prefix=SCHEMA.TABLE'",
         )
     })
 }

@@ -186,8 +186,8 @@ pub(super) fn oids(table: &Table) -> [String; 2] {
 
 /// Returns an expression for the schema that gets the session's new tables. It is NULL if there is none.
 ///
-/// Its temporary schema does not count, because no other session sees a table there. The server chooses that one if
-/// `search_path` is `app, pg_temp`, and the user has no access to `app`.
+/// The session's temporary schema does not count, because no other session sees a table there. The server chooses that
+/// schema if `search_path` is `app, pg_temp`, and the user has no access to `app`.
 pub(super) fn target_schema(table: &Table) -> String {
     let name = table.container().map_or_else(|| "current_schema()".into(), |schema| format!("'{schema}'"));
     format!("(SELECT nspname FROM pg_namespace WHERE nspname = {name} AND nspname !~ '^pg_temp_')")
@@ -258,6 +258,11 @@ BEGIN
   END IF;
   IF {liveness_oid} IS NULL THEN
     {create_liveness};
+  END IF;
+  IF EXISTS (SELECT FROM pg_class WHERE relpersistence = 't' AND oid IN (
+      {records_oid},
+      {liveness_oid})) THEN
+    RAISE 'the tables of dlock would be temporary; name a schema other than pg_temp with ''?prefix=SCHEMA.TABLE''';
   END IF;
 END $$;
 -- All rights that a user of dlock needs:

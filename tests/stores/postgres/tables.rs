@@ -147,10 +147,29 @@ fn the_search_path_of_another_client_of_a_pooler_gives_no_second_holder() {
     let pooler = Pooler::before(admin.postgres(), &["pool_mode = transaction", "default_pool_size = 1"]);
     let store = Store::new().at_url(&pooler.url());
     assert!(store.run(&["acquire", "k"]).status.success());
-    let psql = crate::support::postgres::program("psql").expect("it is installed");
-    let mut psql = crate::support::command(psql.to_str().expect("text"));
-    crate::support::finish(psql.args(["-Xq", &pooler.url(), "-c", "SET search_path = tenant"])).is(0, "", "");
+    pooler.ask("SET search_path = tenant");
     store.run(&RUN).says(78, &["is in schema 'public'"]);
+}
+
+#[test(ci(postgres))]
+fn the_setup_script_creates_no_temporary_tables() {
+    let Some(store) = own_store() else { return };
+    store.postgres().ask("ALTER ROLE postgres SET search_path = missing, pg_temp");
+    let error = store.postgres().try_ask(&script(&store)).expect_err("the script must fail");
+    assert!(error.contains("would be temporary"), "{error}");
+}
+
+#[test(ci(postgres))]
+fn doctor_finds_temporary_tables_in_the_session_of_a_pooler() {
+    let Some(admin) = own_store().filter(|_| has_pooler()) else { return };
+    admin.run(&RUN).is(0, "in\n", "");
+    let pooler = Pooler::before(admin.postgres(), &["pool_mode = transaction", "default_pool_size = 1"]);
+    for table in ["dlock", "dlock_life"] {
+        pooler.ask(&format!("CREATE TEMP TABLE {table} (LIKE public.{table} INCLUDING ALL)"));
+        pooler.ask(&format!("DROP TABLE public.{table}"));
+    }
+    let report = Store::new().at_url(&pooler.url()).run(&["doctor"]).stdout;
+    assert!(report.contains("table 'dlock' is temporary"), "{report}");
 }
 
 #[test(ci(postgres))]

@@ -47,6 +47,11 @@ impl Pooler {
     pub(crate) fn url(&self) -> String {
         format!("postgres://{ADMIN}@{}:{PORT}/postgres", self.host)
     }
+
+    /// Runs SQL in a session of the pooler, and returns its output.
+    pub(crate) fn ask(&self, sql: &str) -> String {
+        super::ask(&self.host, sql)
+    }
 }
 
 fn program_path(program: &str) -> PathBuf {
