@@ -112,10 +112,10 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("killed"), "{done:#?}");
 }
 
-/// Starts a waiter for `k` whose standard streams are pipes. `wrapper` and `redirection` are words for the shell.
-fn waiter_on_pipes(store: &Store, wrapper: &str, redirection: &str) -> Child {
+/// Starts a waiter for `k` whose standard streams are pipes. `before` and `after` surround its words in a script.
+fn waiter_on_pipes(store: &Store, before: &str, after: &str) -> Child {
     let mut shell = command("sh");
-    let script = format!("exec {wrapper} '{DLOCK}' run k -- touch got {redirection}");
+    let script = format!("{before} '{DLOCK}' run k -- touch got {after}");
     shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).current_dir(store.dir.path());
     shell.spawn().expect("sh starts")
@@ -124,7 +124,7 @@ fn waiter_on_pipes(store: &Store, wrapper: &str, redirection: &str) -> Child {
 fn check_that_a_waiter_ends_with_its_streams(wrapper: &str) {
     let store = Store::new();
     let holder = store.hold("k");
-    let mut waiter = waiter_on_pipes(&store, wrapper, "");
+    let mut waiter = waiter_on_pipes(&store, &format!("exec {wrapper}"), "");
     store.await_waiting("k", 1);
     drop((waiter.stdin.take(), waiter.stdout.take(), waiter.stderr.take()));
     store.await_waiting("k", 0);
@@ -150,15 +150,17 @@ fn a_waiter_goes_on_if_its_output_may_still_be_read() {
     let store = Store::new();
     for redirection in ["2>/dev/null", "</dev/null", "2>&1"] {
         let holder = store.hold("k");
-        let mut waiter = waiter_on_pipes(&store, "", redirection);
-        if redirection == "2>&1" {
-            // cron closes stdin before the job begins, and `head -1` ends both others.
+        // cron closes stdin before the job begins, and `head -1` ends both others. `cat` waits until stdin is closed.
+        let is_cron_job = redirection == "2>&1";
+        let mut waiter = waiter_on_pipes(&store, if is_cron_job { "cat; exec" } else { "exec" }, redirection);
+        if is_cron_job {
             drop(waiter.stdin.take());
         }
         store.await_waiting("k", 1);
         drop((waiter.stdin.take(), waiter.stdout.take(), waiter.stderr.take()));
         holder.finish().is(0, "", "");
-        assert!(waiter.wait().expect("it is a child").success(), "{redirection}");
+        let status = waiter.wait().expect("it is a child");
+        assert!(status.success(), "with {redirection}, it ended with {status}");
         fs::remove_file(store.path("got")).expect("the command ran");
     }
 }
