@@ -112,7 +112,9 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
     assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("killed"), "{done:#?}");
 }
 
-/// Starts a waiter for `k` whose standard streams are pipes. `before` and `after` surround its words in a script.
+/// Starts a waiter for `k` whose standard streams are pipes.
+///
+/// A shell runs the line `BEFORE dlock run … AFTER`. `before` must contain `exec`, so that the child is dlock itself.
 fn waiter_on_pipes(store: &Store, before: &str, after: &str) -> Child {
     let mut shell = command("sh");
     let script = format!("{before} '{DLOCK}' run k -- touch got {after}");
