@@ -86,10 +86,19 @@ impl FileBackend {
         }
         // Others would wait for this if it happened under the mutex.
         file.sync_data().map_err(error)?;
-        // Another process may have used the key in the meantime.
-        if !lock::try_lock(file, &lock::MUTEX).map_err(error)? || age().map_err(error)? < recent {
+        if !lock::try_lock(file, &lock::MUTEX).map_err(error)? {
             return Ok(());
         }
+        // Another process may have used the key in the meantime.
+        let is_unused = age().map(|age| age >= recent).map_err(error);
+        let cleaned = is_unused.and_then(|is_unused| if is_unused { self.shrink(key, file, kept) } else { Ok(()) });
+        // Closing the file is not enough: a child that another thread starts shares the lock until its `exec`.
+        cleaned.and(lock::unlock(file, &lock::MUTEX).map_err(error))
+    }
+
+    /// Deletes, cuts or rewrites the file of a key if the key is free. The caller has the mutex.
+    fn shrink(&self, key: &Key, file: &File, kept: Duration) -> Result<(), StoreError> {
+        let error = |error: io::Error| self.key_error("clean up", key, &error);
         let metadata = file.metadata().map_err(error)?;
         let Content::Page(page) = format::read(file).map_err(error)? else { return Ok(()) };
         let snapshot = self.snapshot_from(key, file, None, Extent::Whole, Content::Page(page.clone()))?;
@@ -112,5 +121,28 @@ impl FileBackend {
         } else {
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{FileBackend, Key, lock};
+    use crate::model::Fence;
+    use crate::store::RecordBackend as _;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_mutex() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let backend = FileBackend::open(&dir.path().join("locks"), true).expect("it is ours");
+        let key = Key::parse("k").expect("a key");
+        backend.transact(&key, None, None, |record, _| record.fence = Fence(1)).expect("it is written");
+        let open = || backend.directory.open_file(&key, false).expect("it opens").expect("it exists");
+        let (file, other) = (open(), open());
+        let _copy_in_a_fork = file.try_clone().expect("a descriptor");
+        backend.clean_up_file(&key, &file, [Duration::ZERO; 2]).expect("it works");
+        drop(file);
+        assert!(lock::try_lock(&other, &lock::MUTEX).expect("it works"));
     }
 }
