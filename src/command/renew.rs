@@ -6,7 +6,7 @@ use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;
-use crate::store::OpenMode;
+use crate::store::{OpenMode, Store};
 
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
 pub(super) fn renew(renew: &cli::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -15,8 +15,9 @@ pub(super) fn renew(renew: &cli::Renew, settings: &Settings) -> Result<ExitStatu
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
-    let timeout = holder::REQUEST_TIMEOUT.max(holder::first_timeout(ttl)).min(settings.store_timeout.value);
-    match super::retry(settings, &*store, || store.renew(&name.key, hold.lease, ttl, timeout))? {
+    let (key, timeout) = (name.key.clone(), settings.store_timeout.value);
+    let attempt = move |store: &dyn Store, within| store.renew(&key, hold.lease, ttl, within);
+    match holder::send_briefly(&store, ttl, timeout, attempt)? {
         Renewed::Until(_) => Ok(ExitStatus::OK),
         Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }

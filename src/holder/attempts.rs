@@ -1,53 +1,185 @@
-//! Decides how much time each attempt of a renewal or a release gets, and when it is sent.
+//! Decides when the attempts of a holder's request are sent, and when it gives up. It sends nothing itself.
+//!
+//! A client cannot tell a slow store from a dead connection. So each attempt stays open until the time of the request is
+//! over, and a further one begins beside it on a new connection when it is overdue. The first answer counts.
 
 use std::time::Duration;
 
-/// The longest first attempt. After so long, a dead connection is more likely than a slow store.
-const MAX_FIRST: Duration = Duration::from_secs(15);
+use super::{MAX_BACKOFF, backoff_after_refusals};
+use crate::clock::BootInstant;
+use crate::store::ErrorKind;
+use crate::store::retry::backoff_time;
 
-/// The attempts of one request of a holder.
+/// The longest [`Pace::patience`]. After so long, a dead connection is more likely than a slow store.
+const MAX_PATIENCE: Duration = Duration::from_secs(15);
+
+/// The longest [`Pace::last_stretch`].
+const MAX_LAST_STRETCH: Duration = Duration::from_secs(2);
+
+/// The least time for which an attempt is repeated.
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long after the end open attempts have to report their errors.
+const GRACE: Duration = Duration::from_millis(250);
+
+/// When an open attempt is overdue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempts {
-    first: Duration,
-    next: Duration,
+pub(crate) struct Pace {
+    /// The time after which the first attempt is overdue. It doubles with each further open one.
+    pub(super) patience: Duration,
+    /// The time before the end in which each attempt is overdue after half of what is left. A server may just have taken over.
+    pub(super) last_stretch: Duration,
+    /// How long the store took for the last request. On a slow store, a needless attempt could defeat the next request.
+    pub(super) latency: Duration,
 }
 
-/// Returns the timeout of the first attempt for a lease with this `ttl`: a fifth of it, and a margin.
+impl Pace {
+    /// Returns the pace for a lease with this `ttl`. A store that answers within a fifth of it gets one attempt at a time.
+    pub(crate) fn of(ttl: Duration) -> Self {
+        let patience = MAX_PATIENCE.min(ttl / 100 * 23);
+        Self { patience, last_stretch: MAX_LAST_STRETCH.min(ttl / 10), latency: Duration::ZERO }
+    }
+}
+
+/// What the store has last done with a request. The caller decides by it when the time is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    /// It has not answered yet.
+    Silence,
+    /// It has been down since this time.
+    Outage(BootInstant),
+    /// It has no room for the request.
+    Crowding,
+    /// It answers, but other clients have written first.
+    Contention,
+    /// It has reported an error that is unlikely to pass.
+    Refusal,
+}
+
+/// Returns the end of a request that begins now, and that a lease with this `ttl` can do without.
 ///
-/// A shorter one would make a slow store fail. Its next attempt would need a new connection, and a late write of the first one
-/// could make it lose its own race.
-pub(crate) fn first_timeout(ttl: Duration) -> Duration {
-    MAX_FIRST.min(ttl / 100 * 23)
+/// A store that is slow or crowded gets `limit`, and one that is down gets `outage` of that. A store that answers is tried for
+/// as long as the lease could last.
+pub(crate) fn briefly(ttl: Duration, limit: Duration, outage: Duration) -> impl Fn(Symptom) -> BootInstant {
+    let began = BootInstant::now();
+    move |symptom| match symptom {
+        Symptom::Silence | Symptom::Crowding => began.after(limit),
+        Symptom::Outage(since) => since.after(outage).min(began.after(limit)),
+        Symptom::Contention => began.after(ttl.max(limit)),
+        Symptom::Refusal => began,
+    }
+}
+
+/// What a request does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// It sends an attempt that stays open `until` then. If there are others, it is `beside` them.
+    Send {
+        until: BootInstant,
+        beside: bool,
+    },
+    /// It waits for the result of an attempt, at most until this time.
+    Wait(BootInstant),
+    GiveUp,
+}
+
+/// The attempts of one request.
+pub(super) struct Attempts {
+    pace: Pace,
+    /// The number of attempts without a result.
+    open: u32,
+    /// When the next attempt is due; `None` before the first one.
+    due: Option<BootInstant>,
+    symptom: Symptom,
+    /// The number of refusals in a row.
+    refusals: u32,
 }
 
 impl Attempts {
-    pub(super) const fn new(first: Duration) -> Self {
-        Self { first, next: first }
+    pub(super) const fn new(pace: Pace) -> Self {
+        Self { pace, open: 0, due: None, symptom: Symptom::Silence, refusals: 0 }
     }
 
-    /// Returns the time that is kept for a last attempt, which may find the server that has taken over.
-    fn reserve(&self) -> Duration {
-        self.first / 4
+    /// Returns whether an attempt has no result yet.
+    pub(super) const fn has_open(&self) -> bool {
+        self.open > 0
     }
 
-    /// Returns the timeout of the next attempt, if so much time is `left` for all.
-    pub(super) fn timeout(&self, left: Duration) -> Duration {
-        let without_reserve = left.saturating_sub(self.reserve());
-        if without_reserve < self.first { left } else { self.next.min(without_reserve) }
-    }
-
-    /// Notes a failed attempt that `took` this much of its `timeout`. Returns whether it has timed out.
-    pub(super) fn note_failure(&mut self, took: Duration, timeout: Duration) -> bool {
-        // A store that has to look for its server gives that step only half of the time.
-        let has_timed_out = took >= timeout / 20 * 9;
-        if has_timed_out {
-            self.next = self.next.saturating_mul(2);
+    /// Returns the symptom that decides the end. One attempt that has failed says nothing about an open one.
+    const fn symptom(&self) -> Symptom {
+        match self.symptom {
+            Symptom::Outage(_) | Symptom::Refusal if self.has_open() => Symptom::Silence,
+            symptom => symptom,
         }
-        has_timed_out
     }
 
-    /// Returns how long to obey a server that wants no request for `retry_after`, if so much time is `left`.
-    pub(super) fn delay(&self, retry_after: Duration, left: Duration) -> Duration {
-        if retry_after <= left.saturating_sub(self.reserve()) { retry_after } else { left.saturating_sub(self.first) }
+    /// Returns the next step. The server wants no request for `retry_after`, and `end` returns when the time is over.
+    pub(super) fn step(
+        &mut self,
+        now: BootInstant,
+        retry_after: Duration,
+        end: &dyn Fn(Symptom) -> BootInstant,
+    ) -> Step {
+        let over = end(self.symptom());
+        let left = over.since(now);
+        if left < MIN_TIMEOUT && self.due.is_some() {
+            let last = over.after(GRACE);
+            return if self.has_open() && now < last { Step::Wait(last) } else { Step::GiveUp };
+        }
+        // If the server asks for more than the lease allows, the request keeps the time for one slow attempt.
+        let has_time = retry_after + self.pace.last_stretch / 2 <= left;
+        let pause = if has_time { retry_after } else { retry_after.min(left.saturating_sub(self.pace.patience)) };
+        let due = self.due.unwrap_or(now).max(now.after(pause));
+        if now < due {
+            return Step::Wait(due.min(over));
+        }
+        let beside = self.has_open();
+        if beside && self.symptom == Symptom::Contention {
+            self.symptom = Symptom::Silence;
+        }
+        self.open += 1;
+        let until = end(self.symptom());
+        self.due = Some(now.after(self.overdue_after(until.since(now))));
+        Step::Send { until, beside }
+    }
+
+    /// Returns after how long the newest attempt is overdue, if so much time is `left`.
+    fn overdue_after(&self, left: Duration) -> Duration {
+        let Pace { patience, last_stretch, latency } = self.pace;
+        if left < last_stretch / 5 {
+            return left;
+        }
+        let patience = patience.saturating_mul(2_u32.saturating_pow(self.open - 1));
+        let usual = (latency * 9 / 8).min(left.saturating_sub(last_stretch / 8));
+        patience.min(left.saturating_sub(last_stretch).max(left / 2)).max(usual)
+    }
+
+    /// Notes that an attempt has ended without an error of the store.
+    pub(super) const fn close(&mut self) {
+        self.open -= 1;
+    }
+
+    /// Notes that an attempt has failed with this `kind` of error.
+    pub(super) fn note_error(&mut self, now: BootInstant, kind: ErrorKind, end: &dyn Fn(Symptom) -> BootInstant) {
+        self.open -= 1;
+        self.symptom = match (kind, self.symptom) {
+            (ErrorKind::Unreachable, Symptom::Outage(since)) => Symptom::Outage(since),
+            (ErrorKind::Unreachable, _) => Symptom::Outage(now),
+            (ErrorKind::Crowded, _) => Symptom::Crowding,
+            (ErrorKind::Contended, _) => Symptom::Contention,
+            _ => Symptom::Refusal,
+        };
+        self.refusals = if self.symptom == Symptom::Refusal { self.refusals + 1 } else { 0 };
+        let longest = (end(self.symptom()).since(now) / 2).min(self.pace.patience);
+        let pause = match self.symptom {
+            // A crowded server gets no further connection before the open attempt is overdue.
+            Symptom::Crowding if self.has_open() => return,
+            Symptom::Contention => MIN_TIMEOUT,
+            Symptom::Refusal if self.refusals > 1 => {
+                backoff_after_refusals(self.refusals).min(longest).max(MAX_BACKOFF)
+            }
+            _ => MAX_BACKOFF.min(longest),
+        };
+        self.due = Some(now.after(backoff_time(pause)));
     }
 }

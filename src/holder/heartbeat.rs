@@ -1,7 +1,7 @@
 //! Renews a lease in a thread of its own, and reports when the lease is lost or revoked.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use std::{io, mem, thread};
 
@@ -13,6 +13,7 @@ use crate::event_loop::EventSender;
 use crate::joint_deadline::LeaseNumber;
 use crate::message_code::{log_info, log_warn};
 use crate::model::{Key, LeaseId, LevelId, LevelState, OwnerInfo};
+use crate::os::mutex::lock;
 use crate::store::{Store, WaitFor};
 use crate::sys;
 
@@ -21,12 +22,29 @@ const WATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// What a lease and its heartbeat tell each other.
 #[derive(Default)]
-pub(super) struct LeaseFlags {
+pub(super) struct LeaseState {
     /// Whether this process gives up the lease now. The store reports that like an unlock.
     pub(super) is_ending: AtomicBool,
-    /// Whether a renewal has succeeded since then.
-    pub(super) was_renewed: AtomicBool,
     pub(super) is_lost: AtomicBool,
+    /// The deadline after the last renewal.
+    pub(super) renewed_until: Mutex<Option<Deadline>>,
+    /// When the renewal began that is on its way.
+    renewing_since: Mutex<Option<BootInstant>>,
+    renewal_ended: Condvar,
+}
+
+impl LeaseState {
+    /// Waits until no renewal is on its way, but not after `until`, or once it is older than `patience`.
+    ///
+    /// Returns `false` if there was one without an answer.
+    pub(super) fn await_renewal(&self, patience: Duration, until: BootInstant) -> bool {
+        let before = *lock(&self.renewed_until);
+        let renewing_since = lock(&self.renewing_since);
+        let Some(since) = *renewing_since else { return true };
+        let left = since.after(patience).min(until).left();
+        drop(self.renewal_ended.wait_timeout_while(renewing_since, left, |since| since.is_some()));
+        *lock(&self.renewed_until) != before
+    }
 }
 
 /// The work of the thread that keeps a lease.
@@ -43,7 +61,7 @@ pub(super) struct Heartbeat {
     /// The time between two renewals.
     pub(super) interval: Duration,
     pub(super) kill_after: Duration,
-    pub(super) flags: Arc<LeaseFlags>,
+    pub(super) state: Arc<LeaseState>,
     pub(super) events: EventSender,
 }
 
@@ -83,7 +101,7 @@ impl Heartbeat {
         let mut has_warned = false;
         loop {
             let woken = self.store.await_change(&self.key, &WaitFor::Hold(self.level), None);
-            if self.flags.is_ending.load(Ordering::Relaxed) {
+            if self.state.is_ending.load(Ordering::Relaxed) {
                 return;
             }
             let record = woken.and_then(|()| self.store.inspect_head(&self.key));
@@ -107,16 +125,21 @@ impl Heartbeat {
         }
     }
 
-    /// Renews the lease until it is lost.
+    /// Renews the lease until it is lost or its release begins.
     fn renew(&self, deadline: Deadline) {
         let mut renewals = Renewals::new(self.ttl, self.interval, self.kill_after, deadline, self.held_since);
         loop {
             self.sleep(renewals.due(), renewals.latency());
-            match renewals.renew(&*self.store, &self.key, self.level) {
-                Ok(deadline) => {
-                    self.flags.was_renewed.store(self.flags.is_ending.load(Ordering::Relaxed), Ordering::Relaxed);
-                    self.events.send(Event::Renewed(self.number, deadline));
-                }
+            *lock(&self.state.renewing_since) = Some(BootInstant::now());
+            let renewed = renewals.renew(&self.store, &self.key, self.level, &self.state.is_ending);
+            if let Ok(deadline) = renewed {
+                *lock(&self.state.renewed_until) = Some(deadline);
+            }
+            *lock(&self.state.renewing_since) = None;
+            self.state.renewal_ended.notify_all();
+            match renewed {
+                Ok(deadline) => self.events.send(Event::Renewed(self.number, deadline)),
+                Err(Loss::Released) => return,
                 Err(Loss::Revoked) => return self.send_revoked(),
                 Err(Loss::Lost(reason)) => return self.send_lost(reason),
             }
@@ -137,14 +160,12 @@ impl Heartbeat {
         match self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
             Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {}
             Err(_) => thread::sleep(next.left()),
-            // Until the lease is released, it still has to be renewed in time.
-            Ok(()) if self.flags.is_ending.load(Ordering::Relaxed) => thread::sleep(next.left()),
             Ok(()) => {}
         }
     }
 
     fn send_lost(&self, reason: String) {
-        self.flags.is_lost.store(true, Ordering::Relaxed);
+        self.state.is_lost.store(true, Ordering::Relaxed);
         self.events.send(Event::Lost(self.number, reason));
     }
 

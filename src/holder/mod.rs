@@ -9,6 +9,7 @@ mod pause_watch;
 pub mod pauses;
 mod release;
 pub(crate) mod renewals;
+mod request;
 pub(crate) mod wait;
 
 use std::os::fd::OwnedFd;
@@ -19,16 +20,21 @@ use std::{fmt, io};
 
 use nix::sys::signal::Signal;
 
-pub(crate) use self::attempts::first_timeout;
-use self::heartbeat::{Heartbeat, LeaseFlags};
+use self::attempts::Symptom;
+pub(crate) use self::attempts::{Pace, briefly};
+use self::heartbeat::{Heartbeat, LeaseState};
 pub use self::lease_set::LeaseSet;
 pub use self::release::release;
-use self::release::{RELEASE_TIMEOUT, ReleaseTimeouts, release_within};
+pub(crate) use self::release::release_until;
+use self::release::{RELEASE_TIMEOUT, short_limit};
+pub(crate) use self::request::send_briefly;
 use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::clock::{self, BootInstant, Deadline};
 use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
 use crate::model::{AcquireRequest, CommandExit, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal, Released};
+use crate::os::forced_exit;
+use crate::os::mutex::lock;
 pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{self, Store, StoreError};
 
@@ -38,6 +44,12 @@ pub use self::{
     MAX_BACKOFF as PAUSE, REQUEST_TIMEOUT as REQUEST, Timeouts as Limits, WaitProgress as Meanwhile, backoff as pause,
     retry as patiently, timed_out as gave_up,
 };
+
+/// The ttl that counts at most for a release after a request to end. Docker kills a container 10 s after that.
+const STOPPED_TTL: Duration = Duration::from_secs(30);
+
+/// The time for a release after that of another lease has failed.
+const LAST_TRY: Duration = Duration::from_millis(700);
 
 /// The time limits of an acquire request.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +96,7 @@ pub struct Lease {
     grant: Grant,
     slot: Option<u32>,
     deadline: Option<Deadline>,
-    flags: Arc<LeaseFlags>,
+    state: Arc<LeaseState>,
     owner_renewal: Option<owner_lease::OwnerRenewal>,
 }
 
@@ -180,6 +192,11 @@ impl Lease {
         &self.key
     }
 
+    /// Returns the store of the lease.
+    pub(crate) const fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
     /// Returns the id of the lease.
     #[must_use]
     pub const fn id(&self) -> LeaseId {
@@ -251,7 +268,7 @@ impl Lease {
             held_since: BootInstant::now(),
             interval,
             kill_after,
-            flags: Arc::clone(&self.flags),
+            state: Arc::clone(&self.state),
             events,
         })
     }
@@ -259,8 +276,8 @@ impl Lease {
     /// Releases the lease, and ends the sessions with its store.
     ///
     /// # Errors
-    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. A renewal in
-    /// that time triples it. With a success that `--once-per` needs, it is tried until the lease ends.
+    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. With a success
+    /// that `--once-per` needs, it is tried until the lease ends.
     pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let released = self.end(ending, false);
         self.store.close();
@@ -269,25 +286,50 @@ impl Lease {
 
     /// Releases the lease, with less patience if the store `has_failed` to release another one.
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
-        self.flags.is_ending.store(true, Ordering::Relaxed);
-        let is_lost = self.flags.is_lost.load(Ordering::Relaxed);
+        self.state.is_ending.store(true, Ordering::Relaxed);
+        let is_lost = self.state.is_lost.load(Ordering::Relaxed);
         if !has_failed && !is_lost {
             self.renew_for_owner();
         }
-        let timeouts = if ending.is_some_and(CommandExit::must_be_recorded) {
-            ReleaseTimeouts::of_success(self.ttl)
-        } else if has_failed {
-            ReleaseTimeouts::fixed(release::MIN_TIMEOUT)
-        } else if is_lost {
-            ReleaseTimeouts::fixed(RELEASE_TIMEOUT)
-        } else if ending.is_some_and(|ending| ending.stopped) {
-            ReleaseTimeouts::of_lease(self.ttl.min(release::STOPPED_TTL))
-        } else {
-            ReleaseTimeouts::of_lease(self.ttl).longer_if(&self.flags.was_renewed)
-        };
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
-        release_within(&*self.store, &self.key, self.level, ending.as_ref(), timeouts)
+        let (ttl, began) = (self.ttl.max(release::MIN_TTL), BootInstant::now());
+        let pace = Pace::of(ttl);
+        let release = |end| release_until(&self.store, &self.key, self.level, ending.as_ref(), pace, end);
+        let limit = match &ending {
+            Some(ending) if ending.must_be_recorded() => {
+                self.await_renewal(pace, self.end_of_success(began, Symptom::Silence).left());
+                return release(&|symptom| self.end_of_success(began, symptom));
+            }
+            _ if has_failed => LAST_TRY,
+            _ if is_lost => RELEASE_TIMEOUT,
+            Some(ending) if ending.stopped => short_limit(ttl.min(STOPPED_TTL)),
+            _ => short_limit(ttl).saturating_sub(self.await_renewal(pace, short_limit(ttl))),
+        };
+        release(&briefly(ttl, limit, RELEASE_TIMEOUT))
+    }
+
+    /// Waits for a renewal that is on its way, for a part of the `limit` of the release. Returns the time that it has waited in vain.
+    ///
+    /// On a slow store, the release would lose a race against it, or need a new connection.
+    fn await_renewal(&self, pace: Pace, limit: Duration) -> Duration {
+        let (began, limit) = (BootInstant::now(), limit.min(forced_exit::time_left()));
+        if self.state.await_renewal(pace.patience, began.after(limit / 4 * 3)) {
+            return Duration::ZERO;
+        }
+        self.store.doubt_connections();
+        BootInstant::now().since(began)
+    }
+
+    /// Returns until when a success is tried whose release `began` then: until the lease ends.
+    fn end_of_success(&self, began: BootInstant, symptom: Symptom) -> BootInstant {
+        // A renewal that was on its way may still extend the lease.
+        match lock(&self.state.renewed_until).or(self.deadline) {
+            Some(deadline) => deadline.moment().max(began.after(RELEASE_TIMEOUT)),
+            // A directory gets no new credentials.
+            None if symptom == Symptom::Refusal => began,
+            None => began.after(self.ttl.max(RELEASE_TIMEOUT)),
+        }
     }
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, first_timeout, retry_on};
+use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, send_briefly};
 use crate::clock::{BootInstant, Deadline};
 use crate::joint_deadline::LeaseNumber;
 use crate::message_code::{log_info, log_warn};
-use crate::model::{Grant, Holder, Key, Renewed};
+use crate::model::{Grant, Holder, Key, LevelId, Renewed};
 use crate::signal;
 use crate::store::{Store, StoreError};
 
@@ -42,7 +42,7 @@ impl Lease {
             grant: Grant { fence: holder.fence, depth: 1, waited: Duration::ZERO, may_be_paused: true },
             slot: holder.slot,
             deadline: Some(Deadline::of_lease(sent, ttl)),
-            flags: Arc::default(),
+            state: Arc::default(),
             owner_renewal: None,
         }))
     }
@@ -51,8 +51,8 @@ impl Lease {
     pub(crate) fn keep_owner_alive(&mut self, ttl: Duration) -> io::Result<()> {
         let (store, key, id) = (Arc::clone(&self.store), self.key.clone(), self.id);
         let (stop, stopped) = mpsc::channel();
-        let renew = move || loop {
-            let pause = match store.renew(&key, id, ttl, first_timeout(ttl)) {
+        let keep = move || loop {
+            let pause = match renew(&store, &key, id, ttl, ttl) {
                 Ok(Renewed::Until(_)) => ttl / 4,
                 // The owner has released the lease, or the heartbeat of the run reports its loss.
                 Ok(Renewed::Revoked | Renewed::NotYours) => return,
@@ -65,7 +65,7 @@ impl Lease {
                 return;
             }
         };
-        signal::spawn("owner", renew)?;
+        signal::spawn("owner", keep)?;
         self.owner_renewal = Some(OwnerRenewal { ttl, _stop: stop });
         Ok(())
     }
@@ -78,9 +78,20 @@ impl Lease {
     /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
     pub(super) fn renew_for_owner(&self) {
         let Some(OwnerRenewal { ttl, .. }) = self.owner_renewal else { return };
-        let renew = || self.store.renew(&self.key, self.id, ttl, first_timeout(self.ttl).max(RELEASE_TIMEOUT));
-        if let Err(error) = retry_on(&*self.store, RELEASE_TIMEOUT, renew) {
+        if let Err(error) = renew(&self.store, &self.key, self.id, ttl, self.ttl) {
             log_warn!(NotReleased, "cannot renew '{}' for its owner: {error}", self.key);
         }
     }
+}
+
+/// Renews the level of an owner by `ttl`, with the time limits of a lease with `own_ttl`.
+fn renew(
+    store: &Arc<dyn Store>,
+    key: &Key,
+    level: LevelId,
+    ttl: Duration,
+    own_ttl: Duration,
+) -> Result<Renewed, StoreError> {
+    let key = key.clone();
+    send_briefly(store, own_ttl, RELEASE_TIMEOUT, move |store, within| store.renew(&key, level, ttl, within))
 }

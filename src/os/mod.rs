@@ -11,6 +11,7 @@ pub mod signal;
 pub(crate) mod simulated_time;
 pub mod stdio;
 pub mod sys;
+pub(crate) mod tasks;
 pub(crate) mod time_limit;
 mod time_source;
 pub(crate) mod timer;

@@ -1,6 +1,7 @@
-//! Where [`clock`](super::clock) gets time and chance from: the kernel, or in a simulation its scheduler.
+//! Where [`clock`](super::clock) and [`tasks`](super::tasks) get time, threads and chance from: the kernel, or in a simulation its scheduler.
 
 use std::io;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -21,6 +22,28 @@ pub(crate) fn sleep(span: Duration) {
         return super::simulated_time::sleep(span);
     }
     std::thread::sleep(span);
+}
+
+/// Starts a thread that leaves all signals to the current one.
+pub(super) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    #[cfg(test)]
+    if super::simulated_time::now().is_some() {
+        super::simulated_time::spawn(work);
+        return Ok(());
+    }
+    super::signal::spawn(name, work)
+}
+
+/// Returns the next result of the threads that the current one has started, or `None` if there is none within `span`.
+pub(super) fn receive<T>(results: &Receiver<T>, span: Duration) -> Option<T> {
+    #[cfg(test)]
+    if super::simulated_time::now().is_some() {
+        return results.try_recv().ok().or_else(|| {
+            super::simulated_time::await_child(span);
+            results.try_recv().ok()
+        });
+    }
+    results.recv_timeout(span).ok()
 }
 
 /// Fills `bytes` with random values.

@@ -28,6 +28,8 @@ struct Delay {
     is_for_each_round_trip: bool,
     /// Whether a request has had to wait for that.
     was_met: bool,
+    /// The time before which connections were opened that pass nothing on.
+    forgotten_at: Option<Instant>,
 }
 
 /// A running proxy. It stops on drop.
@@ -45,9 +47,12 @@ impl SlowProxy {
         let delay = Arc::<Mutex<Delay>>::default();
         let current = Arc::clone(&delay);
         let (url, server): (_, Box<dyn Any>) = if ["s3:", "kubernetes:"].iter().any(|it| store.url().starts_with(it)) {
-            let proxy = Proxy::before(store, move |kind| match lock(&current).span {
-                delay if kind == Kind::Write || delay == SILENCE => Fate::Delay(delay),
-                _ => Fate::Forward,
+            let proxy = Proxy::before(store, move |kind| {
+                let mut delay = lock(&current);
+                if kind == Kind::Write && delay.forgotten_at.take().is_some() {
+                    return Fate::Delay(SILENCE);
+                }
+                if kind == Kind::Write || delay.span == SILENCE { Fate::Delay(delay.span) } else { Fate::Forward }
             });
             (proxy.url.clone(), Box::new(proxy))
         } else if let Some(Servers::Sentinels(group)) = &store.servers {
@@ -85,7 +90,12 @@ impl SlowProxy {
 
     /// Delays all that a client sends over a plain connection.
     pub(crate) fn delay_each_round_trip(&self, delay: Duration) {
-        *lock(&self.delay) = Delay { span: delay, is_for_each_round_trip: true, was_met: false };
+        *lock(&self.delay) = Delay { span: delay, is_for_each_round_trip: true, ..Delay::default() };
+    }
+
+    /// Lets the open connections fall silent, as a firewall does that forgets them. Over HTTP, the next write gets no answer.
+    pub(crate) fn forget_connections(&self) {
+        lock(&self.delay).forgotten_at = Some(Instant::now());
     }
 
     /// Returns whether a request on a plain connection has met the present delay.
@@ -110,14 +120,15 @@ fn before_group(store: &Store, slow: &[Server], fast: &[Server], delay: &Arc<Mut
 /// Forwards a connection. Where a reply of Redis names the port of a server, the client gets `port`.
 fn forward(Pair { client, server }: &Pair, delay: &Arc<Mutex<Delay>>, port: u16) {
     let (delay, mut last) = (Arc::clone(delay), None::<Instant>);
+    let opened = Instant::now();
     let mut is_bypass = false;
     pump((client, server), move |request| {
         is_bypass |= request.windows(BYPASS.len()).any(|bytes| bytes == BYPASS.as_bytes());
         if is_bypass {
             return Verdict::Forward;
         }
-        let Delay { span, is_for_each_round_trip, .. } = *lock(&delay);
-        if span == SILENCE {
+        let Delay { span, is_for_each_round_trip, forgotten_at, .. } = *lock(&delay);
+        if span == SILENCE || forgotten_at.is_some_and(|at| opened < at) {
             return Verdict::Discard;
         }
         if is_for_each_round_trip || last.is_none_or(|last| last.elapsed() > IDLE) {

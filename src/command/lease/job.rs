@@ -80,7 +80,7 @@ impl Job {
         objection: impl FnOnce(&mut RunReport) -> Option<ExitStatus>,
     ) -> Result<Option<ExitStatus>, ExitError> {
         let Rule::Scheduled(job) = &mut self.rule else { return Ok(None) };
-        if !job.record_start(plan, store, lease)? {
+        if !job.record_start(plan, lease)? {
             return Ok(Some(confirm::report_loss(lease.key(), report)));
         }
         if let Some(status) = objection(report) {

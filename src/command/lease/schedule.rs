@@ -13,7 +13,7 @@ use crate::command::view::json::millis;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Calendar, RunPlan, ScheduleOptions};
 use crate::exit::{Code, ExitError};
-use crate::holder::{self, Lease, REQUEST_TIMEOUT, first_timeout};
+use crate::holder::{self, Lease};
 use crate::message_code::{log_error, log_info, log_warn};
 use crate::model::{
     Fence, Holder, JobNote, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence, Record, Schedule, Starts, Timestamp,
@@ -288,18 +288,14 @@ impl ScheduledJob {
     }
 
     /// Records the attempt of the holder. Returns `false` if it has lost the key.
-    pub(super) fn record_start(
-        &mut self,
-        plan: &RunPlan,
-        store: &dyn Store,
-        lease: &Lease,
-    ) -> Result<bool, StoreError> {
+    pub(super) fn record_start(&mut self, plan: &RunPlan, lease: &Lease) -> Result<bool, StoreError> {
         let Some(Start { starts, passes_over }) = &mut self.start else { return Ok(true) };
         starts.fence = lease.fence();
         starts.max_run_ms = plan.policy.max_run.map(millis);
         let note = JobNote::Start { level: lease.level(), starts: starts.clone() };
-        let within = first_timeout(lease.ttl()).max(plan.terms.limits.store.min(REQUEST_TIMEOUT));
-        let holds = holder::retry_on(store, plan.terms.limits.store, || store.note_job(lease.key(), &note, within))?;
+        let key = lease.key().clone();
+        let attempt = move |store: &dyn Store, within| store.note_job(&key, &note, within);
+        let holds = holder::send_briefly(lease.store(), lease.ttl(), plan.terms.limits.store, attempt)?;
         if let Some(oldest) = passes_over.filter(|_| holds) {
             let at_least = if starts.passed_over == MAX_PASSED_OVER as u64 { "at least " } else { "" };
             let times = messages::count(starts.passed_over, "scheduled time");

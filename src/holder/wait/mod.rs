@@ -26,13 +26,13 @@ pub(crate) use self::pool_claim::PoolClaim;
 pub(crate) use self::pool_watch::{Reopen, relief};
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
-use super::release::{ReleaseTimeouts, release_within};
-use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress};
+use super::attempts::{Pace, Symptom};
+use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress, release_until};
 use crate::clock::{self, BootInstant};
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::message_code::{log_info, log_warn};
-use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Timestamp};
+use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Released, Timestamp, WAITER_TTL};
 use crate::os::mutex::lock;
 use crate::os::time_limit;
 use crate::stdio::StdioWatch;
@@ -259,7 +259,7 @@ impl<F> Ended<F> {
         }
         let leave = |timeout| {
             let (key, level) = level.as_ref()?;
-            Some((key, release_within(&*store, key, *level, None, ReleaseTimeouts::of_waiter(timeout, LEAVE_TIME))))
+            Some((key, leave_queue(&store, key, *level, timeout)))
         };
         match self.end {
             End::Signal(signal) => {
@@ -299,6 +299,21 @@ impl<F> Ended<F> {
             }
         }
     }
+}
+
+/// Removes a waiter that gives up from the queue. Only a store that does not answer gets the whole `timeout`.
+fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
+    let began = BootInstant::now();
+    let end = |symptom| match symptom {
+        Symptom::Refusal => began,
+        Symptom::Crowding => began.after(timeout.min(LEAVE_TIME)),
+        // A waiter that stays in the queue delays the others. A caller in a hurry cannot help that.
+        Symptom::Contention if timeout >= RELEASE_TIMEOUT => began.after(WAITER_TTL),
+        Symptom::Contention | Symptom::Silence | Symptom::Outage(_) => began.after(timeout),
+    };
+    // Hundreds of waiters may leave at once, so they open no connections for a last chance.
+    let pace = Pace { patience: LEAVE_TIME, last_stretch: Duration::ZERO, latency: Duration::ZERO };
+    release_until(store, key, level, None, pace, &end)
 }
 
 /// Waits until `goal` is reached, a signal arrives, or `limit` is over.

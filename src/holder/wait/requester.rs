@@ -95,7 +95,7 @@ impl Requester {
             grant,
             slot,
             deadline: self.needs_renewal().then(|| Deadline::of_lease(sent, ttl)),
-            flags: Arc::default(),
+            state: Arc::default(),
             owner_renewal: None,
         }
     }

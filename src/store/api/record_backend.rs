@@ -63,6 +63,10 @@ pub trait RecordBackend: Send + Sync {
         Duration::ZERO
     }
 
+    /// See [`Store::doubt_connections`].
+    #[doc(hidden)]
+    fn doubt_connections(&self) {}
+
     /// See [`Store::has_spare_connections`].
     #[doc(hidden)]
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

@@ -112,6 +112,10 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.retry_after()
     }
 
+    fn doubt_connections(&self) {
+        self.0.doubt_connections();
+    }
+
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
         self.0.has_spare_connections()
     }

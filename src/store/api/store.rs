@@ -71,6 +71,12 @@ pub trait Store: Send + Sync {
         Duration::ZERO
     }
 
+    /// Lets the next request open a new connection, and look again for the server that is in charge.
+    ///
+    /// The caller has got no answer in time. Requests that are on their way go on.
+    #[doc(hidden)]
+    fn doubt_connections(&self) {}
+
     /// Returns whether a client that only observes may keep its connections. A SQL database has few.
     #[doc(hidden)]
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

@@ -35,7 +35,7 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) rationing: Rationing,
     /// The records that holders of this process have written last.
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
-    /// The keys whose last write has failed. The server may show such a write although no standby has it.
+    /// The keys whose last write is on its way or has failed. The server may show such a write although no standby has it.
     pub(super) unconfirmed: Mutex<HashSet<Key>>,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,

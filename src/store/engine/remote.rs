@@ -101,6 +101,9 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
         Ok(true)
     }
 
+    /// Lets new connections try another server first, if the backend remembers the last one that has answered.
+    fn prefer_next_server(&self) {}
+
     /// Ends the sessions with a server that would otherwise report them as abandoned.
     fn disconnect(&self) {}
 
@@ -215,6 +218,11 @@ impl<B: Operations> RecordBackend for B {
 
     fn retry_after(&self) -> Duration {
         self.client().retry_after()
+    }
+
+    fn doubt_connections(&self) {
+        self.client().idle.doubt();
+        self.prefer_next_server();
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

@@ -12,9 +12,9 @@ use super::snapshot::Snapshot;
 use super::{precedence, rationing};
 use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
+use crate::os::tasks;
 use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
-use crate::store::net::pool::PooledConnection as _;
 
 /// One change of a record, and what has happened to it so far.
 #[derive(Clone, Copy)]
@@ -177,15 +177,15 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             Err(failure) => failure,
             attempted => return attempted,
         };
-        // A firewall may have forgotten all connections. One that has only listened since then gives no sign of that.
-        if failure.is_timeout() && server.client().rationing.was_holder() {
-            server.client().idle.retain(|connection| !connection.listens());
+        // If the attempt is abandoned, another one has found a connection that works.
+        if failure.is_timeout() && !tasks::is_abandoned() {
+            server.client().idle.doubt();
         }
         if failure.is_throttling() {
             let is_passing = server.client().rationing.note_throttling();
             server.client().note_retry_after(&failure);
-            // If the record was read, the next read decides who may write.
-            let is_urgent = !matches!(failure, RequestError::Unchanged(_)) || server.client().rationing.was_holder();
+            // If the record was read, the next read decides who may write. A holder repeats its requests itself.
+            let is_urgent = !matches!(failure, RequestError::Unchanged(_)) && !server.client().rationing.was_holder();
             // An attempt that is cut short would hide the cause.
             let has_time = call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2;
             // After `Retry-After` the caller decides, because only it knows how much time its lease has.
@@ -307,10 +307,17 @@ fn store<S: Transactions, T>(
     result: T,
 ) -> Result<Attempt<T>, Failure<S>> {
     let (client, call) = (server.client(), write.call);
+    // Another attempt of the same request was faster. This write could only defeat the next request.
+    if tasks::is_abandoned() {
+        server.put_back(connection, None, call.until);
+        return Err(RequestError::Contended.unchanged());
+    }
     if write.overflow.own.is_some() {
         // Even if the reply is lost, the entry may be there.
         client.entries.note(call, &write.overflow);
     }
+    // Only a database shows a write before its replicas have it. Another attempt may read it while this one waits.
+    let was_confirmed = S::HAS_ROW_LOCKS && lock(&client.unconfirmed).insert(call.key.clone());
     let began = BootInstant::now();
     let swapped = send(server, &mut connection, &mut write);
     if !S::HAS_ROW_LOCKS {
@@ -320,7 +327,6 @@ fn store<S: Transactions, T>(
         Ok(swapped) => swapped,
         Err(failure) => {
             let failure = failure.at_server(S::endpoint(&connection));
-            // Only a database shows a write before its replicas have it.
             if S::HAS_ROW_LOCKS {
                 lock(&client.unconfirmed).insert(call.key.clone());
             }
@@ -329,13 +335,15 @@ fn store<S: Transactions, T>(
         }
     };
     server.put_back(connection, None, call.until);
+    if was_confirmed || matches!(swapped, Swapped::Written(_)) {
+        lock(&client.unconfirmed).remove(call.key);
+    }
     let version = match swapped {
         Swapped::Written(version) => version,
         Swapped::Lost => return Ok(Attempt::Lost(pause_after_loss(server, &write, started))),
         Swapped::Again => return Ok(Attempt::Failed(Delay::NONE)),
     };
     client.note_served();
-    lock(&client.unconfirmed).remove(call.key);
     client.rationing.note_write(&write);
     client.entries.note(call, &write.overflow);
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {

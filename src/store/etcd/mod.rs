@@ -262,6 +262,10 @@ impl Remote for EtcdBackend {
         failure.into_store_error(&EtcdAddress { credentials, ..self.address.clone() })
     }
 
+    fn prefer_next_server(&self) {
+        self.preferred.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn replace_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Etcd(address) = url else { return false };
         self.credentials.replace(Login::new(address));

@@ -184,6 +184,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(error) if !error.is_ambiguous())
     }
 
+    fn is_crowded(&self) -> bool {
+        matches!(self, Self::Refused(error) if CROWDED.contains(&error.code))
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Refused(error) => classify(&error, address),

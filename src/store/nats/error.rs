@@ -124,6 +124,10 @@ impl ClassifyError for ServerError {
         }
     }
 
+    fn is_crowded(&self) -> bool {
+        matches!(self, Self::Protocol(text) if protocol_error(text).0 == ErrorKind::Crowded)
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Protocol(text) => protocol_error(&text),

@@ -123,6 +123,10 @@ impl Remote for NatsBackend {
         &self.client
     }
 
+    fn prefer_next_server(&self) {
+        self.first_server.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn replace_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Nats(address) = url else { return false };
         self.credentials.replace((**address).clone());

@@ -90,6 +90,11 @@ pub(in crate::store) trait ClassifyError: Sized {
     /// Returns whether the error proves that the server changed nothing.
     fn is_definite(&self) -> bool;
 
+    /// Returns whether the server has no room for another connection.
+    fn is_crowded(&self) -> bool {
+        false
+    }
+
     /// Returns whether the server asks for fewer requests.
     fn is_throttling(&self) -> bool {
         false
@@ -134,6 +139,11 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns whether the tables of the store are missing.
     pub(in crate::store) fn is_missing_store(&self) -> bool {
         matches!(self.cause(), Self::Server(reported) if reported.is_missing_store())
+    }
+
+    /// Returns whether the server has no room for another connection.
+    pub(in crate::store) fn is_crowded(&self) -> bool {
+        matches!(self.cause(), Self::Server(reported) if reported.is_crowded())
     }
 
     /// Returns whether the server asks for fewer requests.

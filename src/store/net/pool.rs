@@ -22,44 +22,65 @@ pub(in crate::store) trait PooledConnection {
 }
 
 /// The idle connections of a store.
-pub(in crate::store) struct ConnectionPool<C>(Mutex<Vec<C>>);
+pub(in crate::store) struct ConnectionPool<C> {
+    /// The connection that has answered last comes last.
+    trusted: Mutex<Vec<C>>,
+    /// A connection that may be dead. It is only used if the server has no room for a new one.
+    doubted: Mutex<Option<C>>,
+}
 
 impl<C> Default for ConnectionPool<C> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self { trusted: Mutex::default(), doubted: Mutex::default() }
     }
 }
 
 impl<C: PooledConnection> ConnectionPool<C> {
     /// Takes an idle connection, preferably one that is subscribed to `channel`.
     ///
-    /// Returns `None` if this would leave fewer than `reserve` connections in the pool.
+    /// Returns `None` if this would leave fewer than `reserve` connections in the pool. With a reserve, it takes the oldest
+    /// connection, so that the others are known to work.
     pub(in crate::store) fn take(&self, channel: Option<&str>, reserve: usize) -> Option<C> {
-        let mut idle = lock(&self.0);
+        let mut idle = lock(&self.trusted);
         idle.retain_mut(C::is_usable);
         if idle.len() <= reserve {
             return None;
         }
         let subscribed = channel.and_then(|channel| idle.iter().position(|connection| connection.listens_to(channel)));
         // Otherwise prefer a connection without subscriptions, and leave the subscribed ones to waiters.
-        let unsubscribed = || idle.iter().rposition(|connection| !connection.listens());
-        let index = subscribed.or_else(unsubscribed).unwrap_or(idle.len() - 1);
+        let age = |index| if reserve > 0 { index } else { idle.len() - index };
+        let index = subscribed.or_else(|| (0..idle.len()).min_by_key(|index| (idle[*index].listens(), age(*index))))?;
         Some(idle.remove(index))
     }
 
-    /// Returns a connection to the pool.
+    /// Returns a connection that has just answered to the pool.
     pub(in crate::store) fn keep(&self, connection: C) {
-        lock(&self.0).push(connection);
+        lock(&self.trusted).push(connection);
+        lock(&self.doubted).take();
+    }
+
+    /// Stops to use the idle connections, because a firewall may have forgotten all of them.
+    ///
+    /// One stays open until another has answered.
+    pub(in crate::store) fn doubt(&self) {
+        if let Some(last) = std::mem::take(&mut *lock(&self.trusted)).pop() {
+            *lock(&self.doubted) = Some(last);
+        }
+    }
+
+    /// Takes the connection that [`Self::doubt`] has kept.
+    pub(in crate::store) fn take_doubted(&self) -> Option<C> {
+        lock(&self.doubted).take_if(C::is_usable)
     }
 
     /// Closes the idle connections beyond the first `count`.
     pub(in crate::store) fn shrink_to(&self, count: usize) {
-        lock(&self.0).truncate(count);
+        lock(&self.trusted).truncate(count);
     }
 
     /// Closes all idle connections.
     pub(in crate::store) fn clear(&self) {
-        lock(&self.0).clear();
+        self.retain(|_| false);
     }
 
     /// Runs `work` on an idle connection (see [`Self::take`]), or on a new one if there is none.
@@ -75,15 +96,58 @@ impl<C: PooledConnection> ConnectionPool<C> {
     ) -> Result<T, RequestError<S>> {
         if let Some(connection) = self.take(channel, reserve) {
             match work(connection) {
-                Err(failure) if failure.is_stale() => lock(&self.0).clear(),
+                Err(failure) if failure.is_stale() => self.clear(),
                 done => return done,
             }
         }
-        work(open()?)
+        match open() {
+            Err(failure) if failure.is_crowded() && reserve == 0 => work(self.take_doubted().ok_or(failure)?),
+            opened => work(opened?),
+        }
     }
 
     /// Closes the connections for which `is_good` returns false.
     pub(in crate::store) fn retain(&self, is_good: impl Fn(&C) -> bool) {
-        lock(&self.0).retain(is_good);
+        lock(&self.trusted).retain(&is_good);
+        lock(&self.doubted).take_if(|connection| !is_good(connection));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConnectionPool, PooledConnection};
+
+    impl PooledConnection for &str {
+        fn is_usable(&mut self) -> bool {
+            true
+        }
+    }
+
+    fn pool() -> ConnectionPool<&'static str> {
+        let pool = ConnectionPool::default();
+        pool.keep("of the grant");
+        pool.keep("of the heartbeat");
+        pool
+    }
+
+    #[test]
+    fn a_wait_leaves_the_connection_that_has_answered_last_to_a_release() {
+        let pool = pool();
+        assert_eq!([pool.take(None, 1), pool.take(None, 1)], [Some("of the grant"), None]);
+        assert_eq!(pool.take(None, 0), Some("of the heartbeat"));
+    }
+
+    #[test]
+    fn one_doubted_connection_stays_until_another_has_answered() {
+        for (has_answered, kept) in [(false, Some("of the heartbeat")), (true, None)] {
+            let pool = pool();
+            pool.doubt();
+            pool.doubt();
+            assert_eq!(pool.take(None, 0), None);
+            if has_answered {
+                pool.keep("new");
+            }
+            assert_eq!(pool.take_doubted(), kept);
+        }
     }
 }

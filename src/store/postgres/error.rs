@@ -80,6 +80,11 @@ impl SqlError {
         self.code == "25006" || self.code == "0A000" && self.stage != Stage::Login
     }
 
+    /// Returns whether the error is `too_many_connections`, or that of a pooler at its limit.
+    fn is_crowded(&self) -> bool {
+        self.code == "53300" || self.code == "08P01" && POOL_IS_FULL.iter().any(|known| self.message.contains(known))
+    }
+
     /// Returns whether the transaction may have been committed although the server, or a pooler, reported this error.
     ///
     /// That is so if the connection between them ended, an operator ended the session, or an earlier commit is pending
@@ -199,6 +204,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(error) if !error.is_ambiguous())
     }
 
+    fn is_crowded(&self) -> bool {
+        matches!(self, Self::Refused(error) if error.is_crowded())
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let table = address.table.prefix();
         match self {
@@ -279,8 +288,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
             ErrorKind::Unreachable,
             "another client keeps the key's row locked, or a commit waits for a standby".into(),
         ),
-        // too_many_connections
-        "53300" => (ErrorKind::Crowded, format!("it says '{text}'")),
+        _ if error.is_crowded() => (ErrorKind::Crowded, format!("it says '{text}'")),
         "28000" | "28P01" => (ErrorKind::Refused, format!("it says '{text}'")),
         // invalid_column_reference: no unique index fits `ON CONFLICT`.
         "42P10" => (
@@ -304,9 +312,6 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         // Poolers use one code for all errors, so only the text tells them apart.
         "08P01" if error.message.contains("unsupported startup parameter") => {
             (ErrorKind::Unfit, format!("it says '{text}'; a pooler does not accept '?options='"))
-        }
-        "08P01" if POOL_IS_FULL.iter().any(|known| error.message.contains(known)) => {
-            (ErrorKind::Crowded, format!("it says '{text}'"))
         }
         "08P01" if error.message.contains("no such database") => (ErrorKind::Unfit, format!("it says '{text}'")),
         "08P01" if error.message.contains("no such user") || error.message.contains("auth") => {

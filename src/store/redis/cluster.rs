@@ -98,6 +98,11 @@ impl ClusterMap {
         lock(&self.state).owners.retain(|_, owner| owner != node);
     }
 
+    /// Does the same for all nodes.
+    pub(super) fn forget_all(&self) {
+        lock(&self.state).owners.clear();
+    }
+
     /// Returns whether a node has reported the slots of the cluster.
     ///
     /// This also proves that it belongs to a cluster. A single server would execute any command.

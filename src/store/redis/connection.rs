@@ -13,6 +13,7 @@ use super::error::{RequestError, ServerError, is_full};
 use super::reply;
 use crate::clock::BootInstant;
 use crate::store::net::cancel::CancelToken;
+use crate::store::net::pool::PooledConnection;
 use crate::store::net::stream::{DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
 
@@ -106,13 +107,6 @@ impl Connection {
             },
             _ => Ok(()),
         }
-    }
-
-    /// Returns whether the connection can be used for another request.
-    ///
-    /// Data on an idle connection means that the server closed it, or sent something that was not requested.
-    pub(super) fn is_idle(&mut self) -> bool {
-        !self.stream.wire().is_readable(Duration::ZERO)
     }
 
     /// Sends all commands at once, and returns a reply for each. A reply may be an error of the server.
@@ -222,6 +216,13 @@ impl Connection {
             }
             (_, failure) => failure,
         }
+    }
+}
+
+impl PooledConnection for Connection {
+    /// Data on an idle connection means that the server closed it, or sent something that was not requested.
+    fn is_usable(&mut self) -> bool {
+        !self.stream.wire().is_readable(Duration::ZERO)
     }
 }
 

@@ -80,6 +80,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(_) | Self::NoServer(_) | Self::OtherNodeList(_))
     }
 
+    fn is_crowded(&self) -> bool {
+        matches!(self, Self::Refused(error) if is_full(error.details().unwrap_or_default()))
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Refused(error) => {

@@ -308,6 +308,10 @@ impl Store for RedisStore {
         }
     }
 
+    fn doubt_connections(&self) {
+        self.router.doubt();
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: Duration::ZERO }
     }

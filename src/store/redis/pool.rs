@@ -1,5 +1,6 @@
 //! The connections to the servers of a store: idle ones for further requests, and those with an unanswered request.
 
+use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::clock::BootInstant;
 use crate::model::LevelId;
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::credentials::CurrentCredentials;
+use crate::store::net::pool;
 
 /// The maximum number of connections with an unanswered request that are kept.
 const MAX_UNANSWERED: usize = 8;
@@ -23,7 +25,7 @@ const REPLY_GRACE: Duration = Duration::from_millis(200);
 /// Connections with the same credentials.
 pub(super) struct ConnectionPool {
     pub(super) credentials: CurrentCredentials<Access>,
-    idle: Mutex<Vec<Connection>>,
+    idle: Mutex<HashMap<Endpoint, pool::ConnectionPool<Connection>>>,
     /// Connections on which an acquire request got no answer. The server may still read that request later, and then
     /// whatever follows it on the same connection.
     unanswered: Mutex<Vec<(LevelId, Connection)>>,
@@ -87,11 +89,17 @@ impl ConnectionPool {
     ) -> Result<Vec<Value>, RequestError> {
         if let Some(connection) = self.take_idle(server, 0) {
             match self.ask_over(connection, commands, options) {
-                Err(failure) if options.may_repeat && failure.is_stale() => self.drop_idle(server),
+                Err(failure) if options.may_repeat && failure.is_stale() => self.doubt(server),
                 done => return done,
             }
         }
-        self.ask_over(self.open(server, options.until)?, commands, options)
+        match self.open(server, options.until).and_then(|connection| self.ask_over(connection, commands, options)) {
+            Err(failure) if failure.is_crowded() => {
+                let doubted = lock(&self.idle).get(server).and_then(pool::ConnectionPool::take_doubted);
+                self.ask_over(doubted.ok_or(failure)?, commands, options)
+            }
+            done => done,
+        }
     }
 
     /// Takes an idle connection to `server`, but leaves this number of `reserved` ones.
@@ -99,21 +107,24 @@ impl ConnectionPool {
     /// Drops the connections that the server has closed. After sending a request on one of those, dlock could not tell
     /// whether the server executed it. So it would not know whether a released lease had been its own.
     pub(super) fn take_idle(&self, server: &Endpoint, reserved: usize) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
-        idle.retain_mut(|connection| connection.server != *server || connection.is_idle());
-        let mut matching = (0..idle.len()).filter(|index| idle[*index].server == *server);
-        let last = matching.next_back().filter(|_| matching.count() >= reserved)?;
-        Some(idle.remove(last))
+        lock(&self.idle).get(server)?.take(None, reserved)
     }
 
     /// Returns a connection to the pool.
     pub(super) fn keep(&self, connection: Connection) {
-        lock(&self.idle).push(connection);
+        lock(&self.idle).entry(connection.server.clone()).or_default().keep(connection);
     }
 
-    /// Closes the idle connections to a server that failed.
-    pub(super) fn drop_idle(&self, server: &Endpoint) {
-        lock(&self.idle).retain(|connection| connection.server != *server);
+    /// Stops to use the idle connections to a server that failed.
+    pub(super) fn doubt(&self, server: &Endpoint) {
+        if let Some(idle) = lock(&self.idle).get(server) {
+            idle.doubt();
+        }
+    }
+
+    /// Does the same for all servers.
+    pub(super) fn doubt_all(&self) {
+        lock(&self.idle).values().for_each(pool::ConnectionPool::doubt);
     }
 
     /// Takes the connections on which requests of this level got no answer.
@@ -138,6 +149,10 @@ impl ConnectionPool {
             return Err(RequestError::Timeout.unchanged());
         }
         let replies = ask(&mut connection, commands, options);
+        // A read that was cancelled says nothing about the connection.
+        if matches!(replies, Err(RequestError::Timeout)) && options.until.left().is_zero() {
+            self.doubt(&connection.server);
+        }
         match (&replies, options.level) {
             // The server may be a demoted master. A new connection to the same address may reach a better one.
             (Ok(replies), _) if replies.iter().any(is_refusal) => {}

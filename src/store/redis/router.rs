@@ -41,6 +41,16 @@ impl Router {
         }
     }
 
+    /// Lets the next request open a new connection, and ask which server is in charge.
+    pub(super) fn doubt(&self) {
+        self.pool.doubt_all();
+        match &self.topology {
+            Topology::One(_) => {}
+            Topology::Sentinel(resolver) => resolver.forget_any(),
+            Topology::Cluster(map) => map.forget_all(),
+        }
+    }
+
     /// Returns whether another server may take over if one fails.
     pub(super) fn has_failover(&self) -> bool {
         !matches!(self.topology, Topology::One(_))
@@ -61,7 +71,7 @@ impl Router {
                 map.ask(request, options, |server, command, options| {
                     let asked = self.ask_at(server, command, options);
                     if asked.is_err() {
-                        self.pool.drop_idle(server);
+                        self.pool.doubt(server);
                     }
                     asked.map(|(reply, _)| reply)
                 })
@@ -182,7 +192,7 @@ impl Router {
                 }
             }
         }
-        self.pool.drop_idle(server);
+        self.pool.doubt(server);
         None
     }
 
@@ -215,7 +225,7 @@ impl Router {
                 return asked;
             }
             resolver.forget(&master);
-            self.pool.drop_idle(&master);
+            self.pool.doubt(&master);
             if is_fresh || !is_unexecuted {
                 return asked;
             }

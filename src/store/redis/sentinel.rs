@@ -67,6 +67,11 @@ impl MasterResolver {
         lock(&self.known).take_if(|known| known == server);
     }
 
+    /// Forgets the master, whichever server it is.
+    pub(super) fn forget_any(&self) {
+        lock(&self.known).take();
+    }
+
     fn find(&self, until: BootInstant) -> Result<Endpoint, RequestError> {
         // Leave time for the request to the master.
         let within = until.left() / 2;

@@ -101,6 +101,10 @@ impl Store for RefreshingStore {
         self.store.retry_after()
     }
 
+    fn doubt_connections(&self) {
+        self.store.doubt_connections();
+    }
+
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
         self.request(|store| store.has_spare_connections())
     }

@@ -125,6 +125,20 @@ fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     job.finish().says(76, &["lost 'k'"]);
 }
 
+#[test(quick(redis), ci(redis, postgres, s3), all(every_server), calm)]
+fn a_job_with_the_longest_kill_after_survives_forgotten_connections(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
+    let options = ["--ttl", "15", "-k", "10", "--once-per", "1h"];
+    let job = proxy.store.holding("k", &options, "echo ready; cat");
+    proxy.forget_connections();
+    await_renewal(store);
+    // The success meets the same fault.
+    proxy.forget_connections();
+    job.finish().is(0, "", "");
+    store.run(&["run", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
+}
+
 #[test(quick(redis), all(every_server), calm)]
 fn a_run_gets_a_free_key_on_a_slow_store(store: &Store) {
     let proxy = SlowProxy::before(store);

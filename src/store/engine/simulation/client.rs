@@ -1,6 +1,7 @@
 //! A simulated `dlock run` that uses the real wait and the real renewals, and checks what users rely on.
 
 use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -54,13 +55,23 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
         if let Ok(Answer::Granted(lease) | Answer::Entered(lease, _)) = answer
             && request.attended
         {
-            hold(&*store, lease, request, is_alone && !has_faults);
+            hold(&store, lease, request, is_alone && !has_faults);
         }
     }
 }
 
+/// Acquires a free key.
+pub(super) fn acquire(store: Arc<dyn Store>, key: Key, request: AcquireRequest) -> Lease {
+    let limit = WaitLimit::new(Timeouts { wait: None, store: STORE_TIMEOUT }, BootInstant::now());
+    let run = Run { wait: None, limit, signal_at: None, has_faults: false };
+    let Ok(Answer::Granted(lease)) = run.wait_for(Claim::new(store, key, request, Joining::Never)) else {
+        panic!("the key is free");
+    };
+    lease
+}
+
 /// Relies on a lease for a while, and releases it. With `must_last`, the weather is no excuse for a loss.
-fn hold(store: &dyn Store, lease: Lease, request: AcquireRequest, must_last: bool) {
+fn hold(store: &Arc<dyn Store>, lease: Lease, request: AcquireRequest, must_last: bool) {
     let request = AcquireRequest { lease: lease.id(), level: lease.level(), ..request };
     let mut deadline = lease.deadline().expect("it ends by time");
     let mut renewals = Renewals::new(TTL, TTL.saturating_sub(KILL_AFTER) / 3, KILL_AFTER, deadline, BootInstant::now());
@@ -69,7 +80,7 @@ fn hold(store: &dyn Store, lease: Lease, request: AcquireRequest, must_last: boo
             checks::claim(lease.key(), &request, deadline.moment());
         }
         sleep(renewals.due().left());
-        match renewals.renew(store, lease.key(), lease.level()) {
+        match renewals.renew(store, lease.key(), lease.level(), &AtomicBool::new(false)) {
             Ok(renewed) => deadline = renewed,
             Err(loss) if must_last => checks::fail(&format!("a holder that a busy server stops: {loss:?}")),
             Err(_) => break,

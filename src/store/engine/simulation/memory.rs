@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::network::Network;
-use super::weather::Weather;
 use super::{Bug, checks};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
@@ -123,17 +122,15 @@ impl Remote for MemoryBackend {
 
 impl Server for MemoryBackend {
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        if self.network.forecast.now() == Weather::Full {
-            return self.network.request(until, |_| Err(RequestError::Server(Refusal::Full)))?;
-        }
-        self.network.request(until, |_| Connection(Endpoint::Unix("memory".into())))
+        Ok(Connection { server: Endpoint::Unix("memory".into()), opened: self.network.connect(until)? })
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.0
+        &connection.server
     }
 
-    fn read(&self, _: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        self.network.pass(connection.opened, until)?;
         let (asked, sent) = (key.clone(), BootInstant::now());
         let (stored, now) = self.network.request(until, move |tables| {
             (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
@@ -143,7 +140,8 @@ impl Server for MemoryBackend {
         Ok(Some(self.client.clock.snapshot(key, record, time, version.unwrap_or(0))))
     }
 
-    fn swap(&self, _: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {
+    fn swap(&self, connection: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {
+        self.network.pass(connection.opened, write.call.until)?;
         let (record, version) = (write.after.clone(), write.before.version);
         let (gone, own) = (write.overflow.gone.clone(), write.overflow.own.clone());
         match self.network.write(write.call.until, move |tables| tables.swap(record, version, &gone, own)) {
@@ -205,7 +203,10 @@ impl Overflow for MemoryBackend {
     }
 }
 
-pub(super) struct Connection(pub(super) Endpoint);
+pub(super) struct Connection {
+    pub(super) server: Endpoint,
+    pub(super) opened: BootInstant,
+}
 
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {
@@ -238,6 +239,10 @@ impl ClassifyError for Refusal {
 
     fn is_definite(&self) -> bool {
         true
+    }
+
+    fn is_crowded(&self) -> bool {
+        matches!(self, Self::Full)
     }
 
     fn is_throttling(&self) -> bool {

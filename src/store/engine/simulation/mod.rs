@@ -9,6 +9,8 @@
 //!
 //! In a third series each [`client`] uses the real wait and the real renewals, and the server has bad [`weather`].
 //!
+//! [`outages`] has a table of single faults for one holder.
+//!
 //! A failure names its seed. `DLOCK_TEST_SEED=N cargo test --lib simulation -- --ignored` repeats it exactly.
 
 mod checks;
@@ -16,6 +18,7 @@ mod client;
 mod memory;
 mod network;
 mod operator;
+mod outages;
 mod process;
 mod scripted;
 mod weather;

@@ -1,6 +1,7 @@
 //! The way between the clients and the server. It delays and loses messages, and freezes clients.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use super::memory::{Refusal, RequestError, Tables};
@@ -23,12 +24,55 @@ pub(super) struct Network {
     late: Mutex<Vec<(BootInstant, LateRequest)>>,
     /// Each kind of fault hits one in this many requests.
     rarity: u64,
-    pub(super) forecast: Forecast,
+    forecast: Mutex<Forecast>,
+    cut: Mutex<Option<Cut>>,
+    /// How often clients have begun to connect.
+    connections: AtomicU32,
+}
+
+/// A time `from` which the open connections are silent for good. So are those that are opened `until` a later time.
+#[derive(Clone, Copy)]
+pub(super) struct Cut {
+    pub(super) from: BootInstant,
+    pub(super) until: BootInstant,
 }
 
 impl Network {
     pub(super) fn new(tables: Tables, rarity: u64, forecast: Forecast) -> Self {
-        Self { tables: Mutex::new(tables), late: Mutex::default(), rarity, forecast }
+        let (tables, forecast) = (Mutex::new(tables), Mutex::new(forecast));
+        Self { tables, late: Mutex::default(), rarity, forecast, cut: Mutex::default(), connections: AtomicU32::new(0) }
+    }
+
+    pub(super) fn weather(&self) -> Weather {
+        lock(&self.forecast).now()
+    }
+
+    /// Replaces the forecast by one spell of `weather`.
+    pub(super) fn set_weather(&self, weather: Weather, until: BootInstant) {
+        *lock(&self.forecast) = Forecast(vec![(until, weather)]);
+    }
+
+    pub(super) fn cut(&self, cut: Cut) {
+        *lock(&self.cut) = Some(cut);
+    }
+
+    pub(super) fn connections(&self) -> u32 {
+        self.connections.load(Ordering::Relaxed)
+    }
+
+    /// Opens a connection. Returns when that began.
+    pub(super) fn connect(&self, until: BootInstant) -> Result<BootInstant, RequestError> {
+        let opened = BootInstant::now();
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        self.pass(opened, until)?;
+        let is_full = self.weather() == Weather::Full;
+        self.request(until, move |_| if is_full { Err(RequestError::Server(Refusal::Full)) } else { Ok(opened) })?
+    }
+
+    /// Waits in vain if a connection that was `opened` then is cut.
+    pub(super) fn pass(&self, opened: BootInstant, until: BootInstant) -> Result<(), RequestError> {
+        let is_cut = lock(&self.cut).is_some_and(|cut| cut.from.left().is_zero() && opened <= cut.until);
+        if is_cut { silence(until) } else { Ok(()) }
     }
 
     /// Returns whether a fault occurs now.
@@ -42,7 +86,7 @@ impl Network {
         until: BootInstant,
         write: impl FnOnce(&mut Tables) -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        if let Weather::Slow(delay) = self.forecast.now() {
+        if let Weather::Slow(delay) = self.weather() {
             if until.left() < delay {
                 lock(&self.late).push((BootInstant::now().after(delay), Box::new(|tables| drop(write(tables)))));
                 return silence(until);
@@ -67,7 +111,7 @@ impl Network {
             return silence(until);
         }
         sleep(up_to(LATENCY));
-        if let Weather::Throttled(retry_after) = self.forecast.now() {
+        if let Weather::Throttled(retry_after) = self.weather() {
             return Err(RequestError::Server(Refusal::Throttled(retry_after)));
         }
         let reply = {

@@ -97,11 +97,11 @@ impl Remote for Scripted {
 impl Server for Scripted {
     fn connect(&self, _: BootInstant) -> Result<Connection, RequestError> {
         lock(&self.calls).push("connect");
-        Ok(Connection(Endpoint::Unix("server".into())))
+        Ok(Connection { server: Endpoint::Unix("server".into()), opened: BootInstant::now() })
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.0
+        &connection.server
     }
 
     fn read(&self, _: &mut Connection, key: &Key, _: BootInstant) -> Read<Self> {

@@ -20,7 +20,7 @@ pub(super) enum Weather {
 
 /// The weather until the faults end, each with its end. The default is always calm.
 #[derive(Default)]
-pub(super) struct Forecast(Vec<(BootInstant, Weather)>);
+pub(super) struct Forecast(pub(super) Vec<(BootInstant, Weather)>);
 
 impl Forecast {
     /// Returns weather that no holder should notice: a renewal takes at most a fifth of its ttl, or can wait.

@@ -213,6 +213,10 @@ impl Store for Quorum {
         }
     }
 
+    fn doubt_connections(&self) {
+        self.nodes.iter().for_each(Node::doubt);
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { shared: false, slots: false, fifo: false, beats: true, least_ttl: Duration::ZERO }
     }

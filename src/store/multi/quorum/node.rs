@@ -60,6 +60,15 @@ impl Node {
         Self { store, queue: Mutex::default(), pending: Arc::default() }
     }
 
+    /// Lets further requests pass those that wait for an answer, on a new connection. The old thread ends after its queue.
+    pub(super) fn doubt(&self) {
+        let mut queue = lock(&self.queue);
+        if self.pending.load(Ordering::SeqCst) > 0 {
+            *queue = None;
+            self.store.doubt_connections();
+        }
+    }
+
     /// Queues a request. Returns whether the node was still busy with an earlier one.
     fn enqueue(&self, job: Job) -> io::Result<bool> {
         let mut queue = lock(&self.queue);

@@ -214,6 +214,10 @@ impl Store for Ring {
         }
     }
 
+    fn doubt_connections(&self) {
+        self.nodes.iter().for_each(|node| node.doubt_connections());
+    }
+
     fn capabilities(&self) -> Capabilities {
         let none = Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: Duration::ZERO };
         self.nodes.first().map_or(none, |node| node.capabilities())

@@ -1,0 +1,141 @@
+//! Sends the attempts of a holder's request, as [`Attempts`] decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::attempts::{Attempts, MIN_TIMEOUT, Pace, Step, Symptom, briefly};
+use super::gave_up_on;
+use super::release::short_limit;
+use crate::clock::BootInstant;
+use crate::message_code::log_info;
+use crate::model::Key;
+use crate::os::tasks::Tasks;
+use crate::store::{ErrorKind, Store, StoreError};
+
+/// A request that may be repeated.
+pub(super) struct Request<'a> {
+    pub(super) store: &'a Arc<dyn Store>,
+    pub(super) pace: Pace,
+    /// Returns when the time is over.
+    pub(super) end: &'a dyn Fn(Symptom) -> BootInstant,
+    /// The key of a renewal, whose failed attempts are logged.
+    pub(super) renews: Option<&'a Key>,
+}
+
+/// Sends a request that a lease with this `ttl` can do without. The store gets `timeout`, and a slow one at least the time of a
+/// release.
+pub(crate) fn send_briefly<T: Send + 'static>(
+    store: &Arc<dyn Store>,
+    ttl: Duration,
+    timeout: Duration,
+    attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+) -> Result<T, StoreError> {
+    let end = &briefly(ttl, timeout.max(short_limit(ttl)), timeout);
+    let reply = Request { store, pace: Pace::of(ttl), end, renews: None }.send(attempt);
+    reply.map(|reply| reply.answer).map_err(|error| gave_up_on(error, timeout))
+}
+
+/// The first answer to a request.
+pub(super) struct Reply<T> {
+    pub(super) answer: T,
+    /// When its attempt was sent.
+    pub(super) sent: BootInstant,
+    /// Why the attempts before it had no answer. It tells whether one of them may have had an effect.
+    pub(super) earlier: Option<StoreError>,
+}
+
+/// An attempt that has ended.
+struct Ended<T> {
+    sent: BootInstant,
+    until: BootInstant,
+    result: Result<T, StoreError>,
+}
+
+/// The errors of the attempts so far.
+#[derive(Default)]
+struct Errors {
+    /// The error of the newest attempt that has told something about the store, and when that was sent.
+    cause: Option<(BootInstant, StoreError)>,
+    maybe_done: bool,
+}
+
+impl Request<'_> {
+    /// Sends attempts until one is answered or the time is over. `attempt` gets its timeout.
+    pub(super) fn send<T: Send + 'static>(
+        &self,
+        attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+    ) -> Result<Reply<T>, StoreError> {
+        let attempt = Arc::new(attempt);
+        let (mut attempts, tasks, mut errors) = (Attempts::new(self.pace), Tasks::new(), Errors::default());
+        loop {
+            let wake = match attempts.step(BootInstant::now(), self.store.retry_after(), self.end) {
+                Step::Send { until, beside } => {
+                    if beside {
+                        self.log(&self.silence());
+                        self.store.doubt_connections();
+                    }
+                    let run = |until: BootInstant| {
+                        let (store, attempt, sent) = (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
+                        move || Ended { sent, until, result: attempt(&*store, until.left()) }
+                    };
+                    // A directory has no connection that could die. Without a thread, the attempt ends when it is overdue.
+                    if !self.store.capabilities().beats || tasks.start("request", run(until)).is_err() {
+                        tasks.add(run(until.min(BootInstant::now().after(self.pace.patience)))());
+                    }
+                    BootInstant::now()
+                }
+                Step::Wait(wake) => wake,
+                Step::GiveUp => return Err(self.error(errors, &attempts).unwrap_or_else(|| self.silence())),
+            };
+            let Some(Ended { sent, until, result }) = tasks.next(wake) else { continue };
+            let error = match result {
+                Ok(answer) => {
+                    attempts.close();
+                    return Ok(Reply { answer, sent, earlier: self.error(errors, &attempts) });
+                }
+                Err(error) => error,
+            };
+            let is_timeout = error.kind() == ErrorKind::Unreachable && until.left() < MIN_TIMEOUT;
+            if is_timeout {
+                attempts.close();
+            } else {
+                self.log(&error);
+                let kind = if self.store.retry_after().is_zero() { error.kind() } else { ErrorKind::Crowded };
+                attempts.note_error(BootInstant::now(), kind, self.end);
+            }
+            // A timeout says nothing about a store that has given a reason before, or if the attempt had little time.
+            let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind() != ErrorKind::Unreachable);
+            let is_vain = is_timeout && (has_reason || until.since(sent) <= self.pace.last_stretch);
+            // A lost race may be one against another attempt.
+            let says_nothing = is_vain || error.kind() == ErrorKind::Contended;
+            errors.add(sent, error, says_nothing);
+        }
+    }
+
+    /// Returns what the caller has to know of the attempts without an answer, or `None` if there are none.
+    fn error(&self, errors: Errors, attempts: &Attempts) -> Option<StoreError> {
+        let cause = errors.cause.map(|(_, error)| error).or_else(|| attempts.has_open().then(|| self.silence()))?;
+        Some(StoreError { maybe_done: errors.maybe_done || attempts.has_open(), ..cause })
+    }
+
+    fn silence(&self) -> StoreError {
+        StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.describe()))
+    }
+
+    fn log(&self, error: &StoreError) {
+        if let Some(key) = self.renews {
+            log_info!(RenewalFailed, "cannot renew '{key}': {error}; trying again");
+        }
+    }
+}
+
+impl Errors {
+    /// Adds the error of an attempt. One that `says_nothing` is the cause only as long as there is no other.
+    fn add(&mut self, sent: BootInstant, error: StoreError, says_nothing: bool) {
+        self.maybe_done |= error.maybe_done && error.is_temporary();
+        let rank = if says_nothing { BootInstant::since_boot(Duration::ZERO) } else { sent };
+        if self.cause.as_ref().is_none_or(|(newest, _)| rank > *newest) {
+            self.cause = Some((rank, error));
+        }
+    }
+}

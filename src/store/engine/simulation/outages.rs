@@ -1,0 +1,186 @@
+//! Checks the requests of one holder against a table of its options, the phase of its heartbeat, and faults.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use super::checks::OUTCOME;
+use super::memory::{MemoryBackend, Tables};
+use super::network::{Cut, Network};
+use super::weather::{Forecast, Weather};
+use super::{client, request};
+use crate::clock::{BootInstant, sleep};
+use crate::holder::renewals::{Loss, Renewals};
+use crate::holder::{Lease, REQUEST_TIMEOUT, new_lease_id};
+use crate::model::{CommandExit, Key, Released};
+use crate::os::simulated_time;
+use crate::store::{RecordStore, Store};
+
+const NEVER: BootInstant = BootInstant::since_boot(Duration::MAX);
+
+/// The number of moments between two heartbeats at which a fault begins.
+const PHASES: u32 = 10;
+
+/// A holder with one set of options, whose fault begins now.
+struct Cell {
+    ttl: Duration,
+    kill_after: Duration,
+    network: Arc<Network>,
+    lease: Lease,
+    renewals: Renewals,
+}
+
+impl Cell {
+    /// Returns when the lease ends without a renewal.
+    fn deadline(&self) -> BootInstant {
+        self.lease.deadline().expect("it ends by time").moment()
+    }
+
+    /// Returns when the command is stopped without a renewal.
+    fn stop_at(&self) -> BootInstant {
+        self.deadline().before(self.kill_after)
+    }
+
+    /// Lets all connections die, and a new server answer as late before `end` as the manual allows.
+    fn fail_over_before(&self, end: BootInstant) {
+        self.network
+            .cut(Cut { from: BootInstant::now(), until: end.before(Duration::from_secs(2).min(self.ttl / 10)) });
+    }
+
+    fn renew(&mut self, times: u32) -> Result<(), Loss> {
+        (0..times).try_for_each(|_| {
+            sleep(self.renewals.due().left());
+            let Self { lease, renewals, .. } = self;
+            renewals.renew(lease.store(), lease.key(), lease.level(), &AtomicBool::new(false)).map(drop)
+        })
+    }
+}
+
+/// Runs `check` for each cell of the table. Fails with those for which it has returned `false`.
+fn in_each_cell(check: fn(Cell) -> bool) {
+    let mut failed = Vec::new();
+    for ttl in [15, 30].map(Duration::from_secs) {
+        for (kill_after, phase) in [ttl / 6, ttl / 2, ttl * 2 / 3].into_iter().flat_map(with_each_phase) {
+            let (sender, passed) = std::sync::mpsc::channel();
+            let run = move || sender.send(check(begin(ttl, kill_after, phase))).expect("the test waits");
+            simulated_time::run(harness::seed(), || vec![run]);
+            assert_eq!(OUTCOME.take().violation, None);
+            if passed.try_recv() != Ok(true) {
+                failed.push(format!("--ttl {ttl:?} -k {kill_after:?} at phase {phase}"));
+            }
+        }
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+fn with_each_phase(kill_after: Duration) -> impl Iterator<Item = (Duration, u32)> {
+    (0..PHASES).map(move |phase| (kill_after, phase))
+}
+
+/// Acquires a lease, and waits for the `phase` of its heartbeat.
+fn begin(ttl: Duration, kill_after: Duration, phase: u32) -> Cell {
+    let grain = Duration::from_micros(1);
+    let network =
+        Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug: None }, u64::MAX, Forecast::default()));
+    let store: Arc<dyn Store> =
+        Arc::new(RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, None, REQUEST_TIMEOUT)));
+    let request = request(new_lease_id().expect("the seed provides it"), ttl, None);
+    let lease = client::acquire(store, Key::parse("k").expect("a key"), request);
+    let (deadline, interval) = (lease.deadline().expect("it ends by time"), ttl.saturating_sub(kill_after) / 3);
+    let renewals = Renewals::new(ttl, interval, kill_after, deadline, BootInstant::now());
+    sleep(renewals.due().left() * phase / (PHASES - 1));
+    Cell { ttl, kill_after, network, lease, renewals }
+}
+
+fn success() -> CommandExit {
+    CommandExit { exit: Some(0), once_per: true, ..CommandExit::default() }
+}
+
+#[test]
+fn a_holder_on_a_slow_store_goes_on_with_its_one_connection() {
+    in_each_cell(|mut cell| {
+        // Two renewals have to fit between the grant and the stop.
+        let is_tight = cell.kill_after > cell.ttl / 2;
+        cell.network.set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 }), NEVER);
+        cell.renew(20).is_ok() && (is_tight || cell.network.connections() == 1)
+    });
+}
+
+#[test]
+fn one_slow_renewal_may_take_nearly_all_its_time() {
+    in_each_cell(|mut cell| {
+        let due = cell.renewals.due();
+        let delay = cell.stop_at().since(due).saturating_sub(Duration::from_millis(200));
+        cell.network.set_weather(Weather::Slow(delay), due.after(Duration::from_millis(100)));
+        cell.renew(5).is_ok()
+    });
+}
+
+#[test]
+fn a_holder_goes_on_if_a_firewall_forgets_its_connections() {
+    in_each_cell(|mut cell| {
+        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
+        cell.renew(5).is_ok() && cell.network.connections() == 2
+    });
+}
+
+#[test]
+fn a_holder_goes_on_if_a_new_server_answers_shortly_before_the_stop() {
+    in_each_cell(|mut cell| {
+        cell.fail_over_before(cell.stop_at());
+        cell.renew(5).is_ok()
+    });
+}
+
+#[test]
+fn a_dead_store_stops_the_command_in_time_after_few_connections() {
+    in_each_cell(|mut cell| {
+        cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
+        let is_lost = matches!(cell.renew(1), Err(Loss::Lost(why)) if why.ends_with("it did not answer in time"));
+        is_lost && BootInstant::now() == cell.stop_at() && cell.network.connections() <= 6
+    });
+}
+
+#[test]
+fn a_success_is_recorded_if_a_new_server_answers_shortly_before_the_lease_ends() {
+    in_each_cell(|cell| {
+        cell.fail_over_before(cell.deadline());
+        matches!(cell.lease.release(Some(&success())), Ok(Released::Freed))
+    });
+}
+
+#[test]
+fn a_dead_store_delays_a_success_until_the_lease_ends_and_no_longer() {
+    in_each_cell(|cell| {
+        cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
+        let deadline = cell.deadline();
+        cell.lease.release(Some(&success())).is_err() && BootInstant::now() == deadline
+    });
+}
+
+#[test]
+fn another_release_survives_forgotten_connections() {
+    in_each_cell(|cell| {
+        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
+        matches!(cell.lease.release(Some(&CommandExit::default())), Ok(Released::Freed))
+    });
+}
+
+#[test]
+fn a_dead_store_delays_another_release_for_three_tenths_of_the_ttl() {
+    in_each_cell(|cell| {
+        let began = BootInstant::now();
+        cell.network.cut(Cut { from: began, until: NEVER });
+        cell.lease.release(Some(&CommandExit::default())).is_err()
+            && BootInstant::now() == began.after(cell.ttl * 3 / 10)
+    });
+}
+
+#[test]
+fn a_holder_goes_on_if_the_server_throttles_until_shortly_before_the_stop() {
+    in_each_cell(|mut cell| {
+        cell.network.set_weather(Weather::Throttled(None), cell.stop_at().before(Duration::from_secs(1)));
+        cell.renew(5).is_ok()
+    });
+}
