@@ -100,7 +100,8 @@ impl Request<'_> {
                 attempts.close();
             } else {
                 self.log(&error);
-                let kind = if self.store.retry_after().is_zero() { error.kind() } else { ErrorKind::Crowded };
+                let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
+                let kind = if self.store.retry_after().is_zero() { kind } else { ErrorKind::Crowded };
                 attempts.note_error(BootInstant::now(), kind, self.end);
             }
             // A timeout says nothing about a store that has given a reason before, or if the attempt had little time.

@@ -40,6 +40,8 @@ pub struct StoreError {
     /// Whether the store may have done what it was asked for, although there was no answer.
     pub maybe_done: bool,
     /// Whether a server refused the credentials or a permission, even if that is not why the request failed.
+    ///
+    /// With [`ErrorKind::Unfit`], the server has refused the request for a reason that dlock does not know, and that may pass.
     pub refused: bool,
     /// The message; see [`Self::message`].
     pub words: String,
@@ -66,7 +68,12 @@ impl StoreError {
     /// Returns whether a retry may help.
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
-        matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded)
+        matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
+    }
+
+    /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.
+    pub(crate) const fn is_unknown(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Unfit) && self.refused
     }
 
     /// Returns the same error, with the knowledge that the store has done nothing.

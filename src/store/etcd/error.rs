@@ -221,6 +221,11 @@ impl ClassifyError for ServerError {
         }
     }
 
+    fn is_unknown(&self) -> bool {
+        // Only a request that is invalid or not implemented is permanent. A precondition, such as "not leader", may pass.
+        matches!(self, Self::Refused(refusal) if refusal.code == code::PRECONDITION && !refusal.message.contains("auth") && !refusal.is_from_learner())
+    }
+
     fn is_definite(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.is_definite())
     }

@@ -39,6 +39,13 @@ impl ClassifyError for ServerError {
         self
     }
 
+    fn is_unknown(&self) -> bool {
+        let Self::Status { code: code @ 400..500, verb, .. } = self else { return false };
+        // A request that is malformed, too large or not allowed stays so. A server that starts may not know Leases yet.
+        let is_permanent = [400, 401, 403, 405, 407, 413, 415, 422].contains(code) || *code == 404 && *verb == "create";
+        !is_permanent && ![409, 410, 429].contains(code)
+    }
+
     fn is_definite(&self) -> bool {
         !matches!(self, Self::Status { code: 408 | 499.., .. })
     }

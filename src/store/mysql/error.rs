@@ -22,6 +22,8 @@ pub(in crate::store) enum ServerError {
     Unprepared(String),
     /// The table would take two rows for one key.
     NoUniqueKey,
+    /// Another session keeps the tables locked.
+    TableLocked,
     /// The waiters have all connections that holders do not need.
     Crowded,
 }
@@ -74,14 +76,37 @@ const NO_LOGIN: [u16; 8] = [1045, 1129, 1130, 1251, 1698, 1820, 1862, 3118];
 /// A proxy has lost the server.
 const SERVER_LOST: [u16; 2] = [2006, 2013];
 
+/// The user lacks a right.
+const DENIED: [u16; 4] = [1044, 1142, 1143, 1227];
+
+/// The further errors that do not pass by themselves.
+const PERMANENT: [&[u16]; 4] = [
+    // The handshake, the database, the name of a table, and a server that demands TLS.
+    &[1043, 1046, 1049, 1102, 1103, 1146, 3159],
+    // A statement, a variable or a function that the server does not know or allow.
+    &[1064, 1193, 1231, 1235, 1286, 1305, 1370, 1665],
+    // A table with other columns.
+    &[1054, 1071, 1136, 1364, 1709],
+    // A value that does not fit.
+    &[1153, 1267, 1300, 1366, 1406],
+];
+
+/// The errors that may be over soon: an interrupted statement or commit, a collision, a shutdown, a full disk or table, a cluster
+/// node that is not ready, and a lost connection between a proxy and the server.
+const PASSING: [&[u16]; 5] =
+    [&INTERRUPTED, &COLLISIONS, &FAREWELLS, &SERVER_LOST, &[1021, NOT_READY, 1114, FAILED_COMMIT, 9001]];
+
 impl SqlError {
+    fn is_in(&self, lists: &[&[u16]]) -> bool {
+        lists.iter().any(|list| list.contains(&self.code))
+    }
+
     fn is_read_only(&self) -> bool {
         READ_ONLY.contains(&self.code) || ENGINE_FAILED.contains(&self.code) && self.message.contains("errno: 165")
     }
 
     fn is_ambiguous(&self) -> bool {
-        self.at_commit
-            && [&FAREWELLS[..], &INTERRUPTED, &SERVER_LOST, &[NOT_READY, FAILED_COMMIT]].concat().contains(&self.code)
+        self.at_commit && self.is_in(&[&FAREWELLS, &INTERRUPTED, &SERVER_LOST, &[NOT_READY, FAILED_COMMIT]])
     }
 }
 
@@ -138,6 +163,17 @@ impl RequestError {
         }
     }
 
+    /// Returns whether the server has been waiting for a lock until its limit: `ER_LOCK_WAIT_TIMEOUT`.
+    pub(super) fn is_lock_timeout(&self) -> bool {
+        self.code() == 1205
+    }
+
+    /// Returns whether another member of a cluster may do better, although this server takes writes.
+    pub(super) fn is_of_this_member(&self) -> bool {
+        let is_busy = matches!(self.cause(), Self::Server(ServerError::TableLocked | ServerError::Crowded));
+        is_busy || self.is_timeout() || self.is_unknown()
+    }
+
     /// Returns whether the transaction may have been committed although the server reported an error.
     pub(super) fn is_ambiguous(&self) -> bool {
         matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_ambiguous())
@@ -180,6 +216,12 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(error) if error.code == 1146)
     }
 
+    fn is_unknown(&self) -> bool {
+        let Self::Refused(error) = self else { return false };
+        let is_explained = error.is_read_only() || error.is_in(&[&CROWDED, &NO_LOGIN, &LOCKED_OUT, &DENIED]);
+        !is_explained && !error.is_in(&PERMANENT) && !error.is_in(&PASSING)
+    }
+
     fn is_definite(&self) -> bool {
         matches!(self, Self::Refused(error) if !error.is_ambiguous())
     }
@@ -194,6 +236,7 @@ impl ClassifyError for ServerError {
             Self::Replica => (ErrorKind::Unreachable, READS_ONLY.into()),
             Self::Unprepared(why) => unprepared(&format!("table '{}'", address.table.prefix()), &why),
             Self::NoUniqueKey => (ErrorKind::Unfit, address.table.no_key("name")),
+            Self::TableLocked => (ErrorKind::Crowded, address.table.is_locked()),
             Self::Crowded => (ErrorKind::Crowded, "too few of its connections are left for waiters".into()),
         }
     }
@@ -212,7 +255,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         code if LOCKED_OUT.contains(&code) => {
             (ErrorKind::Unreachable, "another client keeps the key's row locked".into())
         }
-        1044 | 1142 | 1143 | 1227 => {
+        code if DENIED.contains(&code) => {
             let user = &address.access.user;
             (ErrorKind::Refused, format!("it says '{text}'; 'dlock setup --print' prints what user '{user}' needs"))
         }
@@ -220,20 +263,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
             let database = &address.access.database;
             (ErrorKind::Unfit, format!("it has no database '{database}'; name another one in the URL, or create it"))
         }
-        // Errors that may be over soon: an interrupted statement or commit, a collision, a shutdown, a full disk or
-        // table, a cluster node that is not ready, and a lost connection between a proxy and the server.
-        code if [
-            &INTERRUPTED[..],
-            &COLLISIONS,
-            &FAREWELLS,
-            &SERVER_LOST,
-            &[1021, NOT_READY, 1114, FAILED_COMMIT, 9001],
-        ]
-        .concat()
-        .contains(&code) =>
-        {
-            (ErrorKind::Unreachable, format!("it says '{text}'"))
-        }
+        _ if error.is_in(&PASSING) => (ErrorKind::Unreachable, format!("it says '{text}'")),
         code => (ErrorKind::Unfit, format!("it says '{text}' ({code})")),
     }
 }

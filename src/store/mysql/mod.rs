@@ -8,6 +8,7 @@ mod crowd;
 mod doctor;
 mod drivers;
 mod error;
+mod hosts;
 mod option_file;
 mod overflow;
 mod presence;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 pub use self::address::Address as MysqlAddress;
 use self::error::{RequestError, ServerError};
+use self::hosts::Hosts;
 use self::schema::{CLOCK, Statements};
 use self::wire::connection::{Connection, QueryResult};
 use super::engine::{Client, Read, Remote, Server, Swapped, Write};
@@ -46,6 +48,7 @@ pub struct MysqlBackend {
     address: MysqlAddress,
     statements: Statements,
     credentials: CurrentCredentials<MysqlAddress>,
+    hosts: Hosts,
     /// Whether a proxy gives the transactions of one connection to several sessions.
     is_shared: AtomicBool,
     /// Whether the server refuses `GET_LOCK`, or is one of several nodes that do not share such locks.
@@ -67,6 +70,7 @@ impl MysqlBackend {
             address: address.clone(),
             statements: Statements::on(&address.table),
             credentials: CurrentCredentials::new(address.clone()),
+            hosts: Hosts::default(),
             is_shared: AtomicBool::new(false),
             lacks_named_locks: AtomicBool::new(false),
             lacks_overflow: AtomicBool::new(false),
@@ -107,6 +111,10 @@ impl Remote for MysqlBackend {
         let StoreUrl::Mysql(address) = url else { return false };
         self.credentials.replace((**address).clone());
         true
+    }
+
+    fn prefer_next_server(&self) {
+        self.hosts.leave_member(None);
     }
 
     fn error(&self, failure: RequestError) -> StoreError {
@@ -155,30 +163,10 @@ impl Remote for MysqlBackend {
 }
 
 impl Server for MysqlBackend {
-    /// Connects to the first server that accepts the login. Of several servers, it has to be one that takes writes.
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        let credentials = self.credentials.get();
-        let address = &credentials.access;
-        let mut best_error = None;
-        for (at, server) in address.hosts.iter().enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
-            let until = BootInstant::now().after(share);
-            let opened = wire::auth::connect(server, address, &credentials.tls, until).and_then(|connection| {
-                if address.hosts.len() > 1 && !connection.took_writes {
-                    return Err(RequestError::Server(ServerError::Replica));
-                }
-                self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
-                Ok(connection)
-            });
-            match opened.map_err(|failure| failure.at_server(server)) {
-                Ok(connection) => return Ok(connection),
-                // A refused login says more than a replica or the absence of another server.
-                Err(failure) if best_error.is_none() || failure.code() != 0 => best_error = Some(failure),
-                Err(_) => {}
-            }
-        }
-        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+        let connection = self.hosts.connect(&self.credentials.get(), until)?;
+        self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
+        Ok(connection)
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -208,8 +196,9 @@ impl Server for MysqlBackend {
     }
 
     /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.
+    /// It does the same after an unknown error.
     fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, until: BootInstant) {
-        if failure.is_some_and(RequestError::is_read_only) {
+        if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
             self.client.idle.clear();
         } else if connection.roll_back(until) {
             self.client.idle.keep(connection);

@@ -19,7 +19,11 @@ pub(super) fn execute(
     if !connection.took_writes {
         return Err(RequestError::Server(ServerError::Replica));
     }
-    connection.execute(statements, until)
+    // A read waits for no row.
+    let is_table = |failure: RequestError| {
+        if failure.is_lock_timeout() { RequestError::Server(ServerError::TableLocked) } else { failure }
+    };
+    connection.execute(statements, until).map_err(is_table)
 }
 
 impl MysqlBackend {

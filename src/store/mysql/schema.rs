@@ -45,6 +45,11 @@ impl Statements {
         Self { records: table.records(), liveness: table.liveness() }
     }
 
+    /// Waits until no other session has locked the tables against writes. The error of a locked row would be the same.
+    pub(super) fn await_tables(&self) -> String {
+        format!("SELECT 1 FROM {}, {} WHERE FALSE FOR UPDATE", self.records, self.liveness)
+    }
+
     /// Begins a transaction, locks the row of a key, and reads its record. Waits for the row if `patience` is not `None`,
     /// for so many seconds. The server ends the session if the next statement does not follow in `idle` seconds.
     ///

@@ -105,6 +105,9 @@ impl Transactions for MysqlBackend {
             log::debug!("{}; retrying without GET_LOCK", self.error(failure));
             return Ok(Delay::NONE);
         }
+        if failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
+            self.client.idle.doubt();
+        }
         let others_use_row = || {
             let found = self.execute(&[self.statements.version(call.key)], call.until);
             found.is_ok_and(|found| {
@@ -129,10 +132,17 @@ impl MysqlBackend {
                 let idle = self.client.idle_limit(IDLE_TIMEOUT, until).as_millis().div_ceil(1000);
                 self.statements.lock(key, connection.turnstile.as_deref(), patience, idle)
             };
+            statements.insert(0, self.statements.await_tables());
             // A holder goes on without the index: its row exists. The index is read after the row, because another session
             // may be creating the table.
             statements.extend(call.is_newcomer.then(|| schema::unique_keys(&self.address.table)));
-            let mut results = connection.execute(&statements, until)?;
+            let mut results = match connection.execute_some(&statements, until)? {
+                (results, None) if results.len() == statements.len() => results,
+                (results, Some(failure)) if results.is_empty() && failure.is_lock_timeout() => {
+                    return Err(RequestError::Server(ServerError::TableLocked));
+                }
+                (_, failure) => return Err(failure.unwrap_or(RequestError::Protocol)),
+            };
             let unique_keys = if call.is_newcomer { results.pop() } else { None };
             let [.., record, state, liveness] = &results[..] else { return Err(RequestError::Protocol) };
             if !session::takes_writes(state, 2) {

@@ -44,6 +44,11 @@ pub(in crate::store) struct ApiError {
 }
 
 impl ApiError {
+    /// Returns the message for an error that dlock cannot explain.
+    fn quote(&self) -> String {
+        format!("it says '{}' ({})", shown(&self.description), self.err_code)
+    }
+
     /// Returns whether another client has written in the meantime.
     pub(super) fn is_lost_swap(&self) -> bool {
         [10071, 10164].contains(&self.err_code)
@@ -106,6 +111,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Protocol(text) if is_farewell(text))
     }
 
+    fn is_unknown(&self) -> bool {
+        matches!(self, Self::Refused(error) if api_error(error).is_none())
+    }
+
     fn is_definite(&self) -> bool {
         match self {
             // Any other protocol error closes the connection, perhaps after the server has done what it was asked for.
@@ -131,7 +140,7 @@ impl ClassifyError for ServerError {
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Protocol(text) => protocol_error(&text),
-            Self::Refused(error) => api_error(&error),
+            Self::Refused(error) => api_error(&error).unwrap_or_else(|| (ErrorKind::Unfit, error.quote())),
             Self::NoGreeting => (
                 ErrorKind::Unreachable,
                 "it sends nothing before TLS begins; if it uses 'handshake_first', add '?tls_first=true' to the URL"
@@ -204,10 +213,10 @@ fn protocol_error(text: &str) -> (ErrorKind, String) {
     (ErrorKind::Unreachable, format!("it says '{text}'"))
 }
 
-/// Classifies an error reply of JetStream.
-fn api_error(error: &ApiError) -> (ErrorKind, String) {
+/// Classifies an error reply of JetStream. Returns `None` if it is unknown.
+fn api_error(error: &ApiError) -> Option<(ErrorKind, String)> {
     let text = shown(&error.description);
-    match error.err_code {
+    Some(match error.err_code {
         code if NO_JETSTREAM.contains(&code) => {
             (ErrorKind::Unfit, format!("it has no JetStream for this account: it says '{text}'"))
         }
@@ -228,6 +237,9 @@ fn api_error(error: &ApiError) -> (ErrorKind, String) {
         // The stream is offline.
         10118 => (ErrorKind::Unreachable, format!("it says '{text}'")),
         _ if error.code == 503 => (ErrorKind::Unreachable, format!("it says '{text}'")),
-        code => (ErrorKind::Unfit, format!("it says '{text}' ({code})")),
-    }
+        _ if error.code == 429 => (ErrorKind::Crowded, format!("it says '{text}'")),
+        // A bad request, a missing right, or a missing stream.
+        _ if [400, 403, 404].contains(&error.code) => (ErrorKind::Unfit, error.quote()),
+        _ => return None,
+    })
 }

@@ -87,6 +87,13 @@ pub(in crate::store) trait ClassifyError: Sized {
         false
     }
 
+    /// Returns whether the error is neither in the list of permanent ones, nor known to pass.
+    ///
+    /// Such a request is repeated on a new connection, and its write may have happened. [`Self::meaning`] calls it unfit.
+    fn is_unknown(&self) -> bool {
+        false
+    }
+
     /// Returns whether the error proves that the server changed nothing.
     fn is_definite(&self) -> bool;
 
@@ -139,6 +146,11 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns whether the tables of the store are missing.
     pub(in crate::store) fn is_missing_store(&self) -> bool {
         matches!(self.cause(), Self::Server(reported) if reported.is_missing_store())
+    }
+
+    /// Returns whether dlock does not know the error of the server; see [`ClassifyError::is_unknown`].
+    pub(in crate::store) fn is_unknown(&self) -> bool {
+        matches!(self.cause(), Self::Server(reported) if reported.is_unknown())
     }
 
     /// Returns whether the server has no room for another connection.
@@ -231,7 +243,8 @@ impl<S: ClassifyError> RequestError<S> {
     }
 
     fn describe(self, name: &str, address: &S::Address) -> StoreError {
-        let definite = matches!(&self, Self::Server(reported) if reported.is_definite());
+        let is_unknown = self.is_unknown();
+        let definite = matches!(&self, Self::Server(reported) if reported.is_definite() && !is_unknown);
         let (trouble, message) = match self {
             Self::Unchanged(failure) => return failure.describe(name, address).before_anything(),
             Self::Rationed(failure) => {
@@ -255,7 +268,8 @@ impl<S: ClassifyError> RequestError<S> {
                 (ErrorKind::Contended, "every write failed, because other clients changed the data first".into())
             }
         };
-        let error = StoreError::new(trouble, format_args!("{name}: {message}"));
+        let mut error = StoreError::new(trouble, format_args!("{name}: {message}"));
+        error.refused |= is_unknown && trouble == ErrorKind::Unfit;
         if definite { error.before_anything() } else { error }
     }
 }

@@ -48,7 +48,28 @@ pub(in crate::store) struct SqlError {
     pub(super) code: String,
     pub(super) message: String,
     pub(super) stage: Stage,
+    /// Whether it names a place in the statement.
+    pub(super) has_position: bool,
 }
+
+/// The classes of errors that do not pass by themselves: features (0A), data (22), constraints (23), the login (28), the
+/// database and the schema (3D, 3F), syntax and rights (42), and limits of the program (54).
+const PERMANENT: [&str; 8] = ["0A", "22", "23", "28", "3D", "3F", "42", "54"];
+
+/// The classes of errors that may be over soon: connections (08), transactions that collide or may not write (25, 40), lack of
+/// resources (53), locks (55P03), actions of an operator (57), and errors of the system (58, XX).
+const PASSING: [&str; 8] = ["08", "25", "40", "53", "55P03", "57", "58", "XX"];
+
+/// What poolers say at their limit of clients, and to a client that has waited too long for a session. Their codes are the same
+/// for all errors: 08P01 for `PgBouncer`, and XX000 for Supavisor.
+const POOL_IS_FULL: [&str; 6] = [
+    "no more connections allowed",
+    "client connections exceeded",
+    "query_wait_timeout",
+    "max clients reached",
+    "max client connections reached",
+    "unable to check out",
+];
 
 /// What the server was doing when it reported an error. The same code can mean different things.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,13 +82,15 @@ pub(in crate::store) enum Stage {
 
 impl SqlError {
     pub(super) fn read(body: &ErrorResponseBody) -> Self {
-        let mut error = Self { code: String::new(), message: String::new(), stage: Stage::Statement };
+        let mut error =
+            Self { code: String::new(), message: String::new(), stage: Stage::Statement, has_position: false };
         let mut fields = body.fields();
         while let Ok(Some(field)) = fields.next() {
             let value = || String::from_utf8_lossy(field.value_bytes()).into_owned();
             match field.type_() {
                 b'C' => error.code = value(),
                 b'M' => error.message = value(),
+                b'P' => error.has_position = true,
                 _ => {}
             }
         }
@@ -82,15 +105,25 @@ impl SqlError {
 
     /// Returns whether the error is `too_many_connections`, or that of a pooler at its limit.
     fn is_crowded(&self) -> bool {
-        self.code == "53300" || self.code == "08P01" && POOL_IS_FULL.iter().any(|known| self.message.contains(known))
+        let message = self.message.to_lowercase();
+        self.code == "53300" || self.is_in(&["08P01", "XX000"]) && POOL_IS_FULL.iter().any(|it| message.contains(it))
+    }
+
+    /// Returns whether a whole table stayed locked. The server waits for a table while it parses its name, and for a row later.
+    fn is_table_locked(&self) -> bool {
+        self.code == "55P03" && self.has_position
+    }
+
+    fn is_in(&self, classes: &[&str]) -> bool {
+        classes.iter().any(|class| self.code.starts_with(class))
     }
 
     /// Returns whether the transaction may have been committed although the server, or a pooler, reported this error.
     ///
-    /// That is so if the connection between them ended, an operator ended the session, or an earlier commit is pending
-    /// (`lock_not_available`).
+    /// That is so if the connection between them ended, an operator ended the session, the system failed, or an earlier commit
+    /// is pending (`lock_not_available`).
     fn is_ambiguous(&self) -> bool {
-        self.stage == Stage::Commit && ["08", "57P", "55P03"].iter().any(|class| self.code.starts_with(class))
+        self.stage == Stage::Commit && self.is_in(&["08", "57P", "58", "XX", "55P03"])
     }
 }
 
@@ -128,7 +161,14 @@ impl RequestError {
     /// Returns whether the row of a key stayed locked: `lock_not_available`, or `query_canceled` if that took several
     /// waits.
     pub(super) fn is_locked_out(&self) -> bool {
-        ["55P03", "57014"].contains(&self.code())
+        let is_table = matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_table_locked());
+        ["55P03", "57014"].contains(&self.code()) && !is_table
+    }
+
+    /// Returns whether another session may not have the error: the server is a standby, or it or a pooler is in trouble.
+    pub(super) fn needs_new_connection(&self) -> bool {
+        let is_trouble = matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_in(&["08", "57P", "58", "XX"]));
+        is_trouble || self.is_timeout() || self.is_from_standby() || self.is_unknown()
     }
 
     /// Returns whether the server has no room for notifications: `program_limit_exceeded`.
@@ -198,6 +238,10 @@ impl ClassifyError for ServerError {
     /// Returns whether the error is `undefined_table` or `invalid_schema_name`.
     fn is_missing_store(&self) -> bool {
         matches!(self, Self::Refused(error) if ["42P01", "3F000"].contains(&&*error.code))
+    }
+
+    fn is_unknown(&self) -> bool {
+        matches!(self, Self::Refused(error) if !error.is_in(&PERMANENT) && !error.is_in(&PASSING))
     }
 
     fn is_definite(&self) -> bool {
@@ -271,9 +315,6 @@ fn no_schema(address: &Address) -> String {
     format!("it has no table '{table}', and {why}")
 }
 
-/// What `PgBouncer` says at its limit of clients, and to a client that has waited too long for a session.
-const POOL_IS_FULL: [&str; 3] = ["no more connections allowed", "client connections exceeded", "query_wait_timeout"];
-
 const STANDBY: &str = "it is a standby, which grants no locks";
 
 /// Classifies an error message of the server.
@@ -283,6 +324,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
     match &*error.code {
         // The standby may become the primary soon.
         _ if error.is_from_standby() => (ErrorKind::Unreachable, STANDBY.into()),
+        _ if error.is_table_locked() => (ErrorKind::Crowded, address.table.is_locked()),
         // lock_not_available
         "55P03" => (
             ErrorKind::Unreachable,
@@ -317,11 +359,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         "08P01" if error.message.contains("no such user") || error.message.contains("auth") => {
             (ErrorKind::Refused, format!("it says '{text}'"))
         }
-        code => match code.get(..2).unwrap_or_default() {
-            // Errors that may be over soon: connections (08), transactions that collide or may not write (25, 40), lack
-            // of resources (53), actions of an operator (57), and errors of the system (58, XX).
-            "08" | "25" | "40" | "53" | "57" | "58" | "XX" => (ErrorKind::Unreachable, format!("it says '{text}'")),
-            _ => (ErrorKind::Unfit, format!("it says '{text}' ({code})")),
-        },
+        _ if error.is_in(&PASSING) => (ErrorKind::Unreachable, format!("it says '{text}'")),
+        code => (ErrorKind::Unfit, format!("it says '{text}' ({code})")),
     }
 }

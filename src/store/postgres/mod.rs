@@ -211,12 +211,10 @@ impl Server for PostgresBackend {
         self.replace(connection, write)
     }
 
-    /// Keeps a connection unless it leads to a standby, because the next one may reach the primary.
+    /// Keeps a connection unless the next one may reach a better server.
     fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, until: BootInstant) {
         connection.stream.wire().hurry = CancelToken::default();
-        if !failure.is_some_and(|failure| failure.is_timeout() || failure.is_from_standby())
-            && connection.roll_back(until)
-        {
+        if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(until) {
             self.client.idle.keep(connection);
         }
     }

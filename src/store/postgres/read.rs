@@ -6,7 +6,8 @@ use serde_json::json;
 
 use super::error::{RequestError, ServerError};
 use super::tables::FOR_SELECT;
-use super::wire::connection::{Connection, Statement, plain, with};
+use super::transact::millis;
+use super::wire::connection::{Connection, Statement, with};
 use super::{PostgresBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::Key;
@@ -32,7 +33,8 @@ impl PostgresBackend {
         keys: Option<&[Key]>,
         until: BootInstant,
     ) -> Result<Vec<Row>, RequestError> {
-        let results = self.execute_on_tables(connection, &[plain(&self.statements.session), query], until);
+        let session = with(&self.statements.session, [millis(until.left() * 4 / 5)]);
+        let results = self.execute_on_tables(connection, &[session, query], until);
         let Some(mut results) = RequestError::unless_missing(results)? else { return Ok(Vec::new()) };
         let rows = results.pop().unwrap_or_default().rows;
         self.note_clock(&results)?;

@@ -45,6 +45,8 @@ pub(super) const MAX_ENTRY: usize = 2000;
 #[derive(Debug)]
 pub(super) struct Statements {
     /// Reads the clock, whether the server is a standby, whether row-level security applies, and [`IS_READ_ONLY`].
+    ///
+    /// It also sets how long the next statement waits for a locked table.
     pub(super) session: String,
     /// Locks the row of a key until the end of the transaction, and reads its record.
     pub(super) lock: String,
@@ -106,7 +108,9 @@ impl Statements {
         );
         let has_policies = format!("row_security_active('{records}'::regclass)");
         Self {
-            session: format!("SELECT {clock}, pg_is_in_recovery(), {has_policies}, {IS_READ_ONLY}"),
+            session: format!(
+                "SELECT {clock}, pg_is_in_recovery(), {has_policies}, {IS_READ_ONLY}, set_config('lock_timeout', $1, true)"
+            ),
             lock: format!("SELECT record FROM {records} WHERE key = $1 FOR UPDATE"),
             clock_and_liveness: format!(
                 "SELECT {clock}, {}, pg_backend_pid(), {has_policies}, {IS_READ_ONLY}, set_config('lock_timeout', $2, true)",

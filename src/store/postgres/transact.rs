@@ -277,7 +277,7 @@ fn limits(lock: Duration, statement: Duration, idle: Duration) -> Statement<'sta
 }
 
 /// Returns a duration for [`LIMITS`].
-fn millis(span: Duration) -> String {
+pub(super) fn millis(span: Duration) -> String {
     // Zero would mean no limit, and the server accepts no greater number than this.
     span.as_millis().clamp(1, 0x7fff_ffff).to_string()
 }

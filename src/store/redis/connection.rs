@@ -208,6 +208,9 @@ impl Connection {
 
     fn request_error(&self, error: io::Error) -> RequestError {
         match (&self.stream, error.into()) {
+            (Stream::Tls(tls), failure) if tls.conn.is_handshaking() && failure.is_stale() => {
+                RequestError::Server(ServerError::ClosedInHandshake).unchanged()
+            }
             (Stream::Tls(tls), RequestError::Timeout | RequestError::Io(_)) if tls.conn.is_handshaking() => {
                 RequestError::NoTls
             }

@@ -15,6 +15,8 @@ pub(super) enum ServerError {
     Refused(redis::ServerError),
     /// The server closed a connection without TLS before its first reply, as a server that expects TLS does.
     ClosedAtOnce,
+    /// The server closed the connection during the TLS handshake. That is all that it can do at `maxclients`.
+    ClosedInHandshake,
     /// The server is not a master, but has this role.
     NotMaster(String),
     /// The number of replicas that have the lease, and the number that must have it.
@@ -81,7 +83,18 @@ impl ClassifyError for ServerError {
     }
 
     fn is_crowded(&self) -> bool {
-        matches!(self, Self::Refused(error) if is_full(error.details().unwrap_or_default()))
+        match self {
+            Self::Refused(error) => is_full(error.details().unwrap_or_default()),
+            other => matches!(other, Self::ClosedInHandshake),
+        }
+    }
+
+    fn is_unknown(&self) -> bool {
+        let Self::Refused(error) = self else { return false };
+        let details = error.details().unwrap_or_default();
+        let (_, code, message) = script_error(details).unwrap_or((None, error.code(), details));
+        let is_listed = PERMANENT.iter().any(|known| message.contains(known));
+        code == "ERR" && !is_listed && !is_access_error(message) && !is_full(message) && !is_down(message)
     }
 
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
@@ -99,6 +112,11 @@ impl ClassifyError for ServerError {
                                instead of 'redis' in the URL";
                 (ErrorKind::Unreachable, message.into())
             }
+            Self::ClosedInHandshake => {
+                let message = "it closed the connection during the TLS handshake, as it does at 'maxclients'; if it does \
+                               not use TLS, write 'redis' instead of 'rediss' in the URL";
+                (ErrorKind::Crowded, message.into())
+            }
             Self::NotMaster(role) => (ErrorKind::Unreachable, format!("it is a {}, not a master", role_name(&role))),
             Self::Unconfirmed(has, wanted) => {
                 let replicas = if wanted == 1 { "replica" } else { "replicas" };
@@ -109,6 +127,11 @@ impl ClassifyError for ServerError {
         }
     }
 }
+
+/// Parts of `ERR …` replies that do not pass by themselves, besides those about rights: a wrong database or kind of server, no
+/// password, and data that the script cannot read.
+const PERMANENT: [&str; 5] =
+    ["DB index", "not allowed in cluster mode", "cluster support disabled", "unauthenticated", "user_script"];
 
 /// Returns the usual name of a role.
 fn role_name(role: &str) -> &str {

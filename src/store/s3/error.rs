@@ -15,6 +15,18 @@ pub(super) type RequestError = error::RequestError<Reported>;
 /// How far the time in a signature may be from that of the server.
 const MAX_SKEW: Duration = Duration::from_secs(15 * 60);
 
+/// The codes of requests that are wrong, and stay so.
+const PERMANENT: [&str; 8] = [
+    "AuthorizationHeaderMalformed",
+    "EntityTooLarge",
+    "InvalidArgument",
+    "InvalidBucketName",
+    "InvalidRequest",
+    "InvalidURI",
+    "KeyTooLongError",
+    "NoSuchBucket",
+];
+
 /// Why a request had no success, although the network works.
 #[derive(Clone, Debug)]
 pub(in crate::store) enum Reported {
@@ -85,6 +97,13 @@ impl ClassifyError for Reported {
 
     fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
         self
+    }
+
+    fn is_unknown(&self) -> bool {
+        let Self::Status { status: status @ 400..500, code, region, .. } = self else { return false };
+        let is_other_region = *status == 400 && region.is_some();
+        let is_listed = [401, 403, 405, 409, 429].contains(status) || PERMANENT.contains(&code.as_str());
+        !is_listed && !is_other_region && !self.is_about_credentials()
     }
 
     fn is_definite(&self) -> bool {

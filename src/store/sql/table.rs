@@ -57,6 +57,12 @@ impl Table {
         )
     }
 
+    /// Returns the message for tables that another session keeps locked.
+    pub(in crate::store) fn is_locked(&self) -> String {
+        let advice = "as a dump or a change of the schema does; give dlock a database of its own";
+        format!("another session keeps the table '{}' locked, {advice}", self.prefix())
+    }
+
     fn quoted(&self, suffix: &str) -> String {
         let quote = self.quote;
         format!("{quote}{}{suffix}{quote}", self.prefix.replace('.', &format!("{quote}.{quote}")))

@@ -110,6 +110,68 @@ fn redis_at_its_limit_of_clients() {
     }
 }
 
+#[test(all(redis), calm)]
+fn redis_over_tls_at_its_limit_of_clients() {
+    let Some(program) = redis::tls::with_tls().pop().filter(|_| has("openssl")) else { return };
+    let server = redis::Server::start(program, &["--maxclients", "8"]);
+    redis::tls::certify(&server.path(""), &format!("IP:{}", server.host));
+    let files = ["tls-cert-file", "server.pem", "tls-key-file", "server.key", "tls-auth-clients", "no"];
+    server.ask(&[&["CONFIG", "SET"], &files[..], &["tls-port", &redis::tls::PORT.to_string()]].concat());
+    let url = format!("rediss://{}:{}?ca={}", server.host, redis::tls::PORT, server.path("ca.pem").display());
+    let store = Store::new().at_url(&url);
+    waits_for_room(&store, fill(&store, &server.host), "maxclients");
+}
+
+/// Checks that no run gets a key from `other` while the first server of the URL, which has its holder, has no room.
+#[track_caller]
+fn stays_with_the_first_server<T>(both: &Store, other: &Store, fill: impl FnOnce() -> T) {
+    other.run(&["setup"]).store_id();
+    assert!(both.run(&["acquire", "k", "--ttl", "1h"]).status.success());
+    let _crowd = fill();
+    both.run(&["run", "-w", "2s", "k", "--", "echo", "in"]).says(69, &["connections", "gave up after 2s"]);
+}
+
+#[test(ci(postgres), calm)]
+fn a_crowded_primary_of_postgres_is_not_left_for_another_one() {
+    if !has_postgres() {
+        return;
+    }
+    let [first, other] = [(); 2].map(|()| postgres::Server::start(&[]));
+    let at = |hosts: &str| Store::new().at_url(&format!("postgres://app@{hosts}:{PORT}/postgres"));
+    for server in [&first, &other] {
+        server.ask("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app");
+    }
+    let both = at(&format!("{}:{PORT},{}", first.host, other.host));
+    stays_with_the_first_server(&both, &at(&other.host), || first.ask("ALTER ROLE app CONNECTION LIMIT 0"));
+}
+
+#[test(all(postgres), calm)]
+fn a_crowded_standby_of_postgres_is_passed_over() {
+    if !has_postgres() {
+        return;
+    }
+    let primary = postgres::Server::start(&["wal_level=replica"]);
+    primary.ask("CREATE ROLE app LOGIN CONNECTION LIMIT 4; GRANT CREATE ON SCHEMA public TO app");
+    let standby = postgres::Server::standby_of(&primary);
+    wait_for("the replication", || primary.ask("SELECT count(*) FROM pg_stat_replication") == "1");
+    let url = |hosts: &str| format!("postgres://app@{hosts}:{PORT}/postgres");
+    let _crowd: Vec<_> = (0..4).map(|_| session(&url(&standby.host)).expect("there is room")).collect();
+    let both = Store::new().at_url(&url(&format!("{}:{PORT},{}", standby.host, primary.host)));
+    both.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
+}
+
+#[test(ci(mysql), calm)]
+fn a_crowded_primary_of_mysql_is_not_left_for_another_one() {
+    if !mysql::has_mysql() {
+        return;
+    }
+    let settings = ["max_connections=10", "connect_timeout=60", "max_connect_errors=1000"];
+    let [first, other] = [(); 2].map(|()| Store::on_own_mysql(mysql::Server::start(&settings)));
+    let (first_host, other_host) = (&first.mysql().host, &other.mysql().host);
+    let both = Store::new().at_url(&other.url().replace(other_host, &format!("{first_host}:{PORT},{other_host}")));
+    stays_with_the_first_server(&both, &other, || fill(&first, first_host));
+}
+
 #[test(all(mysql), calm)]
 fn mysql_at_its_limit_of_connections() {
     if mysql::has_mysql() {

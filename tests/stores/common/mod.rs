@@ -13,6 +13,8 @@ mod long_queue;
 mod makers;
 #[cfg(feature = "remote")]
 mod outage;
+#[cfg(all(feature = "kubernetes", feature = "mysql", feature = "postgres", feature = "s3"))]
+mod passing;
 #[cfg(feature = "remote")]
 mod rotation;
 mod setup;

@@ -102,3 +102,18 @@ fn a_node_without_the_majority_is_passed_over_and_answers_no_question() {
     both.run(&["run", "-n", "k", "--", "echo", "in"]).is(0, "in\n", "");
     second.run(&["status", "--store-timeout", "100ms", "k"]).says(69, &["mysql at"]);
 }
+
+#[test(all(mysql), calm)]
+fn a_holder_and_a_new_run_leave_a_node_that_a_backup_has_locked() {
+    let Some([first, second]) = nodes() else { return };
+    let both = through(&first, &second);
+    let holder = both.holding("k", &["--ttl", "12"], "echo ready; cat >/dev/null; exit 7");
+    let mut backup =
+        Running::start(first.mysql_client().args(["-e", "FLUSH TABLES WITH READ LOCK; SELECT 1; \\! cat"]));
+    backup.read_line().expect("the node is paused");
+    let end = super::lease_end(&second);
+    both.run(&["run", "-n", "other", "--", "echo", "in"]).is(0, "in\n", "");
+    wait_for("a renewal", || super::lease_end(&second) > end);
+    holder.finish().is(7, "", "");
+    backup.finish();
+}

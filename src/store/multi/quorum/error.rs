@@ -13,7 +13,7 @@ impl Quorum {
     pub(super) fn majority_error(&self, mut errors: Vec<(usize, StoreError)>) -> StoreError {
         errors.sort_by_key(|(index, _)| *index);
         let others = self.nodes.len() - self.majority();
-        let is_lasting = |(_, error): &&(usize, StoreError)| !error.is_temporary();
+        let is_lasting = |(_, error): &&(usize, StoreError)| !error.is_temporary() || error.is_unknown();
         let is_down = |(_, error): &&(usize, StoreError)| error.kind() != ErrorKind::Crowded;
         let down = errors.iter().filter(is_down).count();
         let kind = match errors.iter().find(is_lasting) {

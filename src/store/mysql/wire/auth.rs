@@ -87,7 +87,7 @@ pub(in crate::store) fn connect(
         }
     };
     log_in(&mut connection, &address.access, greeting, channel, until)?;
-    session::prepare(&mut connection, until)?;
+    session::prepare(&mut connection, address.hosts.len() > 1, until)?;
     Ok(connection)
 }
 

@@ -62,6 +62,8 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) took_writes: bool,
     /// Whether the server is a node of a Galera cluster.
     pub(in crate::store) is_galera: bool,
+    /// The id of its Galera cluster or its group.
+    pub(in crate::store) cluster: Option<String>,
     /// Whether the server is MariaDB, and lets commits wait for a replica.
     pub(in crate::store) is_semi_sync: bool,
 }
@@ -107,6 +109,7 @@ impl Connection {
             session: 0,
             took_writes: false,
             is_galera: false,
+            cluster: None,
             is_semi_sync: false,
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! An administrator can change each default of a session, globally or with `init_connect`.
 
+use std::collections::HashMap;
+
 use super::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
@@ -11,7 +13,7 @@ use crate::store::mysql::schema::READ_ONLY;
 const SETTINGS: [&str; 3] = [
     "SET NAMES utf8mb4",
     "SET SESSION autocommit = 1, completion_type = 0, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
-     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0",
+     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, lock_wait_timeout = 1",
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE",
 ];
 
@@ -25,11 +27,23 @@ const GALERA_SETTINGS: &str = "SET SESSION wsrep_sync_wait = 7, wsrep_dirty_read
 /// Reads whether MariaDB lets commits wait for a replica. MySQL skips the comment.
 const SEMI_SYNC: &str = "0 /*M!100303 + @@global.rpl_semi_sync_master_enabled */";
 
-/// Prepares a session after its login.
-pub(in crate::store) fn prepare(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+/// Reads the name of a server's group, if it has one.
+const GROUP_NAME: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_group_name'";
+
+/// Reads the id of a Galera cluster, and whether the node is ready.
+const GALERA_STATE: &str = "SHOW STATUS WHERE Variable_name IN ('wsrep_cluster_state_uuid', 'wsrep_ready')";
+
+/// Prepares a session after its login. If the URL `has_others`, it finds out to which cluster the server belongs.
+pub(in crate::store) fn prepare(
+    connection: &mut Connection,
+    has_others: bool,
+    until: BootInstant,
+) -> Result<(), RequestError> {
     let mut statements: Vec<String> = SETTINGS.map(Into::into).into();
-    // The last two fail on a server that does not know their variables.
-    statements.extend([format!("SELECT {READ_ONLY}, {SEMI_SYNC}"), GROUP_SETTINGS.into(), "SELECT @@wsrep_on".into()]);
+    statements.push(format!("SELECT {READ_ONLY}, {SEMI_SYNC}"));
+    statements.extend(has_others.then(|| GROUP_NAME.into()));
+    // These two fail on a server that does not know their variables.
+    statements.extend([GROUP_SETTINGS.into(), "SELECT @@wsrep_on".into()]);
     let (results, failure) = connection.execute_some(&statements, until)?;
     if let Some(failure) = failure.filter(|failure| results.len() <= SETTINGS.len() || !failure.is_unknown_variable()) {
         return Err(failure);
@@ -37,10 +51,14 @@ pub(in crate::store) fn prepare(connection: &mut Connection, until: BootInstant)
     let state = results.get(SETTINGS.len()).ok_or(RequestError::Protocol)?;
     connection.took_writes = takes_writes(state, 0);
     connection.is_semi_sync = !is_off(state.value(2));
+    let group = results.get(SETTINGS.len() + 1).filter(|_| has_others).and_then(|group| group.value(1));
+    connection.cluster = group.filter(|name| !name.is_empty()).map(Into::into);
     if results.get(statements.len() - 1).is_some_and(|galera| !is_off(galera.value(0))) {
-        let results = connection.execute(&["SHOW STATUS LIKE 'wsrep_ready'".into(), GALERA_SETTINGS.into()], until)?;
+        let results = connection.execute(&[GALERA_STATE.into(), GALERA_SETTINGS.into()], until)?;
+        let mut state: HashMap<String, String> = results.into_iter().flat_map(QueryResult::into_pairs).collect();
         // A node that has lost the majority is not ready.
-        connection.took_writes &= results.first().is_some_and(|ready| !is_off(ready.value(1)));
+        connection.took_writes &= state.get("wsrep_ready").is_some_and(|ready| !is_off(Some(ready)));
+        connection.cluster = state.remove("wsrep_cluster_state_uuid");
         connection.is_galera = true;
     }
     Ok(())

@@ -29,6 +29,9 @@ use crate::store::net::tls::{self, TlsConfig};
 use crate::store::postgres::address::{Address, Target};
 use crate::store::postgres::error::{RequestError, ServerError, SqlError, Stage};
 
+/// Reads whether the server is a primary with standbys.
+const LEADS: &str = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_stat_replication)";
+
 impl Connection {
     /// Connects to the first server that accepts the login and can grant locks.
     pub(in crate::store) fn open(
@@ -43,7 +46,14 @@ impl Connection {
             let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
             let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
             match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
+                // The crowded server may be the primary. Another one that takes writes would be a second store.
+                Ok(mut connection) if best_error.as_ref().is_some_and(RequestError::is_crowded) => {
+                    if connection.execute(&[plain(LEADS)], until).is_ok_and(|it| it[0].is_true(0)) {
+                        return Ok(connection);
+                    }
+                }
                 Ok(connection) => return Ok(connection),
+                Err(_) if best_error.as_ref().is_some_and(RequestError::is_crowded) => {}
                 // A refused login says more than a standby or the absence of another server.
                 Err(failure) if best_error.is_none() || !failure.code().is_empty() => best_error = Some(failure),
                 Err(_) => {}

@@ -1,0 +1,99 @@
+//! Errors of a server that dlock does not know, and tables that another session has locked. Both may pass.
+
+use crate::support::http_proxy::{Fate, Kind, Proxy};
+use crate::support::{Running, Store, mysql, postgres};
+
+/// Checks that runs retry an error with these `words` until `end_error`, and exit with 78 if it lasts.
+#[track_caller]
+fn retries(store: &Store, words: &str, end_error: impl FnOnce()) {
+    let mut patient =
+        Running::start(&mut store.dlock(&["run", "-v", "--store-timeout", "50", "k", "--", "echo", "in"]));
+    store.run(&["run", "--store-timeout", "2", "other", "--", "true"]).says(78, &[words, "gave up after 2s"]);
+    assert!(!patient.has_ended());
+    end_error();
+    let done = patient.finish();
+    assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");
+}
+
+#[test(ci(postgres), calm)]
+fn a_run_waits_for_a_database_that_accepts_no_connections() {
+    if postgres::has_postgres() {
+        let server = postgres::Server::start(&[]);
+        server.ask("CREATE DATABASE closed ALLOW_CONNECTIONS false");
+        let url = server.url();
+        let store = Store::new().at_url(&format!("{}/closed", url.rsplit_once('/').expect("a database").0));
+        retries(&store, "55000", || drop(server.ask("ALTER DATABASE closed ALLOW_CONNECTIONS true")));
+    }
+}
+
+#[test(ci(mysql), calm)]
+fn a_run_repeats_a_write_that_mysql_refuses_with_an_unknown_error() {
+    if mysql::has_mysql() {
+        let store = Store::on_mysql();
+        store.run(&["setup"]).store_id();
+        store.mysql_sql("CREATE TRIGGER $T_gate BEFORE INSERT ON $T FOR EACH ROW SIGNAL SQLSTATE '45000'");
+        retries(&store, "1644", || drop(store.mysql_sql("DROP TRIGGER $T_gate")));
+    }
+}
+
+#[test(ci(s3), all(kubernetes, s3), calm)]
+fn a_run_repeats_a_write_that_gets_an_unknown_status(store: &Store) {
+    let (end, ended) = std::sync::mpsc::channel::<()>();
+    let is_over = move || ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Disconnected);
+    let proxy = Proxy::before(
+        store,
+        move |kind| if kind == Kind::Write && !is_over() { Fate::Refuse(423) } else { Fate::Forward },
+    );
+    retries(&Store::new().at_url(&proxy.url), "423", || drop(end));
+}
+
+/// Checks that runs wait for tables that `lock` locks, and that a holder names them when it has to stop.
+#[track_caller]
+fn waits_for_tables(store: &Store, lock: impl FnOnce() -> Running) {
+    const LOCKED: &str = "another session keeps the table";
+    let mut holder = store.holding("held", &["--ttl", "6"], "echo ready; cat");
+    let session = lock();
+    let start = |options: &[&str], key| {
+        Running::start(
+            &mut store.dlock(&[&["run", "--store-timeout", "2"], options, &[key, "--", "echo", "in"]].concat()),
+        )
+    };
+    let patient = [start(&["-w", "50"], "k"), start(&["-w", "50", "--once-per", "1h"], "job")];
+    start(&["-w", "4"], "k").finish().says(69, &[LOCKED, "gave up after 4s"]);
+    assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
+    holder.finish().says(76, &["lost 'held'", LOCKED]);
+    session.finish();
+    for run in patient {
+        run.finish().is(0, "in\n", "");
+    }
+}
+
+#[test(all(postgres), calm)]
+fn a_locked_table_of_postgres_is_crowded() {
+    for mode in ["ACCESS EXCLUSIVE", "SHARE"].iter().filter(|_| postgres::has_postgres()) {
+        let store = Store::on_own_postgres(postgres::Server::start(&[]));
+        waits_for_tables(&store, || {
+            let mut session = store.postgres().session();
+            session.write_line(&format!("BEGIN; LOCK dlock IN {mode} MODE; SELECT 2;"));
+            session.await_line("2");
+            session
+        });
+    }
+}
+
+#[test(all(mysql), calm)]
+fn a_locked_table_of_mysql_is_crowded() {
+    let locks = [
+        "LOCK TABLES dlock READ LOCAL, dlock_life READ LOCAL",
+        "LOCK TABLES dlock WRITE",
+        "FLUSH TABLES WITH READ LOCK",
+    ];
+    for lock in locks.iter().filter(|_| mysql::has_mysql()) {
+        let store = Store::on_own_mysql(mysql::Server::start(&[]));
+        waits_for_tables(&store, || {
+            let mut session = Running::start(store.mysql_client().args(["-e", &format!("{lock}; SELECT 1; \\! cat")]));
+            session.read_line().expect("the tables are locked");
+            session
+        });
+    }
+}
