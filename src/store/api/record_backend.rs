@@ -57,6 +57,18 @@ pub trait RecordBackend: Send + Sync {
         self.transact(key, Some(me), Some(within), change)
     }
 
+    /// Does the same for a request that replaces holders. It waits only briefly, so a crowded server does not turn it away.
+    #[doc(hidden)]
+    fn transact_to_replace<T>(
+        &self,
+        key: &Key,
+        me: LevelId,
+        within: Duration,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, StoreError> {
+        self.transact_for_new_lease(key, me, within, change)
+    }
+
     /// Returns for how long the server has asked this process to send no request.
     #[doc(hidden)]
     fn retry_after(&self) -> Duration {

@@ -56,10 +56,12 @@ impl<R: RecordBackend> RecordStore<R> {
             conclude(record, result)
         };
         // A request that expects a fence never waits.
-        if request.level == request.lease && request.if_fence.is_none() {
-            self.0.transact_for_new_lease(key, request.level, within, acquire)
-        } else {
+        if request.level != request.lease || request.if_fence.is_some() {
             self.0.transact(key, Some(request.level), Some(within), acquire)
+        } else if request.info.replaces() {
+            self.0.transact_to_replace(key, request.level, within, acquire)
+        } else {
+            self.0.transact_for_new_lease(key, request.level, within, acquire)
         }
     }
 

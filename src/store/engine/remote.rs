@@ -175,6 +175,18 @@ impl<B: Operations> RecordBackend for B {
         self.change(call, change).map_err(|failure| self.error(failure))
     }
 
+    fn transact_to_replace<T>(
+        &self,
+        key: &Key,
+        me: LevelId,
+        within: Duration,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, StoreError> {
+        let mut call = Call::new(key, Some(me), BootInstant::now().after(within));
+        call.replaces = true;
+        self.change(call, change).map_err(|failure| self.error(failure))
+    }
+
     fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         read_one(self, key, true)
     }

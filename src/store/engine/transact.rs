@@ -25,6 +25,8 @@ pub(in crate::store) struct Call<'a> {
     pub(in crate::store) until: BootInstant,
     /// Whether the caller requests a new lease, and the server has not taken any change of its process yet.
     pub(in crate::store) is_newcomer: bool,
+    /// Whether the caller replaces holders. It needs no room among the waiters.
+    pub(in crate::store) replaces: bool,
     /// Whether the write notifies other clients.
     pub(in crate::store) notifies: bool,
     /// How often other clients have written first.
@@ -35,7 +37,7 @@ pub(in crate::store) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub(super) const fn new(key: &'a Key, me: Option<LevelId>, until: BootInstant) -> Self {
-        Self { key, me, until, is_newcomer: false, notifies: true, lost_races: 0, backoffs: 0 }
+        Self { key, me, until, is_newcomer: false, replaces: false, notifies: true, lost_races: 0, backoffs: 0 }
     }
 }
 
@@ -246,7 +248,7 @@ fn attempt<S: Transactions + Overflow, T>(
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
     write.confirms = snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key);
-    if write.joins_queue {
+    if write.joins_queue && !call.replaces {
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}
             Ok(Admission::Refused(failure)) => {

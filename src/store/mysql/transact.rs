@@ -135,7 +135,8 @@ impl MysqlBackend {
             statements.insert(0, self.statements.await_tables());
             // A holder goes on without the index: its row exists. The index is read after the row, because another session
             // may be creating the table.
-            statements.extend(call.is_newcomer.then(|| schema::unique_keys(&self.address.table)));
+            let may_insert = call.is_newcomer || call.replaces;
+            statements.extend(may_insert.then(|| schema::unique_keys(&self.address.table)));
             let mut results = match connection.execute_some(&statements, until)? {
                 (results, None) if results.len() == statements.len() => results,
                 (results, Some(failure)) if results.is_empty() && failure.is_lock_timeout() => {
@@ -143,7 +144,7 @@ impl MysqlBackend {
                 }
                 (_, failure) => return Err(failure.unwrap_or(RequestError::Protocol)),
             };
-            let unique_keys = if call.is_newcomer { results.pop() } else { None };
+            let unique_keys = if may_insert { results.pop() } else { None };
             let [.., record, state, liveness] = &results[..] else { return Err(RequestError::Protocol) };
             if !session::takes_writes(state, 2) {
                 return Err(RequestError::Server(ServerError::Replica));

@@ -57,7 +57,7 @@ impl PostgresBackend {
     pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>) -> Result<Begun<Self>, RequestError> {
         let Call { key, until, .. } = *call;
         // After a refusal, each second attempt does not lock the row for nothing. The others notice a key that is free now.
-        if self.was_refused.swap(false, Ordering::Relaxed) {
+        if !call.replaces && self.was_refused.swap(false, Ordering::Relaxed) {
             self.leave_if_crowded(until)?;
         }
         // A client that has lost the race to insert the row has had its turn, and does not queue again.

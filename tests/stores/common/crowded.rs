@@ -182,6 +182,20 @@ fn mysql_at_its_limit_of_connections() {
     }
 }
 
+#[test(all(mysql), calm)]
+fn a_replacement_needs_no_room_among_the_waiters() {
+    if !mysql::has_mysql() {
+        return;
+    }
+    let settings = ["max_connections=40", "connect_timeout=60", "max_connect_errors=1000"];
+    let store = Store::on_own_mysql(mysql::Server::start(&settings));
+    let holder = store.hold("k");
+    let _crowd: Vec<_> = (0..30).flat_map(|_| TcpStream::connect((&*store.mysql().host, PORT))).collect();
+    store.run(&["run", "-w", "1s", "k", "--", "true"]).says(69, &["left for waiters"]);
+    store.run(&["run", "-w", "30s", "--replace", "k", "--", "echo", "in"]).is(0, "in\n", "");
+    assert_eq!(holder.finish().status.code(), Some(76));
+}
+
 #[test(all(nats), calm)]
 fn nats_at_the_limit_of_an_account() {
     if !has(nats::usual_nats()) {
