@@ -78,8 +78,10 @@ impl Overflow for MysqlBackend {
         if number(0) == 0 {
             return Ok(Place::Moved);
         }
-        if renews {
-            connection.execute(&[self.statements.renew_overflow(wait.key, entry)], wait.deadline())?;
+        let renewal = [self.statements.renew_overflow(wait.key, entry)];
+        // A server that is no longer the primary changes nothing. The next request for the key looks for the new one.
+        if renews && connection.execute(&renewal, wait.deadline())?[0].changed == 0 {
+            return Ok(Place::Moved);
         }
         let may_help = number(1) < HELPERS;
         Ok(Place::Waiting { ahead: number(1), may_help, pause: may_help.then_some(HELP_INTERVAL) })

@@ -17,6 +17,11 @@ pub(super) const CLOCK: &str = "CAST(@@timestamp * 1000000 AS UNSIGNED)";
 /// Reads two columns that are both off if the server takes writes. The readers of Aurora have only the second one on.
 pub(super) const READ_ONLY: &str = "@@global.read_only, @@global.innodb_read_only";
 
+/// The condition of each write. A privileged user may write despite `read_only`, and the role may change in a transaction.
+///
+/// The server evaluates it after it has got the lock of the table. MariaDB 12 reports `read_only` as a word.
+const IS_PRIMARY: &str = "CONCAT(@@global.read_only) IN ('0', 'OFF')";
+
 /// The longest entry of an overflow queue, in bytes. An index has a limit of 3,072 bytes, and the name takes 804.
 pub(super) const MAX_ENTRY: usize = 2200;
 
@@ -122,7 +127,7 @@ impl Statements {
         let (text, limit) = (literal(&text(record)), limit.micros());
         format!(
             "UPDATE {records} SET record = {text}, version = version + 1 \
-             WHERE name = {name} AND version = {version} AND {CLOCK} < {limit}"
+             WHERE name = {name} AND version = {version} AND {CLOCK} < {limit} AND {IS_PRIMARY}"
         )
     }
 
@@ -131,18 +136,21 @@ impl Statements {
         let (Self { records, .. }, name, text) = (self, literal(record.key.as_str()), literal(&text(record)));
         let limit = limit.micros();
         format!(
-            "INSERT INTO {records} (name, version, record) SELECT {name}, {version}, {text} FROM DUAL WHERE {CLOCK} < {limit}"
+            "INSERT INTO {records} (name, version, record) SELECT {name}, {version}, {text} FROM DUAL \
+             WHERE {CLOCK} < {limit} AND {IS_PRIMARY}"
         )
     }
 
     /// Stores until when a waiter counts as alive.
     pub(super) fn renew_liveness(&self, key: &Key, level: LevelId, until: Timestamp) -> String {
-        let (Self { liveness, .. }, until) = (self, until.micros());
+        self.put_liveness(key.as_str(), &level.secret(), until)
+    }
+
+    fn put_liveness(&self, name: &str, lease: &str, until: Timestamp) -> String {
+        let (Self { liveness, .. }, name, lease, until) = (self, literal(name), literal(lease), until.micros());
         format!(
-            "INSERT INTO {liveness} (name, lease, until) VALUES ({}, '{}', {until}) \
-             ON DUPLICATE KEY UPDATE until = {until}",
-            literal(key.as_str()),
-            level.secret()
+            "INSERT INTO {liveness} (name, lease, until) SELECT {name}, {lease}, {until} FROM DUAL WHERE {IS_PRIMARY} \
+             ON DUPLICATE KEY UPDATE until = {until}"
         )
     }
 
@@ -150,7 +158,10 @@ impl Statements {
     pub(super) fn delete_liveness(&self, key: &Key, levels: &[LevelId]) -> String {
         let Self { liveness, .. } = self;
         let levels = levels.iter().map(|level| format!("'{}'", level.secret())).collect::<Vec<_>>().join(", ");
-        format!("DELETE FROM {liveness} WHERE name = {} AND lease IN ({levels})", literal(key.as_str()))
+        format!(
+            "DELETE FROM {liveness} WHERE name = {} AND lease IN ({levels}) AND {IS_PRIMARY}",
+            literal(key.as_str())
+        )
     }
 
     /// Reads the first entries of an overflow queue that come after a given one.
@@ -183,24 +194,21 @@ impl Statements {
     pub(super) fn renew_overflow(&self, key: &Key, entry: &str) -> String {
         let (Self { liveness, .. }, name, entry) = (self, literal(&overflow_name(key)), literal(entry));
         let span = WAITER_TTL.as_micros();
-        format!("UPDATE {liveness} SET until = {CLOCK} + {span} WHERE name = {name} AND lease = {entry}")
+        format!(
+            "UPDATE {liveness} SET until = {CLOCK} + {span} WHERE name = {name} AND lease = {entry} AND {IS_PRIMARY}"
+        )
     }
 
     /// Adds an entry to an overflow queue, unless it is there. A table without room for it refuses it.
     pub(super) fn join_overflow(&self, key: &Key, entry: &str, until: Timestamp) -> String {
-        let (Self { liveness, .. }, until) = (self, until.micros());
-        let (name, entry) = (literal(&overflow_name(key)), literal(entry));
-        format!(
-            "INSERT INTO {liveness} (name, lease, until) VALUES ({name}, {entry}, {until}) \
-             ON DUPLICATE KEY UPDATE until = {until}"
-        )
+        self.put_liveness(&overflow_name(key), entry, until)
     }
 
     /// Deletes entries of an overflow queue.
     pub(super) fn delete_overflow(&self, key: &Key, entries: &[String]) -> String {
         let (Self { liveness, .. }, name) = (self, literal(&overflow_name(key)));
         let entries = entries.iter().map(|entry| literal(entry)).collect::<Vec<_>>().join(", ");
-        format!("DELETE FROM {liveness} WHERE name = {name} AND lease IN ({entries})")
+        format!("DELETE FROM {liveness} WHERE name = {name} AND lease IN ({entries}) AND {IS_PRIMARY}")
     }
 
     /// Lists the overflow queues with their lengths.

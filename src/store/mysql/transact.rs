@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
 use super::replication::execute_commit;
-use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
+use super::schema::{self, READ_ONLY, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
 use super::{MysqlBackend, Version};
@@ -212,7 +212,13 @@ impl MysqlBackend {
             Err(failure) if failure.is_missing_store() => {}
             looked => return looked.map(drop),
         }
-        match self.execute(&schema::creation(table), until) {
+        let create = |connection: &mut Connection| {
+            if !session::takes_writes(&connection.execute(&[format!("SELECT {READ_ONLY}")], until)?[0], 0) {
+                return Err(RequestError::Server(ServerError::Replica).unchanged());
+            }
+            connection.execute(&schema::creation(table), until)
+        };
+        match self.with_connection(until, create) {
             Err(failure) if failure.is_denied() => {
                 let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
                 Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())

@@ -55,7 +55,10 @@ impl Waits for MysqlBackend {
         expiry: Timestamp,
         until: BootInstant,
     ) -> Result<bool, RequestError> {
-        connection.execute(&[self.statements.renew_liveness(&snapshot.current.key, me, expiry)], until).map(|_| true)
+        let results =
+            connection.execute(&[self.statements.renew_liveness(&snapshot.current.key, me, expiry)], until)?;
+        // A server that is no longer the primary changes nothing. The next request for the key looks for the new one.
+        Ok(results[0].changed > 0)
     }
 
     /// Returns whether a client ahead is dead. This one may then be the only one that is left to notice the end of a lease.

@@ -154,3 +154,28 @@ fn runs_take_turns_on_a_primary_with_a_semi_synchronous_replica_and_after_its_ti
         detach(&replica);
     }
 }
+
+#[test(ci(mysql), calm)]
+fn a_privileged_user_writes_nothing_on_a_former_primary() {
+    if !has_mysql() {
+        return;
+    }
+    let [primary, replica, both] = with_replica();
+    let as_admin = |url: &str| Store::new().at_url(&url.replace("dlock:pass%20word", "admin:admin"));
+    let both = as_admin(both.url());
+    primary.mysql_sql("DELETE FROM $T");
+    let holder = both.holding("k", &["--ttl", "5m", "--once-per", "1h"], "echo ready; cat");
+    primary.mysql_sql("SET GLOBAL read_only = ON");
+    await_copy(&primary, &replica);
+    detach(&replica);
+    replica.mysql_sql("SET GLOBAL read_only = OFF");
+    let state = || primary.mysql_sql(&format!("{RECORD}; SHOW TABLES"));
+    let before = state();
+    holder.finish().is(0, "", "");
+    both.run(&["run", "-n", "--once-per", "1h", "k", "--", "true"]).says(75, &["has succeeded"]);
+    let new_tables = as_admin(&format!("{}?prefix=new", primary.url()));
+    for verb in [&["setup"][..], &["run", "k", "--", "true"]] {
+        new_tables.run(&[&["--store-timeout", "2s"], verb].concat()).says(69, &["read-only"]);
+    }
+    assert_eq!(state(), before);
+}
