@@ -294,10 +294,12 @@ pub(super) fn published(table: &str, publication: &str) -> String {
 }
 
 fn hidden_rows(address: &Address) -> String {
+    // Without a role, the policy would show the secret ids of leases to all others.
+    let role = format!("\"{}\"", address.access.user.replace('"', "\"\""));
     let table = address.table.prefix();
     format!(
         "row-level security may hide locks in table '{table}' from user '{}'; turn it off, or run 'CREATE POLICY dlock ON \
-         {table} USING (true)', and the same for '{table}_life'",
+         {table} TO {role} USING (true)', and the same for '{table}_life'",
         address.access.user
     )
 }

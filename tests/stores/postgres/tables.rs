@@ -272,7 +272,9 @@ fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
     for args in [&["unlock", "k", "--yes"], &["release", "k", lease.trim()]] {
         user.run(args).says(77, &["row-level security"]);
     }
-    admin.postgres().ask("CREATE POLICY dlock ON dlock USING (true)");
+    let advice = r#"CREATE POLICY dlock ON dlock TO "app" USING (true)"#;
+    user.run(&["unlock", "k", "--yes"]).says(77, &[advice]);
+    admin.postgres().ask(advice);
     assert!(user.run(&["check", "k", lease.trim()]).status.success());
     assert!(!user.run(&["doctor"]).stdout.contains("row-level security"));
     admin.postgres().ask("CREATE POLICY fixed ON dlock AS RESTRICTIVE FOR UPDATE USING (key <> 'k')");
