@@ -11,7 +11,7 @@ use rustls::crypto::{
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::pem;
 use super::x509::{Certificate, NAME_CONSTRAINTS, SUBJECT_ALT_NAME};
@@ -87,15 +87,6 @@ impl Trusted {
         let verifier = builder.build().map_err(|error| format!("tls: {error}"))?;
         Ok(Self { verifier, certificates, accepts_common_name: false })
     }
-
-    /// Returns whether the error is only that a server shows a trusted certificate itself.
-    ///
-    /// That is the usual way to set up a single server, and OpenSSL accepts it.
-    fn is_shown_itself(&self, certificate: &CertificateDer, error: &Error) -> bool {
-        let Error::InvalidCertificate(CertificateError::Other(OtherError(why))) = error else { return false };
-        ["CaUsedAsEndEntity", "UnsupportedCertVersion"].contains(&&*format!("{why:?}"))
-            && self.certificates.contains(certificate)
-    }
 }
 
 /// Returns whether an authority may only certify some names. `rustls` does not apply these limits to a `commonName`.
@@ -154,7 +145,8 @@ impl ServerCertVerifier for Verifier {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => {}
-            Err(error) if trusted.is_shown_itself(end_entity, &error) => check_validity(&parse(end_entity)?, now)?,
+            // A server that shows a trusted certificate itself needs no issuer. That is usual for a single server.
+            Err(_) if trusted.certificates.contains(end_entity) => check_validity(&parse(end_entity)?, now)?,
             verified => return verified,
         }
         if self.checks_name {

@@ -249,6 +249,8 @@ fn tls_accepts_only_servers_with_a_valid_certificate() {
         let without_tls = Store::new().at(&format!("redis://{}:{TLS_PORT}", server.host));
         try_briefly(&without_tls).says(69, &["if it uses TLS, write 'rediss'"]);
         try_run(&over_tls(&server, "other.pem", "")).says(77, &["not from a trusted authority", "'?ca=FILE'"]);
+        try_run(&over_tls(&server, "server.pem", "")).is(0, "in\n", "");
+        try_run(&over_tls(&server, "client.pem", "")).says(77, &["not from a trusted authority"]);
         let system = Store::new().at(&format!("rediss://{}:{TLS_PORT}", server.host));
         let done = try_run(&system);
         assert!(
