@@ -61,7 +61,7 @@ impl EtcdBackend {
 pub(super) fn cleanup(prefix: &str, snapshot: &Snapshot, record: &Record) -> Vec<Notification> {
     let left: Vec<String> = liveness_names(record).collect();
     let is_gone = |name: &&String| !left.contains(*name);
-    let liveness = snapshot.liveness.keys().filter(is_gone).cloned();
+    let liveness = snapshot.liveness.keys().chain(&snapshot.orphans).filter(is_gone).cloned();
     let ends = snapshot.lease_ends.keys().filter(is_gone).map(|name| format!("{name}{END_SUFFIX}"));
     let delete = |name| Notification { operation: api::delete(&format!("{prefix}{name}")), condition: None };
     liveness.chain(ends).map(delete).collect()

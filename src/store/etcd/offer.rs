@@ -81,6 +81,7 @@ impl EtcdBackend {
             stored: Some(record),
             liveness: liveness.into_iter().map(|(name, key)| (name, liveness_key(key))).collect(),
             lease_ends: BTreeMap::new(),
+            orphans: Vec::new(),
             min_holds: BTreeMap::new(),
             now: self.clock(),
             lost_level: None,

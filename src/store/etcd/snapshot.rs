@@ -55,6 +55,9 @@ pub(super) struct Snapshot {
     pub(super) current: Record,
     /// The liveness keys that exist, by their names.
     pub(super) liveness: BTreeMap<String, LivenessKey>,
+    /// The names of liveness keys without an etcd lease, as a copy of the store has them. They would never end, so they count as
+    /// gone, and the written end decides.
+    pub(super) orphans: Vec<String>,
     /// The ends that the owners of levels wrote down, by the names of the liveness keys.
     pub(super) lease_ends: BTreeMap<String, LeaseEnd>,
     /// The values of the liveness keys of minimum hold times and pauses, by their names.
@@ -119,6 +122,7 @@ impl Snapshot {
             current: record,
             liveness,
             lease_ends,
+            orphans: self.orphans.clone(),
             min_holds: self.min_holds.clone(),
             lost_level: None,
             ..*self
@@ -134,6 +138,7 @@ impl Snapshot {
         for hold in &mut record.holders {
             let is_gone = |name: String| {
                 !self.liveness.contains_key(&name)
+                    && !self.orphans.contains(&name)
                     && self.lease_ends.get(&name).is_some_and(|end| end.left(self.now).is_some())
             };
             hold.revoked |= hold.levels.iter().any(|level| is_gone(liveness_name(level.id)));
@@ -245,6 +250,7 @@ impl EtcdBackend {
             range.kvs.into_iter().map(|kv| (name(&kv), kv)).partition(|(name, _)| name == RECORD);
         let (lease_ends, liveness): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|(name, _)| name.ends_with(END_SUFFIX));
+        let (orphans, liveness): (Vec<_>, Vec<_>) = liveness.into_iter().partition(|(_, kv)| kv.lease == 0);
         let end =
             |(name, kv): (String, Kv)| Some((name.strip_suffix(END_SUFFIX)?.to_owned(), LeaseEnd::decode(&kv.value())));
         let record = records.first().map(|(_, kv)| kv);
@@ -264,6 +270,7 @@ impl EtcdBackend {
                 .into_iter()
                 .map(|(name, kv)| (name, LivenessKey { revision: kv.mod_revision, lease: kv.lease }))
                 .collect(),
+            orphans: orphans.into_iter().map(|(name, _)| name).collect(),
             lease_ends: lease_ends.into_iter().filter_map(end).collect(),
             now: self.clock(),
             lost_level: None,

@@ -1,9 +1,10 @@
 //! A cluster that is restored from a snapshot, and so has lost later changes.
 
 use nix::sys::signal::Signal::SIGCONT;
+use serde_json::json;
 
 use crate::support::Store;
-use crate::support::etcd::{Server, on_both};
+use crate::support::etcd::{Server, client, on_both};
 
 #[test(ci(etcd), calm)]
 fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise() {
@@ -62,4 +63,26 @@ fn a_holder_that_has_missed_the_restore_logs_in_again_after_a_timeout() {
 #[test(all(etcd))]
 fn a_holder_accepts_the_new_id_of_a_restored_cluster() {
     on_both(|program| check_restore_with_password(program, &["--initial-cluster-token", "restored"], true));
+}
+
+#[test(all(etcd), calm)]
+fn holds_in_a_copy_without_leases_end_at_their_recorded_times() {
+    on_both(|program| {
+        let [source, copy] = [(); 2].map(|()| Store::on_own_etcd(Server::start(program, &[])));
+        for verb in ["acquire held --ttl 9s", "run cooling --min-hold 9s -- true", "pause paused --for 9s"] {
+            assert!(source.run(&verb.split(' ').collect::<Vec<_>>()).status.success(), "{verb}");
+        }
+        // This is what `etcdctl make-mirror` does.
+        for entry in client::all_under(source.etcd().host(), "dlock/") {
+            let put = json!({ "key": client::encoded(&entry.path), "value": client::encoded(&entry.value) });
+            client::ask(copy.etcd().host(), "kv/put", &put);
+        }
+        let keys = ["held", "cooling", "paused"];
+        for key in keys {
+            assert_eq!(copy.run(&["run", "-n", key, "--", "true"]).status.code(), Some(75), "{key}");
+        }
+        for key in keys {
+            copy.run(&["run", "-w", "40", key, "--", "true"]).is(0, "", "");
+        }
+    });
 }
