@@ -300,8 +300,9 @@ fn evicts(info: &ServerInfo) -> Option<Finding> {
             return Finding::note(
                 FindingId::EvictsFreeKeys,
                 format!("maxmemory-policy is '{policy}': Redis may evict the records of free keys ({when})"),
-                "Redis evicts no held locks, except those that an older dlock renewed last; when nothing is left to \
-                 evict, dlock cannot acquire locks (exit code 69)",
+                "an evicted record takes its successes with it, so jobs can run twice; Redis evicts no held locks, except \
+                 those that an older dlock renewed last; when nothing is left to evict, dlock cannot acquire locks \
+                 (exit code 69)",
                 "run 'CONFIG SET maxmemory-policy noeviction', or use a separate server for locks; upgrade dlock on \
                  all machines",
             );
