@@ -14,7 +14,7 @@ use super::store_id::{self, Found};
 use super::view::json::SCHEMA;
 use super::view::messages;
 use crate::cli;
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::config::{Origin, Setting, Settings, Zone};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::Timestamp;
@@ -95,7 +95,7 @@ pub(super) fn doctor(doctor: &cli::Doctor, settings: &Settings) -> Result<ExitSt
         findings: configuration::findings(settings),
         accepted: AcceptedFindings::read(doctor, settings),
     };
-    if let Err(error) = report.run_checks(settings, ttl.value, ttl.value.saturating_sub(kill_after.value)) {
+    if let Err(error) = report.run_checks(settings, ttl.value, ttl.value.saturating_sub(kill_after.value) / 3) {
         let finding = Finding::from(&error);
         report.accepted.warn_of(&finding);
         report.findings.push(finding);
@@ -157,15 +157,17 @@ fn settings_with_origin(
 impl Report {
     /// Runs all checks that need the store.
     ///
-    /// `silence` is how long the store may be silent before a holder stops its command: three heartbeats.
-    fn run_checks(&mut self, settings: &Settings, ttl: Duration, silence: Duration) -> Result<(), StoreError> {
+    /// `heartbeat` is the time between two renewals.
+    fn run_checks(&mut self, settings: &Settings, ttl: Duration, heartbeat: Duration) -> Result<(), StoreError> {
+        // A store that fails just before a heartbeat has the time of two more, less the margin for clocks.
+        let silence = (heartbeat * 2).saturating_sub(ttl.saturating_sub(clock::least_elsewhere(ttl)));
         let store = super::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
         store.log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
         super::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;
-        self.findings.extend(timing.latency_finding(silence / 3));
+        self.findings.extend(timing.latency_finding(heartbeat));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
         let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.examine(silence))?;

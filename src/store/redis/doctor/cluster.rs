@@ -74,7 +74,8 @@ impl RedisStore {
             facts.extend(diagnosis.facts);
             let timeout = info.as_ref().and_then(node_timeout);
             timeouts.extend(timeout.map(span));
-            let late = timeout.and_then(|after| is_replaced_too_late("cluster-node-timeout", after, silence));
+            // The time counts from a ping, which a node sends after half of it at the latest.
+            let late = timeout.and_then(|it| is_replaced_too_late("cluster-node-timeout", it, it * 3 / 2, silence));
             let more = [info.as_ref().and_then(requires_full_coverage), late].into_iter().flatten();
             findings
                 .push((self.address.name_of(&master.endpoint), diagnosis.findings.into_iter().chain(more).collect()));

@@ -17,8 +17,8 @@ use super::error::RequestError;
 use crate::store::multi::doctor::each_once;
 use crate::store::{Diagnosis, Finding, FindingId};
 
-/// The minimum time to elect and find a new master after the old one counts as dead.
-const MIN_FAILOVER_TIME: Duration = Duration::from_secs(2);
+/// The time after a master counts as dead: about two seconds to elect a new one, and two for a holder to find it.
+const FAILOVER_TIME: Duration = Duration::from_secs(4);
 
 /// The minimum number of masters or sentinels that still has a majority after one of them fails.
 const MIN_VOTERS: usize = 3;
@@ -61,19 +61,24 @@ fn distinct(values: impl IntoIterator<Item = String>) -> String {
     seen.join(" or ")
 }
 
-/// Returns a finding if leases end before a dead master is replaced. `setting` is the time after which it counts as
-/// dead.
-fn is_replaced_too_late(setting: &str, after: Duration, silence: Duration) -> Option<Finding> {
-    (after + MIN_FAILOVER_TIME >= silence).then(|| {
+/// Returns a finding if commands are stopped before a dead master is replaced.
+///
+/// The `setting` has this `value`, and the master counts as dead after `detection` at the latest.
+fn is_replaced_too_late(setting: &str, value: Duration, detection: Duration, silence: Duration) -> Option<Finding> {
+    let needed = detection + FAILOVER_TIME;
+    // A holder has two thirds of what the default --kill-after of 5 s leaves of its ttl, less a margin for clocks.
+    let ttl = ((needed * 31 / 20).as_secs() + 6).next_multiple_of(5);
+    (needed > silence).then(|| {
         Finding::warning(
             FindingId::LateFailover,
             format!(
-                "{setting} is {}, but a holder stops its command after {} without an answer",
-                span(after),
+                "{setting} is {}, so a failover takes up to {}, but a holder may stop its command after {}",
+                span(value),
+                span(needed),
                 span(silence)
             ),
-            "if a master dies, all its leases are lost: dlock stops their commands before a replica takes over",
-            format!("use a shorter {setting} or a longer --ttl; the failover itself takes about two seconds more"),
+            "if a master dies shortly before a heartbeat, dlock stops the command before a replica takes over",
+            format!("use a shorter {setting}, or '--ttl {ttl}s' with the default --kill-after"),
         )
     })
 }

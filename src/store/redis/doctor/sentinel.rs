@@ -212,6 +212,7 @@ fn weak_points(view: &MasterView, master: &str, in_url: usize, silence: Duration
             "add one replica, or better two, each on a separate machine",
         )
     });
-    let late = view.down_after().and_then(|after| is_replaced_too_late("down-after-milliseconds", after, silence));
+    let late =
+        view.down_after().and_then(|after| is_replaced_too_late("down-after-milliseconds", after, after, silence));
     [few, hasty, never, single, late].into_iter().flatten().collect()
 }
