@@ -1,6 +1,6 @@
 //! Checks whether a server and its settings are safe for locks.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use super::MysqlBackend;
@@ -12,6 +12,7 @@ use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
+use crate::store::sql::table::foreign_tables;
 use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest versions of MySQL and of MariaDB that dlock supports, and the newest that it was tested with.
@@ -48,13 +49,15 @@ struct Facts {
     tables: Tables,
     /// The tables that have another engine than InnoDB, each with that engine.
     other_engines: Vec<(String, String)>,
+    /// The tables of other programs in the database of the locks.
+    foreign_tables: Option<String>,
     user: String,
     prefix: String,
 }
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 10] = [
+const CHECKS: [Check; 12] = [
     is_old_or_new,
     is_a_replica,
     has_several_primaries,
@@ -64,6 +67,8 @@ const CHECKS: [Check; 10] = [
     has_no_room,
     has_no_tables,
     has_another_engine,
+    shares_its_database,
+    stops_for_schema_changes,
     is_not_encrypted,
 ];
 
@@ -84,13 +89,16 @@ impl MysqlBackend {
     fn collect(&self, connection: &mut Connection, until: BootInstant) -> Result<Facts, RequestError> {
         let results = connection.execute(&[SETTINGS.into(), COUNTERS.into()], until)?;
         let tables = self.tables(connection, until)?;
+        let (engines, own) = (self.engines(connection, until)?, self.table_names());
+        let is_other = |(table, engine): &(String, String)| own.contains(table) && engine != "InnoDB";
         Ok(Facts {
             values: results.into_iter().flat_map(QueryResult::into_pairs).collect(),
             writable: self.writable_servers(until),
             is_exposed: connection.buffered.stream.can_be_read(),
             replication: Replication::of(connection, until)?,
             tables,
-            other_engines: self.other_engines(connection, until)?,
+            other_engines: engines.clone().into_iter().filter(is_other).collect(),
+            foreign_tables: foreign_tables(&engines.into_keys().collect()),
             user: self.address.access.user.clone(),
             prefix: self.address.table.prefix().to_owned(),
         })
@@ -107,19 +115,25 @@ impl MysqlBackend {
         several.filter(takes_writes).map(ToString::to_string).collect()
     }
 
-    /// Returns the tables of the store that have another engine than InnoDB, each with that engine.
-    fn other_engines(
+    fn database(&self) -> &str {
+        self.address.table.container().unwrap_or(&self.address.access.database)
+    }
+
+    /// Returns the names of the two tables, without their database.
+    fn table_names(&self) -> [String; 2] {
+        let name = self.address.table.prefix().rsplit('.').next().unwrap_or_default();
+        [name.to_owned(), format!("{name}_life")]
+    }
+
+    /// Returns the engine of each table that the user sees in the database of the locks.
+    fn engines(
         &self,
         connection: &mut Connection,
         until: BootInstant,
-    ) -> Result<Vec<(String, String)>, RequestError> {
-        let prefix = self.address.table.prefix();
-        let (database, table) = prefix.split_once('.').unwrap_or((&self.address.access.database, prefix));
-        let [database, records, liveness] = [database, table, &format!("{table}_life")].map(literal);
-        let statement = format!(
-            "SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES \
-             WHERE TABLE_SCHEMA = {database} AND TABLE_NAME IN ({records}, {liveness}) AND ENGINE <> 'InnoDB' ORDER BY 1"
-        );
+    ) -> Result<BTreeMap<String, String>, RequestError> {
+        let database = literal(self.database());
+        let statement =
+            format!("SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = {database}");
         Ok(connection.execute(&[statement], until)?.into_iter().flat_map(QueryResult::into_pairs).collect())
     }
 
@@ -288,6 +302,28 @@ fn has_another_engine(facts: &Facts) -> Option<Finding> {
             each(|(table, engine)| format!("table '{table}' uses {engine}, not InnoDB")).join("; "),
             "a crash can lose or damage its locks, and a cluster does not keep them the same on all nodes",
             format!("run '{}'", each(|(table, _)| format!("ALTER TABLE {table} ENGINE = InnoDB")).join("; ")),
+        )
+    })
+}
+
+fn shares_its_database(facts: &Facts) -> Option<Finding> {
+    Some(Finding::note(
+        FindingId::HeldUp,
+        format!("the locks share their database with {}", facts.foreign_tables.as_ref()?),
+        "a dump of that database locks the tables of dlock, which stops running commands, also the dump's own; a migration \
+         tool may propose to drop them",
+        "give dlock a database of its own, and run mysqldump with '--single-transaction'",
+    ))
+}
+
+fn stops_for_schema_changes(facts: &Facts) -> Option<Finding> {
+    facts.is_on("wsrep_on").then(|| {
+        Finding::note(
+            FindingId::HeldUp,
+            "the server is a node of a Galera cluster",
+            "an ALTER TABLE in any database holds up all writes of the cluster, so a long schema change stops running \
+             commands, also the one that makes it",
+            "give such jobs a --ttl of twice the longest schema change, or keep the locks on another server",
         )
     })
 }

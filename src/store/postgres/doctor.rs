@@ -8,6 +8,7 @@ use super::error::{RequestError, in_other_schema, published};
 use super::wire::connection::{Connection, plain, with};
 use crate::store::api::error::shown;
 use crate::store::engine::{Remote as _, Server as _};
+use crate::store::sql::table::foreign_tables;
 use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest that it was tested with.
@@ -36,6 +37,9 @@ const TABLES: &str = "SELECT records IS NOT NULL AND life IS NOT NULL, \
          (SELECT relpersistence FROM pg_class WHERE oid = records) \
      FROM (SELECT to_regclass($1) AS records, to_regclass($2) AS life) AS tables";
 
+/// Lists the tables of the schema `$1`.
+const NEIGHBOURS: &str = "SELECT tablename FROM pg_tables WHERE schemaname = $1";
+
 /// The properties of a server that the checks use.
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
 struct Facts {
@@ -58,6 +62,8 @@ struct Facts {
     elsewhere: Vec<String>,
     /// A publication that would include new tables.
     publication: Option<String>,
+    /// The tables of other programs in the schema of the locks.
+    foreign_tables: Option<String>,
     is_unlogged: bool,
     is_temporary: bool,
     user: String,
@@ -66,7 +72,7 @@ struct Facts {
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 15] = [
+const CHECKS: [Check; 16] = [
     is_old,
     is_new,
     is_a_standby,
@@ -77,6 +83,7 @@ const CHECKS: [Check; 15] = [
     has_no_room,
     has_no_tables,
     has_other_tables,
+    shares_its_schema,
     is_unlogged,
     is_temporary,
     lacks_characters,
@@ -103,6 +110,8 @@ impl PostgresBackend {
         let tables = with(TABLES, [table.records(), table.liveness(), schema]);
         let results = connection.execute(&[plain(SETTINGS), plain(STATE), tables], self.until())?;
         let [settings, state, tables] = &results[..] else { return Err(RequestError::Protocol) };
+        let neighbours = with(NEIGHBOURS, [tables.value(3).unwrap_or_default().trim_matches('"').into()]);
+        let neighbours = connection.execute(&[neighbours], self.until())?.pop().unwrap_or_default().rows;
         let pair = |row: &Vec<Option<String>>| Some((row.first()?.clone()?, row.get(1)?.clone()?));
         let number = |column: usize| state.value(column).and_then(|count| count.parse().ok()).unwrap_or(0);
         let is_standby = state.value(0) == Some("t");
@@ -125,6 +134,7 @@ impl PostgresBackend {
             schema: tables.value(3).map(shown),
             elsewhere: found.elsewhere,
             publication: self.publication(connection, self.until())?,
+            foreign_tables: foreign_tables(&neighbours.into_iter().flatten().flatten().collect()),
             is_unlogged: tables.value(4) == Some("u"),
             is_temporary: tables.value(4) == Some("t"),
             user: self.address.access.user.clone(),
@@ -299,6 +309,16 @@ fn has_other_tables(facts: &Facts) -> Option<Finding> {
             format!("name the schema in the URL of each client, with '?prefix=SCHEMA.{prefix}'"),
         )
     })
+}
+
+fn shares_its_schema(facts: &Facts) -> Option<Finding> {
+    Some(Finding::note(
+        FindingId::HeldUp,
+        format!("the locks share their schema with {}", facts.foreign_tables.as_ref()?),
+        "a restore or a VACUUM FULL locks the tables of dlock, which stops running commands, also its own; a migration tool \
+         may propose to drop them",
+        "give dlock a database of its own",
+    ))
 }
 
 fn is_unlogged(facts: &Facts) -> Option<Finding> {

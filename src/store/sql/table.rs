@@ -1,5 +1,9 @@
 //! The names of the two tables in which a database keeps the records of a store.
 
+use std::collections::BTreeSet;
+
+use crate::store::api::error::shown;
+
 /// The names of the tables of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::store) struct Table {
@@ -67,4 +71,15 @@ impl Table {
         let quote = self.quote;
         format!("{quote}{}{suffix}{quote}", self.prefix.replace('.', &format!("{quote}.{quote}")))
     }
+}
+
+/// Describes those of the tables with these `names` that belong to no store of dlock. Returns `None` if there are none.
+pub(in crate::store) fn foreign_tables(names: &BTreeSet<String>) -> Option<String> {
+    let is_of_store = |name: &str| name.ends_with("_life") || names.contains(&format!("{name}_life"));
+    let mut foreign = names.iter().filter(|name| !is_of_store(name));
+    let first = shown(foreign.next()?);
+    Some(match foreign.count() {
+        0 => format!("the table '{first}'"),
+        others => format!("{} other tables, such as '{first}'", others + 1),
+    })
 }

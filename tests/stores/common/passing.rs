@@ -97,3 +97,31 @@ fn a_locked_table_of_mysql_is_crowded() {
         });
     }
 }
+
+/// Checks that `doctor` notes a table that `create` creates beside those of two stores.
+#[track_caller]
+fn notes_other_tables(store: &Store, create: impl FnOnce(&str) -> String) {
+    for url in [store.url(), &format!("{}?prefix=second", store.url())] {
+        store.run(&["-S", url, "setup"]).store_id();
+    }
+    assert!(!store.run(&["doctor"]).stdout.contains("held-up"));
+    create("CREATE TABLE orders (id int)");
+    let report = store.run(&["doctor"]).stdout;
+    assert!(report.contains("note: the locks share their") && report.contains("the table 'orders'"), "{report}");
+}
+
+#[test(all(postgres))]
+fn doctor_notes_the_tables_of_an_application_in_postgres() {
+    if postgres::has_postgres() {
+        let store = Store::on_own_postgres(postgres::Server::start(&[]));
+        notes_other_tables(&store, |sql| store.postgres().ask(sql));
+    }
+}
+
+#[test(all(mysql))]
+fn doctor_notes_the_tables_of_an_application_in_mysql() {
+    if mysql::has_mysql() {
+        let store = Store::on_own_mysql(mysql::Server::start(&[]));
+        notes_other_tables(&store, |sql| store.mysql_sql(sql));
+    }
+}

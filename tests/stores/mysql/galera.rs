@@ -57,7 +57,7 @@ fn waiters_at_both_nodes_take_turns_and_no_release_is_lost() {
     }
     assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     assert_rule!(journal.fences().is_sorted_by(|one, next| one < next), "{:?}", journal.fences());
-    assert_eq!(findings(&through(&nodes[0], &nodes[1])), [""; 0]);
+    assert_eq!(findings(&through(&nodes[0], &nodes[1])), ["held-up"], "only the note on schema changes");
 }
 
 #[test(all(mysql))]
