@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::MysqlBackend;
 use super::error::RequestError;
+use super::filters::Filters;
 use super::replication::{Replicas, Replication};
 use super::schema::literal;
 use super::wire::auth;
@@ -43,6 +44,8 @@ struct Facts {
     values: HashMap<String, String>,
     /// The servers of the URL that take writes, if it names several.
     writable: Vec<String>,
+    /// The filters that keep the locks from replicas, each with its server.
+    filters: Vec<String>,
     /// Whether others on the network could read the connection.
     is_exposed: bool,
     replication: Replication,
@@ -57,13 +60,14 @@ struct Facts {
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 12] = [
+const CHECKS: [Check; 13] = [
     is_old_or_new,
     is_a_replica,
     has_several_primaries,
     loses_commits,
     logs_statements,
     fails_over_without_locks,
+    filters_the_locks,
     has_no_room,
     has_no_tables,
     has_another_engine,
@@ -77,7 +81,7 @@ impl MysqlBackend {
         let until = self.until();
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&connection.server))?;
-        if connection.roll_back(until) {
+        if connection.roll_back(self.until()) {
             self.client.idle.keep(connection);
         }
         let mut diagnosis = Diagnosis::default();
@@ -91,11 +95,21 @@ impl MysqlBackend {
         let tables = self.tables(connection, until)?;
         let (engines, own) = (self.engines(connection, until)?, self.table_names());
         let is_other = |(table, engine): &(String, String)| own.contains(table) && engine != "InnoDB";
+        let replication = Replication::of(connection, until)?;
+        let has_copies = replication.replicas != Replicas::None || self.address.hosts.len() > 1;
+        let log = Filters::of_log(connection, until)?;
+        let mut filters: Vec<_> = self.filter(&log, &connection.server).filter(|_| has_copies).into_iter().collect();
+        let mut writable = Vec::new();
+        for (server, takes_writes, replica) in self.each_server() {
+            writable.extend(takes_writes.then(|| server.to_string()));
+            filters.extend(self.filter(&replica, &server).filter(|_| server != connection.server));
+        }
         Ok(Facts {
             values: results.into_iter().flat_map(QueryResult::into_pairs).collect(),
-            writable: self.writable_servers(until),
+            writable,
+            filters,
             is_exposed: connection.buffered.stream.can_be_read(),
-            replication: Replication::of(connection, until)?,
+            replication,
             tables,
             other_engines: engines.clone().into_iter().filter(is_other).collect(),
             foreign_tables: foreign_tables(&engines.into_keys().collect()),
@@ -104,15 +118,24 @@ impl MysqlBackend {
         })
     }
 
-    /// Returns the servers of the URL that take writes, if it names several. Those that do not answer are left out.
-    fn writable_servers(&self, until: BootInstant) -> Vec<String> {
+    /// Returns each server of the URL if it names several, whether it takes writes, and its filters as a replica.
+    ///
+    /// Each has a time of its own. Those that do not answer are left out.
+    fn each_server(&self) -> Vec<(Endpoint, bool, Filters)> {
         let credentials = self.credentials.get();
         let (address, tls) = (&credentials.access, &credentials.tls);
-        let takes_writes = |server: &&Endpoint| {
-            auth::connect(server, address, tls, until).is_ok_and(|connection| connection.took_writes)
+        let ask = |server: &Endpoint| {
+            let until = BootInstant::now().after(self.until().left() / 2);
+            let mut connection = auth::connect(server, address, tls, until).ok()?;
+            Some((server.clone(), connection.took_writes, Filters::of_replica(&mut connection, until).ok()?))
         };
-        let several = address.hosts.iter().filter(|_| address.hosts.len() > 1);
-        several.filter(takes_writes).map(ToString::to_string).collect()
+        address.hosts.iter().filter(|_| address.hosts.len() > 1).filter_map(ask).collect()
+    }
+
+    /// Describes the filter of a server that leaves out a table of the store, if there is one.
+    fn filter(&self, filters: &Filters, server: &Endpoint) -> Option<String> {
+        let name = self.table_names().iter().find_map(|table| filters.leaving_out(self.database(), table))?;
+        Some(format!("{name} on {server}"))
     }
 
     fn database(&self) -> &str {
@@ -292,6 +315,17 @@ fn fails_over_without_locks(facts: &Facts) -> Option<Finding> {
     let why = "a failover can lose the most recent locks: other clients can then acquire these keys while the old holders \
                still run";
     Some(Finding::warning(FindingId::UnconfirmedReplicas, what, why, remedy))
+}
+
+fn filters_the_locks(facts: &Facts) -> Option<Finding> {
+    (!facts.filters.is_empty()).then(|| {
+        Finding::warning(
+            FindingId::NoReplica,
+            format!("the replication leaves out the locks: {}", facts.filters.join(", ")),
+            "a failover loses all locks and successes: other clients can then acquire held keys, and finished jobs run again",
+            "add the database of the locks to the replication, and copy its tables to the replicas again",
+        )
+    })
 }
 
 fn has_another_engine(facts: &Facts) -> Option<Finding> {

@@ -8,6 +8,7 @@ mod crowd;
 mod doctor;
 mod drivers;
 mod error;
+mod filters;
 mod hosts;
 mod option_file;
 mod overflow;

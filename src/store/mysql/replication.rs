@@ -122,7 +122,7 @@ fn replicas_among_sessions(connection: &mut Connection, until: BootInstant) -> R
 }
 
 /// Executes a statement. Returns `None` if the server refuses it, say because the user lacks a right.
-fn if_allowed(
+pub(super) fn if_allowed(
     connection: &mut Connection,
     statement: &str,
     until: BootInstant,

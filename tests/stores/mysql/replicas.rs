@@ -179,3 +179,22 @@ fn a_privileged_user_writes_nothing_on_a_former_primary() {
     }
     assert_eq!(state(), before);
 }
+
+#[test(all(mysql), calm)]
+fn doctor_finds_filters_that_leave_out_the_locks_and_passes_over_a_silent_replica() {
+    if !has_mysql() {
+        return;
+    }
+    let primary = Store::on_own_mysql(Server::start(&[&LOG[..], &["binlog-do-db=shop"]].concat()));
+    let replica = Server::start(&["server-id=2", "read-only=ON", "replicate-wild-ignore-table=%.dlock%"]);
+    let host = &primary.mysql().host;
+    let url = primary.url().replace(host, &format!("{host}:6390,{}", replica.host));
+    let both = Store::new().at_url(&url.replace("dlock:pass%20word", "admin:admin"));
+    both.run(&["setup"]).store_id();
+    let report = both.run(&["doctor"]).stdout;
+    assert!(report.contains(&format!("binlog_do_db on {host}")), "{report}");
+    // MySQL shows the filters of a replica only together with a source.
+    assert!(!is_mariadb() || report.contains(&format!("replicate_wild_ignore_table on {}", replica.host)), "{report}");
+    replica.freeze();
+    assert_eq!(findings(&both), ["no-replica"]);
+}
