@@ -22,8 +22,13 @@ const WATCH: Duration = Duration::from_secs(6);
 /// The time for each request to a single host of the URL, and to take back the requests of a failed trial.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The number of new connections over which the trial requests its held key, and the time after which it opens no further one.
+const FRESH_CONNECTIONS: (u32, Duration) = (12, Duration::from_secs(6));
+
 /// The number of keys. Each trial that runs at the same time needs its own, on each node.
 const KEYS: usize = 1024;
+
+const SEPARATE: &str = "these are separate stores: two clients can hold the same key";
 
 /// A trial that is under way.
 struct Trial<'a> {
@@ -74,7 +79,9 @@ pub(super) fn run(
 fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -> Result<Option<Finding>, StoreError> {
     // The lease outlasts the requests to each host.
     let hosts = u32::try_from(settings.store.value.each_host().len()).unwrap_or(u32::MAX);
-    let ttl = ttl.max(store.capabilities().least_ttl).saturating_add(SHORT_TIMEOUT.saturating_mul(hosts) * 3);
+    let ttl = ttl
+        .max(store.capabilities().least_ttl)
+        .saturating_add(SHORT_TIMEOUT.saturating_mul(hosts) * 3 + FRESH_CONNECTIONS.1);
     let (holder, waiter) = (request(ttl, WaitMode::None)?, request(ttl, WaitMode::SignOfLife(WAITER_TTL))?);
     let mut trial = Trial { settings, store, ttl, key: Key::of_trial(0), holder, waiter, step: "acquire a key" };
     let result = trial.run(keys);
@@ -124,8 +131,13 @@ impl Trial<'_> {
         self.step = "wait for a key";
         let queued = self.ask(&self.waiter)?;
         self.expect(matches!(queued, AcquireResult::Queued(_)), "it does not queue the request")?;
-        let knows_holder = |result: &AcquireResult| matches!(result, AcquireResult::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease));
-        let separate = self.ask_each_host(|_, result| !knows_holder(result))?;
+        let separate = self.ask_each_host(|_, result| !self.knows_holder(result))?;
+        if separate.is_empty() && self.is_granted_on_new_connection()? {
+            let what = "its address leads to several servers that do not see each other's locks";
+            let (id, _) = self.split_id();
+            let remedy = "name one server in the URL, or let the load balancer lead only to the primary";
+            return Ok(Some(Finding::warning(id, what, SEPARATE, remedy)));
+        }
         self.step = "renew a lease";
         let renewed =
             retry(self.settings, store, || store.renew(&self.key, self.holder.level, self.ttl, REQUEST_TIMEOUT))?;
@@ -138,6 +150,33 @@ impl Trial<'_> {
         self.ask(&self.waiter)?;
         retry(self.settings, store, || store.release(&self.key, self.waiter.level, None, REQUEST_TIMEOUT))?;
         Ok(self.split(&separate))
+    }
+
+    fn knows_holder(&self, result: &AcquireResult) -> bool {
+        matches!(result, AcquireResult::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease))
+    }
+
+    /// Requests the held key over new connections. Returns whether one of them reaches a server that does not know the holder.
+    ///
+    /// The lease on the first server then ends by itself.
+    fn is_granted_on_new_connection(&self) -> Result<bool, StoreError> {
+        let (count, time) = FRESH_CONNECTIONS;
+        let until = BootInstant::now().after(time);
+        for _ in (0..count).take_while(|_| !until.left().is_zero()) {
+            let request = request(self.ttl, WaitMode::None)?;
+            self.store.doubt_connections();
+            match self.store.acquire(&self.key, &request, SHORT_TIMEOUT) {
+                Ok(result) if self.knows_holder(&result) => {}
+                Ok(_) => {
+                    // The lease ends by itself, too.
+                    let _ = self.store.release(&self.key, request.level, None, SHORT_TIMEOUT);
+                    return Ok(true);
+                }
+                // A server that grants nothing, like a standby, gives no second holder.
+                Err(error) => log::debug!("{error}"),
+            }
+        }
+        Ok(false)
     }
 
     /// Releases the key while the waiter watches it. Returns whether the watch has ended before its time.
@@ -208,13 +247,18 @@ impl Trial<'_> {
         if separate.is_empty() {
             return None;
         }
-        let (id, remedy) = if Scheme::is_of_database(self.store.identity()) {
+        let (id, remedy) = self.split_id();
+        let what =
+            format!("the hosts of the URL do not see each other's locks: {} has its own", separate.join(", and "));
+        Some(Finding::warning(id, what, SEPARATE, remedy))
+    }
+
+    /// Returns the id of the finding for separate stores, and the remedy if the URL names them.
+    fn split_id(&self) -> (FindingId, &'static str) {
+        if Scheme::is_of_database(self.store.identity()) {
             (FindingId::SeveralPrimaries, "make all servers but one read-only, or remove them from the URL")
         } else {
             (FindingId::SeveralClusters, "name only the servers of one cluster in the URL")
-        };
-        let what =
-            format!("the hosts of the URL do not see each other's locks: {} has its own", separate.join(", and "));
-        Some(Finding::warning(id, what, "these are separate stores: two clients can hold the same key", remedy))
+        }
     }
 }

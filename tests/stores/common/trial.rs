@@ -1,6 +1,11 @@
 //! The lock that `dlock doctor` tries, and the set-ups in which only that shows that no run works.
 
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use crate::stores::common::doctor::read;
+use crate::support::fake::Fake;
+use crate::support::relay::{Verdict, pump};
 use crate::support::{Running, Store, has, mysql, nats, postgres, redis, wait_for};
 
 #[test(quick(file, redis), all(every_store), calm)]
@@ -84,6 +89,23 @@ fn doctor_finds_nodes_of_two_clusters_of_redis() {
         let [one, other] = clusters.each_ref().map(|cluster| cluster.masters()[0].url().replace("redis://", ""));
         warns(&format!("redis+cluster://{one},{other}"), &["several-clusters"]);
     }
+}
+
+#[test(quick(redis), calm)]
+fn doctor_finds_two_servers_behind_one_address() {
+    if !has(redis::REDIS) {
+        return;
+    }
+    let servers = [(); 2].map(|()| redis::Server::start(redis::REDIS, &[]));
+    let (hosts, count) = (servers.each_ref().map(|server| server.host.clone()), AtomicUsize::new(0));
+    let balancer = Fake::new(move |client| {
+        // The first connections are those that a trial needs anyway.
+        let host = &hosts[usize::from(count.fetch_add(1, Ordering::Relaxed) % 8 == 7)];
+        let server = TcpStream::connect((&**host, redis::PORT)).expect("it runs");
+        pump((&client, &server), |_| Verdict::Forward);
+        pump((&server, &client), |_| Verdict::Forward);
+    });
+    warns(&balancer.url(), &["several-clusters", "its address leads to several servers"]);
 }
 
 #[test(quick(redis), calm)]
