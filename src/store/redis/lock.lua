@@ -76,6 +76,12 @@ if not now then
   now = time[1] * 1000000 + time[2]
 end
 
+-- With 'replica-read-only no', a replica takes writes. A script needs INFO to see that, and Redis 7 to ask for that right.
+local knows_rights, may_ask = pcall(redis.acl_check_cmd, 'INFO')
+if op ~= 'look' and knows_rights and may_ask and tostring(redis.pcall('INFO', 'replication')):find('role:slave') then
+  return redis.error_reply('READONLY The server is a replica.')
+end
+
 -- A node of a ring grants keys, and changes free ones, only for callers that have the node list for which it is open. Callers with
 -- another list may still change any lease that this node has. For a lease that it does not have, it answers with its own
 -- list, because the lease may be on another node. A node that knows no list has no leases.

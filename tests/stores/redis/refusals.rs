@@ -185,6 +185,16 @@ fn a_replica_grants_no_locks() {
     }
 }
 
+#[test(ci(redis))]
+fn a_master_that_becomes_a_writable_replica_records_no_success() {
+    let port = crate::support::redis::PORT.to_string();
+    let store = Store::on(Server::start(REDIS, &["--replica-read-only", "no"]));
+    let demote = format!("redis-cli -h {} -p {port} REPLICAOF 127.0.0.1 1 >/dev/null", store.server().host);
+    let job = store.run(&["run", "--ttl", "3s", "--once-per", "1h", "k", "--", "sh", "-c", &demote]);
+    job.says(0, &["cannot record the success of 'k'", "READONLY"]);
+    refused(&store, 69, &["READONLY"]);
+}
+
 fn info(store: &Store, section: &str) -> String {
     redis::from_redis_value(store.server().ask(&["INFO", section])).expect("it is text")
 }

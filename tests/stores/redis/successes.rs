@@ -20,7 +20,7 @@ fn a_success_that_comes_too_late_is_reported() {
     let store = Store::on(Server::start(REDIS, &[]));
     let mut job = job(&store, "9");
     let granted = Instant::now();
-    // dlock tries for a whole ttl after the end of the job, and so beyond the end of the lease.
+    // The server reads the success only after the end of the lease.
     wait_for("the last moments before a renewal", || granted.elapsed() > Duration::from_secs(2));
     store.server().freeze();
     job.close_stdin();
