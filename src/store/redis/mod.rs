@@ -15,6 +15,7 @@ mod fan_out;
 mod id_copies;
 mod list;
 mod membership;
+mod names;
 mod pool;
 mod reply;
 mod request;
@@ -35,7 +36,6 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use redis::{Value, cmd};
 use serde_json::json;
 
@@ -59,11 +59,6 @@ use crate::model::{
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::os::time_limit;
-
-/// The characters of a key that are percent-encoded in names.
-///
-/// A cluster hashes the part of a name between braces, so that part must contain none.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'{').add(b'}').add(b'%');
 
 /// A store in Redis.
 pub struct RedisStore {
@@ -120,44 +115,6 @@ impl RedisStore {
     /// Replaces the server's clock for all further operations, for tests of the lock rules.
     pub fn set_clock(&self, now: Option<Timestamp>) {
         *lock(&self.test_clock) = now;
-    }
-
-    /// Returns the name under which the server stores a part of a key's data.
-    fn part_name(&self, key: &Key, part: &str) -> String {
-        format!("{}:{{{}}}:{part}", self.address.prefix, tag(key))
-    }
-
-    /// Returns the slot that has all of a key's data.
-    fn slot(&self, key: &Key) -> u16 {
-        if self.router.cluster().is_some() { slot::of(&tag(key)) } else { 0 }
-    }
-
-    /// Returns the name of the index of all keys of a slot.
-    ///
-    /// A script can only use names of one slot, so each slot has its own index.
-    fn index_name(&self, slot: u16) -> String {
-        self.slot_part_name(slot, "index")
-    }
-
-    /// Returns the name of the index of the keys of a slot that are held or waited for.
-    ///
-    /// That index has no TTL, so no server evicts it under a `volatile-*` policy.
-    fn in_use_name(&self, slot: u16) -> String {
-        self.slot_part_name(slot, "in_use")
-    }
-
-    /// Returns the name of a part that all keys of a slot share.
-    fn slot_part_name(&self, slot: u16, part: &str) -> String {
-        if self.router.cluster().is_some() {
-            format!("{}:{part}:{{{}}}", self.address.prefix, slot::tag(slot))
-        } else {
-            format!("{}:{part}", self.address.prefix)
-        }
-    }
-
-    /// Returns the name of the hash in which a voter stores facts about itself.
-    fn voter_name(&self) -> String {
-        format!("{}:node", self.address.prefix)
     }
 
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.
@@ -280,11 +237,6 @@ impl RedisStore {
         }
         self.slot_clock(0, until)
     }
-}
-
-/// Returns the part of a key's names between the braces.
-fn tag(key: &Key) -> String {
-    utf8_percent_encode(key.as_str(), ESCAPED).to_string()
 }
 
 impl fmt::Debug for RedisStore {
