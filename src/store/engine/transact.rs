@@ -179,8 +179,7 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             Err(failure) => failure,
             attempted => return attempted,
         };
-        // If the attempt is abandoned, another one has found a connection that works.
-        if failure.is_timeout() && !tasks::is_abandoned() {
+        if failure.is_timeout() {
             server.client().idle.doubt();
         }
         if failure.is_throttling() {
