@@ -83,9 +83,10 @@ impl<C: PooledConnection, V> Client<C, V> {
     /// Returns how long a database should wait for the second round trip of a transaction that has to end by `until`.
     ///
     /// A client that is frozen in between blocks others for so long. Only a holder gets more than the `usual` time, because
-    /// it would lose its lease on a slow network.
+    /// it would lose its lease on a slow network: half of the time that a slow request may take.
     pub(in crate::store) fn idle_limit(&self, usual: Duration, until: BootInstant) -> Duration {
-        if self.rationing.was_holder() { (until.left() / 2).clamp(usual, MAX_IDLE) } else { usual }
+        let Some(ttl) = self.rationing.least_ttl() else { return usual };
+        (until.left() / 2).min(ttl / 100 * 23 / 2).clamp(usual, MAX_IDLE)
     }
 
     pub(super) fn was_served(&self) -> bool {

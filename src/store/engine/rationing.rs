@@ -50,6 +50,8 @@ pub(super) struct Rationing {
     slow_write: Mutex<Option<(BootInstant, Duration)>>,
     /// Whether the server has ever granted it a key.
     was_holder: AtomicBool,
+    /// The shortest ttl with which it has got or renewed a level.
+    least_ttl: Mutex<Option<Duration>>,
 }
 
 #[derive(Default)]
@@ -74,6 +76,19 @@ impl Rationing {
         *lock(&self.last_write) = LastWrite::Taken;
         let holds = write.call.me.is_some_and(|me| matches!(write.after.standing(me), LevelState::Holding { .. }));
         self.was_holder.fetch_or(holds, Ordering::Relaxed);
+        let end_in = |record: &Record| {
+            let mut levels = record.holders.iter().flat_map(|holder| &holder.levels);
+            levels.find(|level| Some(level.id) == write.call.me)?.until
+        };
+        if let Some(end) = end_in(&write.after).filter(|end| Some(*end) > end_in(&write.before.current)) {
+            let (mut least, ttl) = (lock(&self.least_ttl), end.since(write.before.now));
+            *least = Some(least.map_or(ttl, |least| least.min(ttl)));
+        }
+    }
+
+    /// Returns the shortest ttl of the leases of this process, or `None` if it has had none.
+    pub(super) fn least_ttl(&self) -> Option<Duration> {
+        *lock(&self.least_ttl)
     }
 
     /// Notes how long a compare-and-swap has taken, whatever its result was.

@@ -47,6 +47,20 @@ fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
 }
 
 #[test(all(postgres), calm)]
+fn a_holder_that_is_cut_off_in_a_renewal_does_not_stop_another_one(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let mut cut_off = proxy.store.holding("k", &["--shared"], "echo ready; cat");
+    await_renewal(store);
+    let other = store.holding("k", &["--shared", "--ttl", "10"], "echo ready; cat");
+    proxy.delay_each_round_trip(Duration::from_secs(1));
+    // The first round trip of the renewal is on its way. It locks the row.
+    wait_for("a renewal", || proxy.has_delayed());
+    proxy.delay(SILENCE);
+    assert_eq!(cut_off.read_line(), None, "the command is stopped without being asked");
+    other.finish().is(0, "", "");
+}
+
+#[test(all(postgres), calm)]
 fn a_release_outlasts_a_slow_renewal_beside_it(store: &Store) {
     let proxy = SlowProxy::before(store);
     let job = proxy.store.hold("k");
@@ -131,6 +145,8 @@ fn a_job_with_the_longest_kill_after_survives_forgotten_connections(store: &Stor
     let store = proxy.bypass(store);
     let options = ["--ttl", "15", "-k", "10", "--once-per", "1h"];
     let job = proxy.store.holding("k", &options, "echo ready; cat");
+    // The heartbeat has its connection by then.
+    await_renewal(store);
     proxy.forget_connections();
     await_renewal(store);
     // The success meets the same fault.
