@@ -39,6 +39,8 @@ struct State {
     nodes: Vec<Endpoint>,
     /// The offset of the first node to ask if the owner of a slot is unknown. It changes with each request.
     next: usize,
+    /// The node of each request that is on its way.
+    asked: Vec<Endpoint>,
 }
 
 /// A range of slots with their master, and those of its replicas that are not known to be down.
@@ -111,6 +113,8 @@ impl ClusterMap {
     }
 
     /// Returns the nodes that can redirect a request, starting with a different one each time.
+    ///
+    /// A node that has yet to answer comes last. It may be a frozen master, which would execute the request when it continues.
     fn candidates(&self) -> Vec<Endpoint> {
         let mut state = lock(&self.state);
         let mut candidates = self.seeds.clone();
@@ -120,7 +124,19 @@ impl ClusterMap {
         let first = state.next % candidates.len().max(1);
         state.next = state.next.wrapping_add(1);
         candidates.rotate_left(first);
+        candidates.sort_by_key(|candidate| state.asked.contains(candidate));
         candidates
+    }
+
+    /// Runs a `request` to `node`, and notes meanwhile that it is on its way.
+    fn while_asking<T>(&self, node: &Endpoint, request: impl FnOnce() -> T) -> T {
+        lock(&self.state).asked.push(node.clone());
+        let result = request();
+        let mut state = lock(&self.state);
+        if let Some(at) = state.asked.iter().position(|asked| asked == node) {
+            state.asked.swap_remove(at);
+        }
+        result
     }
 
     /// Returns the node that has a slot, or any node if that is unknown.
@@ -185,27 +201,28 @@ impl ClusterMap {
             // Leave time for another node if this one does not answer.
             let share = if is_named || candidates.len() == 0 { 1 } else { 2 };
             let until = BootInstant::now().after(options.until.left() / share);
-            let reply = match ask(&node, command, RequestOptions { until, asking, ..options }) {
-                Ok(reply) => reply,
-                Err(failure) => {
-                    self.forget(&node);
-                    let may_go_on = options.may_repeat || failure.is_unsent();
-                    let is_done = matches!(failure.cause(), RequestError::Server(ServerError::Unconfirmed(..)));
-                    if !may_go_on || is_done {
-                        return Err(failure);
+            let reply =
+                match self.while_asking(&node, || ask(&node, command, RequestOptions { until, asking, ..options })) {
+                    Ok(reply) => reply,
+                    Err(failure) => {
+                        self.forget(&node);
+                        let may_go_on = options.may_repeat || failure.is_unsent();
+                        let is_done = matches!(failure.cause(), RequestError::Server(ServerError::Unconfirmed(..)));
+                        if !may_go_on || is_done {
+                            return Err(failure);
+                        }
+                        // Report the error of the node that has the slot, not that of a node that could have redirected the
+                        // request.
+                        if is_named || !owner_failed {
+                            failed = Some((node, failure));
+                        }
+                        owner_failed |= is_named;
+                        if options.until.left() < MIN_ATTEMPT {
+                            break;
+                        }
+                        continue;
                     }
-                    // Report the error of the node that has the slot, not that of a node that could have redirected the
-                    // request.
-                    if is_named || !owner_failed {
-                        failed = Some((node, failure));
-                    }
-                    owner_failed |= is_named;
-                    if options.until.left() < MIN_ATTEMPT {
-                        break;
-                    }
-                    continue;
-                }
-            };
+                };
             next = match Redirection::read(&reply, &node) {
                 None => {
                     if !asking {
