@@ -1,7 +1,8 @@
 //! Decides when the attempts of a holder's request are sent, and when it gives up. It sends nothing itself.
 //!
-//! A client cannot tell a slow store from a dead connection. So each attempt stays open until the time of the request is
-//! over, and a further one begins beside it on a new connection when it is overdue. The first answer counts.
+//! A client cannot tell a slow store from a dead connection. So an attempt stays open until the time of the request is
+//! over. When it is overdue, a probe begins beside it on a new connection, and a silent probe is replaced. The first answer
+//! counts.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const GRACE: Duration = Duration::from_millis(250);
 /// When an open attempt is overdue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// The time after which the first attempt is overdue. It doubles with each further open one.
+    /// The time after which an attempt is overdue.
     pub(super) patience: Duration,
     /// The time before the end in which each attempt is overdue after half of what is left. A server may just have taken over.
     pub(super) last_stretch: Duration,
@@ -38,6 +39,27 @@ impl Pace {
     pub(crate) fn of(ttl: Duration) -> Self {
         let patience = MAX_PATIENCE.min(ttl / 100 * 23);
         Self { patience, last_stretch: MAX_LAST_STRETCH.min(ttl / 10), latency: Duration::ZERO }
+    }
+
+    /// Returns whether an answer that `took` so long is late even for a slow store.
+    pub(super) fn is_late(&self, took: Duration) -> bool {
+        took > self.patience.max(self.usual())
+    }
+
+    fn usual(&self) -> Duration {
+        self.latency * 9 / 8
+    }
+
+    /// Returns after how long an attempt is overdue, if so much time is `left`.
+    fn overdue_after(&self, left: Duration, is_probe: bool) -> Duration {
+        if left < self.last_stretch / 5 {
+            return left;
+        }
+        let before_last_stretch = left.saturating_sub(self.last_stretch).max(left / 2);
+        // The last probe before that stretch takes the rest, so that the next one begins with the stretch.
+        let takes_rest = is_probe && before_last_stretch < self.patience * 3 / 2;
+        let overdue = if takes_rest { before_last_stretch } else { before_last_stretch.min(self.patience) };
+        overdue.max(self.usual().min(left.saturating_sub(self.last_stretch / 8)))
     }
 }
 
@@ -138,20 +160,11 @@ impl Attempts {
             self.symptom = Symptom::Silence;
         }
         self.open += 1;
-        let until = end(self.symptom());
-        self.due = Some(now.after(self.overdue_after(until.since(now))));
-        Step::Send { until, beside }
-    }
-
-    /// Returns after how long the newest attempt is overdue, if so much time is `left`.
-    fn overdue_after(&self, left: Duration) -> Duration {
-        let Pace { patience, last_stretch, latency } = self.pace;
-        if left < last_stretch / 5 {
-            return left;
-        }
-        let patience = patience.saturating_mul(2_u32.saturating_pow(self.open - 1));
-        let usual = (latency * 9 / 8).min(left.saturating_sub(last_stretch / 8));
-        patience.min(left.saturating_sub(last_stretch).max(left / 2)).max(usual)
+        let over = end(self.symptom());
+        let overdue = now.after(self.pace.overdue_after(over.since(now), beside));
+        self.due = Some(overdue);
+        let is_replaced = beside && over.since(overdue) > self.pace.last_stretch;
+        Step::Send { until: if is_replaced { overdue } else { over }, beside }
     }
 
     /// Notes that an attempt has ended without an error of the store.

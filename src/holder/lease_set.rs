@@ -178,6 +178,8 @@ impl LeaseSet {
         mut report: impl FnMut(&Lease, Option<&CommandExit>, Result<Released, StoreError>),
     ) {
         let mut has_failed = false;
+        // A success comes first. Another release may use up its time, or the last connection to a full server.
+        self.leases.sort_by_cached_key(|lease| ending(&lease.key).as_ref().is_some_and(CommandExit::must_be_recorded));
         while let Some(lease) = self.leases.pop() {
             let ending = ending(&lease.key);
             let released = lease.end(ending.as_ref(), has_failed);

@@ -20,7 +20,7 @@ use std::{fmt, io};
 
 use nix::sys::signal::Signal;
 
-use self::attempts::Symptom;
+use self::attempts::{MIN_TIMEOUT, Symptom};
 pub(crate) use self::attempts::{Pace, briefly};
 use self::heartbeat::{Heartbeat, LeaseState};
 pub use self::lease_set::LeaseSet;
@@ -286,49 +286,58 @@ impl Lease {
 
     /// Releases the lease, with less patience if the store `has_failed` to release another one.
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
-        self.state.is_ending.store(true, Ordering::Relaxed);
+        let (ttl, asked) = (self.ttl.max(release::MIN_TTL), BootInstant::now());
         let is_lost = self.state.is_lost.load(Ordering::Relaxed);
+        let is_stopped = ending.is_some_and(|ending| ending.stopped);
         if !has_failed && !is_lost {
-            self.renew_for_owner();
+            self.renew_for_owner(if is_stopped { ttl.min(STOPPED_TTL) } else { ttl });
         }
+        self.state.is_ending.store(true, Ordering::Relaxed);
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
-        let (ttl, began) = (self.ttl.max(release::MIN_TTL), BootInstant::now());
-        let pace = Pace::of(ttl);
+        let (pace, began) = (Pace::of(ttl), BootInstant::now());
         let release = |end| release_until(&self.store, &self.key, self.level, ending.as_ref(), pace, end);
-        let limit = match &ending {
-            Some(ending) if ending.must_be_recorded() => {
-                self.await_renewal(pace, self.end_of_success(began, Symptom::Silence).left());
-                return release(&|symptom| self.end_of_success(began, symptom));
-            }
-            _ if has_failed => LAST_TRY,
-            _ if is_lost => RELEASE_TIMEOUT,
-            Some(ending) if ending.stopped => short_limit(ttl.min(STOPPED_TTL)),
-            _ => short_limit(ttl).saturating_sub(self.await_renewal(pace, short_limit(ttl))),
+        if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
+            let is_end_known = self.await_renewal(pace, self.end_of_success(began, true, Symptom::Silence).left());
+            return release(&|symptom| self.end_of_success(began, is_end_known, symptom));
+        }
+        let limit = if has_failed {
+            LAST_TRY
+        } else if is_lost {
+            RELEASE_TIMEOUT
+        } else if is_stopped {
+            short_limit(ttl.min(STOPPED_TTL)).saturating_sub(began.since(asked)).max(LAST_TRY)
+        } else if self.await_renewal(pace, short_limit(ttl)) {
+            short_limit(ttl)
+        } else {
+            began.after(short_limit(ttl)).left()
         };
         release(&briefly(ttl, limit, RELEASE_TIMEOUT))
     }
 
-    /// Waits for a renewal that is on its way, for a part of the `limit` of the release. Returns the time that it has waited in vain.
+    /// Waits for a renewal that is on its way, for a part of the `limit` of the release. Returns `false` if it has no answer.
     ///
     /// On a slow store, the release would lose a race against it, or need a new connection.
-    fn await_renewal(&self, pace: Pace, limit: Duration) -> Duration {
-        let (began, limit) = (BootInstant::now(), limit.min(forced_exit::time_left()));
-        if self.state.await_renewal(pace.patience, began.after(limit / 4 * 3)) {
-            return Duration::ZERO;
+    fn await_renewal(&self, pace: Pace, limit: Duration) -> bool {
+        let until = BootInstant::now().after(limit.min(forced_exit::time_left()) / 4 * 3);
+        let is_answered = self.state.await_renewal(pace.patience, until);
+        if !is_answered {
+            self.store.doubt_connections();
         }
-        self.store.doubt_connections();
-        BootInstant::now().since(began)
+        is_answered
     }
 
     /// Returns until when a success is tried whose release `began` then: until the lease ends.
-    fn end_of_success(&self, began: BootInstant, symptom: Symptom) -> BootInstant {
-        // A renewal that was on its way may still extend the lease.
-        match lock(&self.state.renewed_until).or(self.deadline) {
-            Some(deadline) => deadline.moment().max(began.after(RELEASE_TIMEOUT)),
+    ///
+    /// That end is not known after a renewal without an answer. The earliest end then comes first, and the latest one after it.
+    fn end_of_success(&self, began: BootInstant, is_end_known: bool, symptom: Symptom) -> BootInstant {
+        match lock(&self.state.renewed_until).or(self.deadline).map(Deadline::moment) {
+            Some(earliest) if is_end_known || earliest.left() >= MIN_TIMEOUT => {
+                earliest.max(began.after(RELEASE_TIMEOUT))
+            }
             // A directory gets no new credentials.
             None if symptom == Symptom::Refusal => began,
-            None => began.after(self.ttl.max(RELEASE_TIMEOUT)),
+            _ => began.after(self.ttl.max(RELEASE_TIMEOUT)),
         }
     }
 }

@@ -76,9 +76,11 @@ impl Lease {
     }
 
     /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
-    pub(super) fn renew_for_owner(&self) {
+    ///
+    /// The request has the time limits of a lease with `own_ttl`.
+    pub(super) fn renew_for_owner(&self, own_ttl: Duration) {
         let Some(OwnerRenewal { ttl, .. }) = self.owner_renewal else { return };
-        if let Err(error) = renew(&self.store, &self.key, self.id, ttl, self.ttl) {
+        if let Err(error) = renew(&self.store, &self.key, self.id, ttl, own_ttl) {
             log_warn!(NotReleased, "cannot renew '{}' for its owner: {error}", self.key);
         }
     }

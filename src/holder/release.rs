@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempts::{Pace, Symptom};
+use super::attempts::{Pace, Symptom, briefly};
 use super::request::{Reply, Request};
 use super::{REQUEST_TIMEOUT, retry_on};
 use crate::clock::BootInstant;
@@ -56,7 +56,15 @@ pub(crate) fn release_until(
     let end = &|symptom| end(symptom).min(BootInstant::now().after(forced_exit::time_left()));
     let (key, exit) = (key.clone(), ending.cloned());
     let attempt = move |store: &dyn Store, within| store.release(&key, level, exit.clone(), within);
-    let Reply { answer, earlier, .. } = Request { store, pace, end, renews: None }.send(attempt)?;
+    let request = Request { store, pace, end, renews: None };
+    let Reply { answer, earlier, is_late, .. } = request.send(attempt.clone())?;
+    // A former master may have answered. A success can be repeated, so send it to the present one.
+    if is_late && ending.is_some_and(CommandExit::must_be_recorded) {
+        let end = &briefly(Duration::ZERO, pace.patience, RELEASE_TIMEOUT);
+        if let Ok(again) = (Request { end, ..request }).send(attempt) {
+            return conclude(again.answer, Some(request.silence()), ending);
+        }
+    }
     conclude(answer, earlier, ending)
 }
 

@@ -40,6 +40,8 @@ pub(super) struct Reply<T> {
     pub(super) answer: T,
     /// When its attempt was sent.
     pub(super) sent: BootInstant,
+    /// Whether it took so long that the server may have been frozen, and replaced meanwhile.
+    pub(super) is_late: bool,
     /// Why the attempts before it had no answer. It tells whether one of them may have had an effect.
     pub(super) earlier: Option<StoreError>,
 }
@@ -66,6 +68,7 @@ impl Request<'_> {
         attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Reply<T>, StoreError> {
         let attempt = Arc::new(attempt);
+        let has_connections = self.store.capabilities().beats;
         let (mut attempts, tasks, mut errors) = (Attempts::new(self.pace), Tasks::new(), Errors::default());
         loop {
             let wake = match attempts.step(BootInstant::now(), self.store.retry_after(), self.end) {
@@ -78,8 +81,8 @@ impl Request<'_> {
                         let (store, attempt, sent) = (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
                         move || Ended { sent, until, result: attempt(&*store, until.left()) }
                     };
-                    // A directory has no connection that could die. Without a thread, the attempt ends when it is overdue.
-                    if !self.store.capabilities().beats || tasks.start("request", run(until)).is_err() {
+                    // Without a thread, the attempt ends when it is overdue.
+                    if !has_connections || tasks.start("request", run(until)).is_err() {
                         tasks.add(run(until.min(BootInstant::now().after(self.pace.patience)))());
                     }
                     BootInstant::now()
@@ -91,7 +94,11 @@ impl Request<'_> {
             let error = match result {
                 Ok(answer) => {
                     attempts.close();
-                    return Ok(Reply { answer, sent, earlier: self.error(errors, &attempts) });
+                    let is_late = has_connections && self.pace.is_late(BootInstant::now().since(sent));
+                    if is_late {
+                        self.store.doubt_connections();
+                    }
+                    return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &attempts) });
                 }
                 Err(error) => error,
             };
@@ -119,7 +126,7 @@ impl Request<'_> {
         Some(StoreError { maybe_done: errors.maybe_done || attempts.has_open(), ..cause })
     }
 
-    fn silence(&self) -> StoreError {
+    pub(super) fn silence(&self) -> StoreError {
         StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.describe()))
     }
 

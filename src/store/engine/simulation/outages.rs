@@ -160,6 +160,15 @@ fn a_dead_store_delays_a_success_until_the_lease_ends_and_no_longer() {
 }
 
 #[test]
+fn a_success_finds_a_new_server_within_a_third_of_the_ttl() {
+    in_each_cell(|cell| {
+        let until = BootInstant::now().after(cell.ttl / 4);
+        cell.network.cut(Cut { from: BootInstant::now(), until });
+        cell.lease.release(Some(&success())).is_ok() && BootInstant::now() < until.after(cell.ttl / 3)
+    });
+}
+
+#[test]
 fn another_release_survives_forgotten_connections() {
     in_each_cell(|cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
