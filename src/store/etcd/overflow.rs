@@ -285,10 +285,10 @@ impl EtcdBackend {
         until: BootInstant,
     ) -> Result<Option<bool>, RequestError> {
         let (prefix, name) = (self.address.overflow_prefix(key), self.entry_name(key, own));
-        let oldest = connection.request(&api::names_in(&prefix, &format!("{name}\0"), 1), until)?;
+        let oldest = connection.request(&api::first(&prefix, &format!("{name}\0"), 1), until)?;
         // Waiters move in the order of their entries, so the own one is still there if an older one is.
         let Some(oldest) = oldest.kvs.first() else { return Ok(None) };
-        let is_oldest = oldest.key() == name;
+        let is_oldest = oldest.key() == name || is_orphan(oldest);
         if is_oldest {
             self.refill(connection, key, Some(own.level), until)?;
         }
@@ -418,7 +418,15 @@ fn live_waiters(snapshot: &Snapshot) -> usize {
     snapshot.current.plain_waiters().filter(is_alive).count()
 }
 
-/// Parses the waiter in an entry. Returns `None` if it is malformed.
+/// Returns whether an entry has no etcd lease, as in a copy of the store. Its waiter is gone, but the entry would stay.
+const fn is_orphan(entry: &Kv) -> bool {
+    entry.lease == 0
+}
+
+/// Parses the waiter in an entry. Returns `None` if it is malformed or an orphan.
 fn parse_entry(key: &Key, entry: &Kv) -> Option<Waiter> {
+    if is_orphan(entry) {
+        return None;
+    }
     Record::decode(key, entry.value().as_bytes()).ok()?.queue.pop()
 }

@@ -3,8 +3,8 @@
 use nix::sys::signal::Signal::SIGCONT;
 use serde_json::json;
 
-use crate::support::Store;
 use crate::support::etcd::{Server, client, on_both};
+use crate::support::{Running, Store};
 
 #[test(ci(etcd), calm)]
 fn a_cluster_that_is_restored_from_a_snapshot_ends_the_run_and_fences_still_rise() {
@@ -65,6 +65,26 @@ fn a_holder_accepts_the_new_id_of_a_restored_cluster() {
     on_both(|program| check_restore_with_password(program, &["--initial-cluster-token", "restored"], true));
 }
 
+/// Copies all keys without their leases, as `etcdctl make-mirror` does.
+fn mirror(source: &Store, copy: &Store) {
+    for entry in client::all_under(source.etcd().host(), "dlock/") {
+        let put = json!({ "key": client::encoded(&entry.path), "value": client::encoded(&entry.value) });
+        client::ask(copy.etcd().host(), "kv/put", &put);
+    }
+}
+
+#[test(all(etcd), calm)]
+fn a_long_queue_in_a_copy_without_leases_does_not_block_its_key() {
+    on_both(|program| {
+        let [source, copy] = [(); 2].map(|()| Store::on_own_etcd(Server::start(program, &[])));
+        let _holder = source.holding("k", &["--ttl", "9"], "echo ready; cat");
+        let _waiters = [(); 14].map(|()| Running::start(&mut source.dlock(&["run", "k", "--", "true"])));
+        source.await_waiting("k", 14);
+        mirror(&source, &copy);
+        copy.run(&["run", "-w", "55", "k", "--", "true"]).is(0, "", "");
+    });
+}
+
 #[test(all(etcd), calm)]
 fn holds_in_a_copy_without_leases_end_at_their_recorded_times() {
     on_both(|program| {
@@ -72,11 +92,7 @@ fn holds_in_a_copy_without_leases_end_at_their_recorded_times() {
         for verb in ["acquire held --ttl 9s", "run cooling --min-hold 9s -- true", "pause paused --for 9s"] {
             assert!(source.run(&verb.split(' ').collect::<Vec<_>>()).status.success(), "{verb}");
         }
-        // This is what `etcdctl make-mirror` does.
-        for entry in client::all_under(source.etcd().host(), "dlock/") {
-            let put = json!({ "key": client::encoded(&entry.path), "value": client::encoded(&entry.value) });
-            client::ask(copy.etcd().host(), "kv/put", &put);
-        }
+        mirror(&source, &copy);
         let keys = ["held", "cooling", "paused"];
         for key in keys {
             assert_eq!(copy.run(&["run", "-n", key, "--", "true"]).status.code(), Some(75), "{key}");
