@@ -29,8 +29,8 @@ pub(in crate::store) enum ServerError {
     InOtherSchema(String),
     /// The tables do not exist, and this publication would include them.
     Published(String),
-    /// Row-level security may hide records from this user.
-    HiddenRows,
+    /// Row-level security may hide records from this role. Behind a pooler, the user of the URL may have another name.
+    HiddenRows(String),
     /// The tables do not exist and the user may not create them, for this reason.
     Unprepared(String),
     /// The tables do not exist, and there is no schema to create them in.
@@ -268,7 +268,7 @@ impl ClassifyError for ServerError {
             }
             Self::InOtherSchema(schema) => (ErrorKind::Unfit, in_other_schema(table, &schema)),
             Self::Published(publication) => (ErrorKind::Unprepared, published(table, &publication)),
-            Self::HiddenRows => (ErrorKind::Refused, hidden_rows(address)),
+            Self::HiddenRows(role) => (ErrorKind::Refused, hidden_rows(address, &role)),
             Self::Unprepared(why) => unprepared(&format!("table '{table}'"), &why),
             Self::NoSchema => (ErrorKind::Unfit, no_schema(address)),
             Self::NoSession => (ErrorKind::Crowded, "its pooler has no free session, or the server is silent".into()),
@@ -293,9 +293,9 @@ pub(super) fn published(table: &str, publication: &str) -> String {
     )
 }
 
-fn hidden_rows(address: &Address) -> String {
+fn hidden_rows(address: &Address, role: &str) -> String {
     // Without a role, the policy would show the secret ids of leases to all others.
-    let role = format!("\"{}\"", address.access.user.replace('"', "\"\""));
+    let role = format!("\"{}\"", shown(role).replace('"', "\"\""));
     let table = address.table.prefix();
     format!(
         "row-level security may hide locks in table '{table}' from user '{}'; turn it off, or run 'CREATE POLICY dlock ON \
@@ -345,7 +345,9 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
         ),
         "22P05" => (ErrorKind::Unfit, format!("it says '{text}'; use another key or owner, or a database in UTF8")),
         // insufficient_privilege
-        "42501" if error.message.contains("row-level security") => (ErrorKind::Refused, hidden_rows(address)),
+        "42501" if error.message.contains("row-level security") => {
+            (ErrorKind::Refused, hidden_rows(address, &address.access.user))
+        }
         "42501" => {
             (ErrorKind::Refused, format!("it says '{text}'; 'dlock setup --print' prints what user '{user}' needs"))
         }

@@ -90,7 +90,9 @@ impl PostgresBackend {
         if ask(connection, with(SEES_ALL_ROWS, [self.address.table.records(), command.into()]), until)? {
             return Ok(());
         }
-        Err(RequestError::Server(ServerError::HiddenRows))
+        let results = connection.execute(&[plain("SELECT current_user")], until)?;
+        let role = results.first().and_then(|result| result.value(0)).ok_or(RequestError::Protocol)?;
+        Err(RequestError::Server(ServerError::HiddenRows(role.into())))
     }
 
     /// Fails if a session that is read-only by default shows that the locks are on another server.
