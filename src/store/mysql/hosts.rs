@@ -7,13 +7,17 @@ use std::sync::Mutex;
 
 use super::address::Address;
 use super::error::{RequestError, ServerError};
-use super::replication::{Replicas, Replication};
+use super::replication::{Replicas, Replication, if_allowed};
 use super::wire::auth;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::store::lock;
 use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;
+
+/// Returns a row if the server takes part in its group.
+const IS_ONLINE: &str = "SELECT 1 FROM performance_schema.replication_group_members \
+     WHERE MEMBER_ID = @@server_uuid AND MEMBER_STATE = 'ONLINE'";
 
 /// What a process knows of the servers of its URL.
 #[derive(Default)]
@@ -52,25 +56,28 @@ impl Hosts {
         for (at, server) in address.hosts.iter().cycle().skip(first).take(count).enumerate() {
             // The servers share the time, so that a silent one leaves time for the others.
             let until = BootInstant::now().after(until.left() / u32::try_from(count - at).unwrap_or(u32::MAX));
-            let was_crowded = best_error.as_ref().is_some_and(RequestError::is_crowded);
+            // A server that has turned dlock away does not tell whether it is the primary.
+            let refusal = best_error.as_ref().filter(|error| error.is_crowded() || error.is_unknown());
             let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
-                let is_other_cluster = last.as_ref().is_some_and(|last| {
-                    last.is_left && last.server != *server && connection.cluster.as_ref() != Some(&last.cluster)
-                });
-                let is_unsuitable = count > 1 && !connection.took_writes || is_other_cluster;
-                if is_unsuitable || was_crowded && !is_in_charge(&mut connection, until)? {
-                    return Err(RequestError::Server(ServerError::Replica));
-                }
-                Ok(connection)
+                let left = last.as_ref().filter(|last| last.is_left && last.server != *server);
+                let is_suitable = match (left, refusal) {
+                    _ if count > 1 && !connection.took_writes => false,
+                    (Some(left), _) => {
+                        connection.cluster.as_ref() == Some(&left.cluster) && is_member(&mut connection, until)?
+                    }
+                    (None, Some(refusal)) => is_in_charge(&mut connection, address, refusal, until)?,
+                    (None, None) => true,
+                };
+                if is_suitable { Ok(connection) } else { Err(RequestError::Server(ServerError::Replica)) }
             });
             match opened.map_err(|failure| failure.at_server(server)) {
                 Ok(connection) => {
-                    let cluster = connection.cluster.clone().filter(|_| count > 1);
-                    *lock(&self.0) = cluster.map(|cluster| Member { server: server.clone(), cluster, is_left: false });
+                    let member = |cluster| Member { server: server.clone(), cluster, is_left: false };
+                    *lock(&self.0) = connection.cluster.clone().map(member);
                     return Ok(connection);
                 }
                 // A refused login says more than a replica or the absence of another server.
-                Err(failure) if best_error.is_none() || failure.code() != 0 && !was_crowded => {
+                Err(failure) if best_error.is_none() || failure.code() != 0 && refusal.is_none() => {
                     best_error = Some(failure);
                 }
                 Err(_) => {}
@@ -82,13 +89,27 @@ impl Hosts {
     }
 }
 
-/// Returns whether a server that takes writes shows that it has the locks: it is a member of a cluster, or leads replicas.
-///
-/// A crowded server does not tell whether it is the primary.
-fn is_in_charge(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
-    if connection.cluster.is_some() {
+/// Returns whether a server that takes writes is an active member of its cluster. The settings of a group do not prove that.
+fn is_member(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+    if connection.is_galera || connection.cluster.is_none() {
+        return Ok(connection.is_galera);
+    }
+    Ok(if_allowed(connection, IS_ONLINE, until)?.is_some_and(|found| !found.rows.is_empty()))
+}
+
+/// Returns whether a server that takes writes shows that it has the locks, after the `refusal` of an earlier one.
+fn is_in_charge(
+    connection: &mut Connection,
+    address: &Address,
+    refusal: &RequestError,
+    until: BootInstant,
+) -> Result<bool, RequestError> {
+    if is_member(connection, until)? {
         return Ok(true);
     }
     let Replication { follows, replicas } = Replication::of(connection, until)?;
-    Ok(!follows && replicas != Replicas::None)
+    let leads = matches!(replicas, Replicas::Awaited | Replicas::Asynchronous);
+    // With `offline_mode`, an administrator takes a server out of service. Its successor may have no replica yet.
+    let look = format!("SELECT 1 FROM {} LIMIT 0", address.table.records());
+    Ok(!follows && (leads || !refusal.is_crowded() && if_allowed(connection, &look, until)?.is_some()))
 }

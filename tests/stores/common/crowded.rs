@@ -169,6 +169,8 @@ fn a_crowded_primary_of_mysql_is_not_left_for_another_one() {
     let [first, other] = [(); 2].map(|()| Store::on_own_mysql(mysql::Server::start(&settings)));
     let (first_host, other_host) = (&first.mysql().host, &other.mysql().host);
     let both = Store::new().at_url(&other.url().replace(other_host, &format!("{first_host}:{PORT},{other_host}")));
+    // Without the right PROCESS, a query of another user looks like a replica.
+    let _query = Running::start(other.mysql_client().args(["-e", "DO SLEEP(60)"]));
     stays_with_the_first_server(&both, &other, || fill(&first, first_host));
 }
 

@@ -62,7 +62,7 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) took_writes: bool,
     /// Whether the server is a node of a Galera cluster.
     pub(in crate::store) is_galera: bool,
-    /// The id of its Galera cluster or its group.
+    /// The id of its Galera cluster, or the group in its settings. `None` if the URL names no other server.
     pub(in crate::store) cluster: Option<String>,
     /// Whether the server is MariaDB, and lets commits wait for a replica.
     pub(in crate::store) is_semi_sync: bool,

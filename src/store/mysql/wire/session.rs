@@ -58,7 +58,7 @@ pub(in crate::store) fn prepare(
         let mut state: HashMap<String, String> = results.into_iter().flat_map(QueryResult::into_pairs).collect();
         // A node that has lost the majority is not ready.
         connection.took_writes &= state.get("wsrep_ready").is_some_and(|ready| !is_off(Some(ready)));
-        connection.cluster = state.remove("wsrep_cluster_state_uuid");
+        connection.cluster = state.remove("wsrep_cluster_state_uuid").filter(|_| has_others);
         connection.is_galera = true;
     }
     Ok(())

@@ -45,15 +45,17 @@ impl Connection {
             // The servers share the time, so that a silent one leaves time for the others.
             let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
             let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
+            // A server that has turned dlock away may be the primary. Another one that takes writes would be a second store.
+            let may_have_primary =
+                best_error.as_ref().is_some_and(|error: &RequestError| error.is_crowded() || error.is_unknown());
             match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
-                // The crowded server may be the primary. Another one that takes writes would be a second store.
-                Ok(mut connection) if best_error.as_ref().is_some_and(RequestError::is_crowded) => {
+                Ok(mut connection) if may_have_primary => {
                     if connection.execute(&[plain(LEADS)], until).is_ok_and(|it| it[0].is_true(0)) {
                         return Ok(connection);
                     }
                 }
                 Ok(connection) => return Ok(connection),
-                Err(_) if best_error.as_ref().is_some_and(RequestError::is_crowded) => {}
+                Err(_) if may_have_primary => {}
                 // A refused login says more than a standby or the absence of another server.
                 Err(failure) if best_error.is_none() || !failure.code().is_empty() => best_error = Some(failure),
                 Err(_) => {}
