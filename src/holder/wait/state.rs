@@ -416,7 +416,9 @@ impl State {
             }
             None => Outage { since: self.step_began, error, refusals: 0 },
             // The last attempts may have too little time for a distant store. An earlier error then names the cause.
-            Some(outage) if was_cut_short && outage.error.kind() == error.kind() => outage,
+            Some(outage) if was_cut_short && [error.kind(), ErrorKind::Crowded].contains(&outage.error.kind()) => {
+                outage
+            }
             Some(outage) => Outage { error, ..outage },
         };
         outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };

@@ -81,8 +81,8 @@ const DENIED: [u16; 4] = [1044, 1142, 1143, 1227];
 
 /// The further errors that do not pass by themselves.
 const PERMANENT: [&[u16]; 4] = [
-    // The handshake, the database, the name of a table, and a server that demands TLS.
-    &[1043, 1046, 1049, 1102, 1103, 1146, 3159],
+    // The handshake, the database, the name of a table, a server that demands TLS, and a locked account of MariaDB.
+    &[1043, 1046, 1049, 1102, 1103, 1146, 3159, 4151],
     // A statement, a variable or a function that the server does not know or allow.
     &[1064, 1193, 1231, 1235, 1286, 1305, 1370, 1665],
     // A table with other columns.
@@ -163,9 +163,9 @@ impl RequestError {
         }
     }
 
-    /// Returns whether the server has been waiting for a lock until its limit: `ER_LOCK_WAIT_TIMEOUT`.
-    pub(super) fn is_lock_timeout(&self) -> bool {
-        self.code() == 1205
+    /// Returns the error of a statement that waits for no row. `ER_LOCK_WAIT_TIMEOUT` then means that the table is locked.
+    pub(super) fn of_table(self) -> Self {
+        if self.code() == 1205 { Self::Server(ServerError::TableLocked) } else { self }
     }
 
     /// Returns whether another member of a cluster may do better, although this server takes writes.

@@ -93,6 +93,13 @@ impl MysqlBackend {
         self.with_connection(until, |connection| connection.execute(statements, until))
     }
 
+    /// Lets the next request go to another member of the cluster, if that may not have this failure.
+    fn leave_busy_member(&self, failure: &RequestError) {
+        if failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
+            self.client.idle.doubt();
+        }
+    }
+
     /// Parses the result of [`CLOCK`], and remembers the time.
     fn note_clock(&self, results: &[QueryResult]) -> Result<Timestamp, RequestError> {
         Ok(self.client.clock.note(rows::time(results.first().and_then(|result| result.value(0)))?))
@@ -204,6 +211,7 @@ impl Server for MysqlBackend {
         } else if connection.roll_back(until) {
             self.client.idle.keep(connection);
         }
+        failure.inspect(|failure| self.leave_busy_member(failure));
     }
 }
 

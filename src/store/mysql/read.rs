@@ -19,11 +19,31 @@ pub(super) fn execute(
     if !connection.took_writes {
         return Err(RequestError::Server(ServerError::Replica));
     }
-    // A read waits for no row.
-    let is_table = |failure: RequestError| {
-        if failure.is_lock_timeout() { RequestError::Server(ServerError::TableLocked) } else { failure }
-    };
-    connection.execute(statements, until).map_err(is_table)
+    // A node of a cluster that a backup has locked does not answer. Leave time for another one.
+    let until = if connection.cluster.is_some() { BootInstant::now().after(until.left() / 2) } else { until };
+    outwait_lock(connection, true, |connection| connection.execute(statements, until).map_err(RequestError::of_table))
+}
+
+/// Runs a `request`. If the caller `is_patient` and has no other member of a cluster, repeats it while the table is locked.
+///
+/// The server reports such a lock after a second. A run would take so slow a refusal for an overload, and sleep long.
+pub(super) fn outwait_lock<T>(
+    connection: &mut Connection,
+    is_patient: bool,
+    request: impl Fn(&mut Connection) -> Result<T, RequestError>,
+) -> Result<T, RequestError> {
+    let mut was_locked = false;
+    loop {
+        match request(connection) {
+            Err(RequestError::Server(ServerError::TableLocked)) if is_patient && connection.cluster.is_none() => {
+                was_locked = true;
+            }
+            Err(failure) if was_locked && failure.is_timeout() => {
+                return Err(RequestError::Server(ServerError::TableLocked));
+            }
+            result => return result,
+        }
+    }
 }
 
 impl MysqlBackend {

@@ -50,9 +50,9 @@ impl Statements {
         Self { records: table.records(), liveness: table.liveness() }
     }
 
-    /// Waits until no other session has locked the tables against writes. The error of a locked row would be the same.
-    pub(super) fn await_tables(&self) -> String {
-        format!("SELECT 1 FROM {}, {} WHERE FALSE FOR UPDATE", self.records, self.liveness)
+    /// Waits until no other session has locked the records against writes. The error of a locked row would be the same.
+    pub(super) fn await_table(&self) -> String {
+        format!("SELECT 1 FROM {} WHERE FALSE FOR UPDATE", self.records)
     }
 
     /// Begins a transaction, locks the row of a key, and reads its record. Waits for the row if `patience` is not `None`,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
+use super::read::outwait_lock;
 use super::replication::execute_commit;
 use super::schema::{self, READ_ONLY, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
@@ -68,6 +69,8 @@ impl Transactions for MysqlBackend {
         let (results, failure) = execute_commit(connection, &statements, until)?;
         if results.len() <= committed_at {
             let failure = failure.unwrap_or(RequestError::Protocol).at_commit();
+            // The commit itself waits for no row, but for a backup.
+            let failure = if results.len() == committed_at { failure.of_table() } else { failure };
             return if self.lacks_overflow(write.call, &failure) { Ok(Swapped::Again) } else { Err(failure) };
         }
         connection.turnstile = None;
@@ -105,9 +108,7 @@ impl Transactions for MysqlBackend {
             log::debug!("{}; retrying without GET_LOCK", self.error(failure));
             return Ok(Delay::NONE);
         }
-        if failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
-            self.client.idle.doubt();
-        }
+        self.leave_busy_member(&failure);
         let others_use_row = || {
             let found = self.execute(&[self.statements.version(call.key)], call.until);
             found.is_ok_and(|found| {
@@ -132,18 +133,19 @@ impl MysqlBackend {
                 let idle = self.client.idle_limit(IDLE_TIMEOUT, until).as_millis().div_ceil(1000);
                 self.statements.lock(key, connection.turnstile.as_deref(), patience, idle)
             };
-            statements.insert(0, self.statements.await_tables());
+            statements.insert(0, self.statements.await_table());
             // A holder goes on without the index: its row exists. The index is read after the row, because another session
             // may be creating the table.
             let may_insert = call.is_newcomer || call.replaces;
             statements.extend(may_insert.then(|| schema::unique_keys(&self.address.table)));
-            let mut results = match connection.execute_some(&statements, until)? {
-                (results, None) if results.len() == statements.len() => results,
-                (results, Some(failure)) if results.is_empty() && failure.is_lock_timeout() => {
-                    return Err(RequestError::Server(ServerError::TableLocked));
+            // A holder tries again by itself, and needs to know the cause meanwhile.
+            let mut results = outwait_lock(connection, may_insert, |connection| {
+                match connection.execute_some(&statements, until)? {
+                    (results, None) if results.len() == statements.len() => Ok(results),
+                    (results, Some(failure)) if results.is_empty() => Err(failure.of_table()),
+                    (_, failure) => Err(failure.unwrap_or(RequestError::Protocol)),
                 }
-                (_, failure) => return Err(failure.unwrap_or(RequestError::Protocol)),
-            };
+            })?;
             let unique_keys = if may_insert { results.pop() } else { None };
             let [.., record, state, liveness] = &results[..] else { return Err(RequestError::Protocol) };
             if !session::takes_writes(state, 2) {

@@ -1,5 +1,6 @@
 //! Errors of a server that dlock does not know, and tables that another session has locked. Both may pass.
 
+use crate::support::address::PORT;
 use crate::support::http_proxy::{Fate, Kind, Proxy};
 use crate::support::{Running, Store, mysql, postgres};
 
@@ -23,6 +24,17 @@ fn a_run_waits_for_a_database_that_accepts_no_connections() {
         let url = server.url();
         let store = Store::new().at_url(&format!("{}/closed", url.rsplit_once('/').expect("a database").0));
         retries(&store, "55000", || drop(server.ask("ALTER DATABASE closed ALLOW_CONNECTIONS true")));
+    }
+}
+
+#[test(all(postgres), calm)]
+fn a_database_that_accepts_no_connections_is_not_left_for_another_primary() {
+    if postgres::has_postgres() {
+        let [first, other] = [(); 2].map(|()| postgres::Server::start(&[]));
+        first.ask("CREATE DATABASE locks ALLOW_CONNECTIONS false");
+        other.ask("CREATE DATABASE locks");
+        let url = format!("postgres://postgres@{}:{PORT},{}:{PORT}/locks", first.host, other.host);
+        Store::new().at_url(&url).run(&["run", "--store-timeout", "2", "k", "--", "true"]).says(78, &["55000"]);
     }
 }
 
@@ -59,7 +71,9 @@ fn waits_for_tables(store: &Store, lock: impl FnOnce() -> Running) {
         )
     };
     let patient = [start(&["-w", "50"], "k"), start(&["-w", "50", "--once-per", "1h"], "job")];
+    let hasty = start(&["-n"], "k");
     start(&["-w", "4"], "k").finish().says(69, &[LOCKED, "gave up after 4s"]);
+    hasty.finish().says(69, &[LOCKED]);
     assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
     holder.finish().says(76, &["lost 'held'", LOCKED]);
     session.finish();
@@ -95,6 +109,19 @@ fn a_locked_table_of_mysql_is_crowded() {
             session.read_line().expect("the tables are locked");
             session
         });
+    }
+}
+
+#[test(all(mysql), calm)]
+fn a_holder_on_mysql_does_not_need_the_table_of_the_waiters() {
+    if mysql::has_mysql() {
+        let store = Store::on_own_mysql(mysql::Server::start(&[]));
+        store.run(&["setup"]).store_id();
+        let mut dump =
+            Running::start(store.mysql_client().args(["-e", "LOCK TABLES dlock_life READ; SELECT 1; \\! cat"]));
+        dump.read_line().expect("the table is locked");
+        store.run(&["run", "-n", "--ttl", "3", "k", "--", "sleep", "3"]).is(0, "", "");
+        dump.finish();
     }
 }
 

@@ -114,6 +114,9 @@ fn a_holder_and_a_new_run_leave_a_node_that_a_backup_has_locked() {
     let end = super::lease_end(&second);
     both.run(&["run", "-n", "other", "--", "echo", "in"]).is(0, "in\n", "");
     wait_for("a renewal", || super::lease_end(&second) > end);
+    // These begin with a read, which now waits for the writes of the other node.
+    both.run(&["run", "-n", "--once-per", "1h", "job", "--", "echo", "in"]).is(0, "in\n", "");
+    assert_eq!(both.status("k")["held"], true);
     holder.finish().is(7, "", "");
     backup.finish();
 }
