@@ -185,7 +185,7 @@ fn a_replica_grants_no_locks() {
     }
 }
 
-#[test(ci(redis))]
+#[test(ci(redis), calm)]
 fn a_master_that_becomes_a_writable_replica_records_no_success() {
     let port = crate::support::redis::PORT.to_string();
     let store = Store::on(Server::start(REDIS, &["--replica-read-only", "no"]));
