@@ -18,12 +18,11 @@ const NAME: &str = "mymaster";
 
 const SECRET: &str = "s3cr3t-W0rd";
 
-/// A timeout in milliseconds that is short enough. With two seconds for the failover, it is less than the 25 s for
-/// which a holder can continue without a reply.
-const SHORT_TIMEOUT: &str = "20000";
+/// A timeout in milliseconds that is short enough. A holder may have only 16 s for the whole failover.
+const SHORT_TIMEOUT: &str = "8000";
 
 /// A timeout in milliseconds that is too long.
-const LONG_TIMEOUT: &str = "23000";
+const LONG_TIMEOUT: &str = "13000";
 
 /// Options that make a master wait for a replica, and options that make a cluster serve the slots that it has.
 const WAIT_FOR_REPLICA: [&str; 2] = ["--min-replicas-to-write", "1"];
@@ -83,12 +82,12 @@ fn allow<'a>(servers: impl IntoIterator<Item = &'a Server>, rule: &str) {
 fn doctor_finds_settings_that_delay_or_prevent_a_failover() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA].concat();
-        let setup = Setup { server: &server, down_after: Duration::from_secs(20), ..Setup::default() };
+        let setup = Setup { server: &server, down_after: Duration::from_secs(8), ..Setup::default() };
         let mut group = Sentinels::start(program, &setup);
         let url = group.url();
         let facts = &is_sound(&url)["facts"];
         assert_eq!(facts["master"], format!("{}:{PORT}", group.servers[0].host));
-        assert_eq!((&facts["sentinels"], &facts["down_after"]), (&"3 of 3 answer, quorum 2".into(), &"20s".into()));
+        assert_eq!((&facts["sentinels"], &facts["down_after"]), (&"3 of 3 answer, quorum 2".into(), &"8s".into()));
 
         let all: Vec<&Server> = group.sentinels.iter().collect();
         let set = |name: &'static str, value: &'static str, good: &'static str| {
@@ -97,7 +96,7 @@ fn doctor_finds_settings_that_delay_or_prevent_a_failover() {
             }
         };
         let late = set("down-after-milliseconds", LONG_TIMEOUT, SHORT_TIMEOUT);
-        finds_of_all_and_of_one(&url, "warning", "down-after-milliseconds is 23s, but a holder", &all, late);
+        finds_of_all_and_of_one(&url, "warning", "down-after-milliseconds is 13s, so a failover", &all, late);
         finds_of_all_and_of_one(&url, "warning", "the sentinel quorum is 1", &all, set("quorum", "1", "2"));
         finds_of_all_and_of_one(
             &url,
@@ -148,7 +147,7 @@ fn info(server: &Server) -> String {
 fn doctor_finds_replicas_that_are_unfit_to_replace_the_master() {
     on_groups(|program| {
         let server = [&SOUND[..], &WAIT_FOR_REPLICA].concat();
-        let setup = Setup { server: &server, down_after: Duration::from_secs(20), ..Setup::default() };
+        let setup = Setup { server: &server, down_after: Duration::from_secs(8), ..Setup::default() };
         let group = Sentinels::start(program, &setup);
         let url = group.url();
         let [master, near, far] = &group.servers[..] else { panic!("a master and two replicas") };
@@ -216,7 +215,7 @@ fn doctor_finds_problems_of_single_cluster_nodes() {
             (&facts["nodes"], &facts["slots"]),
             (&"3 masters, 3 replicas".into(), &"16384 of 16384 served".into())
         );
-        assert_eq!(facts["node_timeout"], "20s");
+        assert_eq!(facts["node_timeout"], "8s");
 
         let masters: Vec<&Server> = cluster.nodes[..3].iter().collect();
         let set = |name: &'static str, value: &'static str, good: &'static str| {
@@ -225,17 +224,20 @@ fn doctor_finds_problems_of_single_cluster_nodes() {
             }
         };
         let late = set("cluster-node-timeout", LONG_TIMEOUT, SHORT_TIMEOUT);
-        finds_of_all_and_of_one(&url, "warning", "cluster-node-timeout is 23s, but a holder", &masters, late);
+        finds_of_all_and_of_one(&url, "warning", "cluster-node-timeout is 13s, so a failover", &masters, late);
         let whole = set("cluster-require-full-coverage", "yes", "no");
         finds_of_all_and_of_one(&url, "note", "cluster-require-full-coverage is 'yes'", &masters, whole);
         let evicts = set("maxmemory-policy", "allkeys-lru", "noeviction");
         finds_of_all_and_of_one(&url, "warning", "maxmemory-policy is 'allkeys-lru'", &masters, evicts);
 
+        // The cluster must not notice the dead replica yet.
+        ask_all(&cluster.nodes, &["CONFIG", "SET", "cluster-node-timeout", "60000"]);
         cluster.nodes[4].kill();
         finds_among(&url, "warning", "NOREPLICAS");
         cluster.nodes[1].ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
-        let replica = format!("{}:{PORT}", cluster.nodes[4].host);
-        finds(&doctor(&url), "note", &["this machine cannot query 1 replica", &replica]);
+        let report = finds_among(&url, "note", "this machine cannot query 1 replica");
+        assert!(has_finding(&report, "note", &format!("{}:{PORT}", cluster.nodes[4].host)), "{report:#}");
+        ask_all(cluster.nodes[..3].iter(), &["CONFIG", "SET", "cluster-node-timeout", SHORT_TIMEOUT]);
         let others = (0..6).filter(|number| *number != 4).map(|number| &cluster.nodes[number]);
         ask_all(others, &["CLUSTER", "FORGET", &format!("{:040x}", 4)]);
         let master = format!("the master at {}:{PORT} has no replica that is up", cluster.nodes[1].host);

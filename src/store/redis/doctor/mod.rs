@@ -75,7 +75,7 @@ fn is_replaced_too_late(setting: &str, value: Duration, detection: Duration, sil
                 "{setting} is {}, so a failover takes up to {}, but a holder may stop its command after {}",
                 span(value),
                 span(needed),
-                span(silence)
+                span(Duration::from_secs(silence.as_secs()))
             ),
             "if a master dies shortly before a heartbeat, dlock stops the command before a replica takes over",
             format!("use a shorter {setting}, or '--ttl {ttl}s' with the default --kill-after"),
