@@ -20,7 +20,7 @@ const MAX_LAST_STRETCH: Duration = Duration::from_secs(2);
 /// The least time for which an attempt is repeated.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long after the end open attempts have to report their errors.
+/// The usual [`Pace::grace`].
 const GRACE: Duration = Duration::from_millis(250);
 
 /// When an open attempt is overdue.
@@ -32,13 +32,15 @@ pub(crate) struct Pace {
     pub(super) last_stretch: Duration,
     /// How long the store took for the last request. On a slow store, a needless attempt could defeat the next request.
     pub(super) latency: Duration,
+    /// How long after the end open attempts have to report their errors.
+    pub(super) grace: Duration,
 }
 
 impl Pace {
     /// Returns the pace for a lease with this `ttl`. A store that answers within a fifth of it gets one attempt at a time.
     pub(crate) fn of(ttl: Duration) -> Self {
         let patience = MAX_PATIENCE.min(ttl / 100 * 23);
-        Self { patience, last_stretch: MAX_LAST_STRETCH.min(ttl / 10), latency: Duration::ZERO }
+        Self { patience, last_stretch: MAX_LAST_STRETCH.min(ttl / 10), latency: Duration::ZERO, grace: GRACE }
     }
 
     /// Returns whether an answer that `took` so long is late even for a slow store.
@@ -145,7 +147,7 @@ impl Attempts {
         let over = end(self.symptom());
         let left = over.since(now);
         if left < MIN_TIMEOUT && self.due.is_some() {
-            let last = over.after(GRACE);
+            let last = over.after(self.pace.grace);
             return if self.has_open() && now < last { Step::Wait(last) } else { Step::GiveUp };
         }
         // If the server asks for more than the lease allows, the request keeps the time for one slow attempt.

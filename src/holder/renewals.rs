@@ -93,7 +93,8 @@ impl Renewals {
         let end = &|_| if is_ending() { began } else { stop_at };
         let (own_key, ttl) = (key.clone(), self.ttl);
         let attempt = move |store: &dyn Store, within| store.renew(&own_key, level, ttl, within);
-        let pace = Pace { latency: self.answered_after, ..Pace::of(ttl) };
+        // Soon after `stop_at`, the guardian would stop the command, and blame dlock.
+        let pace = Pace { latency: self.answered_after, grace: Duration::ZERO, ..Pace::of(ttl) };
         match (Request { store, pace, end, renews: Some(key) }).send(attempt) {
             Ok(Reply { answer: Renewed::Until(_), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];

@@ -312,7 +312,7 @@ fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Durat
         Symptom::Contention | Symptom::Silence | Symptom::Outage(_) => began.after(timeout),
     };
     // Hundreds of waiters may leave at once, so they open no connections for a last chance.
-    let pace = Pace { patience: LEAVE_TIME, last_stretch: Duration::ZERO, latency: Duration::ZERO };
+    let pace = Pace { patience: LEAVE_TIME, last_stretch: Duration::ZERO, ..Pace::of(Duration::ZERO) };
     release_until(store, key, level, None, pace, &end)
 }
 

@@ -139,6 +139,18 @@ fn a_slow_store_that_falls_silent_stops_the_command_in_time(store: &Store) {
     job.finish().says(76, &["lost 'k'"]);
 }
 
+#[test(ci(redis), calm)]
+fn a_silent_store_is_named_as_the_cause_with_default_options(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    // The kernel ends a long timeout of a socket late, by another amount each time.
+    let jobs = ["a", "b", "c", "d"].map(|key| proxy.store.holding(key, &[], "echo ready; cat"));
+    proxy.delay(SILENCE);
+    for mut job in jobs {
+        assert_eq!(job.read_line(), None, "the command is stopped without being asked");
+        job.finish().says(76, &["redis at", "did not answer in time"]);
+    }
+}
+
 #[test(quick(redis), ci(redis, postgres, s3), all(every_server), calm)]
 fn a_job_with_the_longest_kill_after_survives_forgotten_connections(store: &Store) {
     let proxy = SlowProxy::before(store);
