@@ -4,6 +4,7 @@
 //! group. So dlock leaves a server that is only busy for no other than such a member.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use super::address::Address;
 use super::error::{RequestError, ServerError};
@@ -11,9 +12,13 @@ use super::replication::{Replicas, Replication, if_allowed};
 use super::wire::auth;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
+use crate::os::tasks;
 use crate::store::lock;
 use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;
+
+/// The time for a login to another member. That one may be dead, and the last one may only have been slow once.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a row if the server takes part in its group.
 const IS_ONLINE: &str = "SELECT 1 FROM performance_schema.replication_group_members \
@@ -37,6 +42,10 @@ impl Hosts {
     ///
     /// Returns whether it belongs to a cluster.
     pub(super) fn leave_member(&self, server: Option<&Endpoint>) -> bool {
+        // Another attempt has found a member that answers.
+        if tasks::is_abandoned() {
+            return false;
+        }
         let mut last = lock(&self.0);
         let member = last.as_mut().filter(|member| server.is_none_or(|server| *server == member.server));
         member.map(|member| member.is_left = true).is_some()
@@ -48,45 +57,74 @@ impl Hosts {
         credentials: &Credentials<Address>,
         until: BootInstant,
     ) -> Result<Connection, RequestError> {
-        let (address, last) = (&credentials.access, lock(&self.0).clone());
-        let count = address.hosts.len();
-        let position = |last: &Member| address.hosts.iter().position(|host| *host == last.server);
-        let first = last.as_ref().and_then(|last| Some(position(last)? + usize::from(last.is_left))).unwrap_or(0);
-        let mut best_error: Option<RequestError> = None;
-        for (at, server) in address.hosts.iter().cycle().skip(first).take(count).enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let until = BootInstant::now().after(until.left() / u32::try_from(count - at).unwrap_or(u32::MAX));
-            // A server that has turned dlock away does not tell whether it is the primary.
-            let refusal = best_error.as_ref().filter(|error| error.is_crowded() || error.is_unknown());
-            let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
-                let left = last.as_ref().filter(|last| last.is_left && last.server != *server);
-                let is_suitable = match (left, refusal) {
-                    _ if count > 1 && !connection.took_writes => false,
-                    (Some(left), _) => {
-                        connection.cluster.as_ref() == Some(&left.cluster) && is_member(&mut connection, until)?
-                    }
-                    (None, Some(refusal)) => is_in_charge(&mut connection, address, refusal, until)?,
-                    (None, None) => true,
-                };
-                if is_suitable { Ok(connection) } else { Err(RequestError::Server(ServerError::Replica)) }
-            });
-            match opened.map_err(|failure| failure.at_server(server)) {
-                Ok(connection) => {
-                    let member = |cluster| Member { server: server.clone(), cluster, is_left: false };
-                    *lock(&self.0) = connection.cluster.clone().map(member);
-                    return Ok(connection);
-                }
-                // A refused login says more than a replica or the absence of another server.
-                Err(failure) if best_error.is_none() || failure.code() != 0 && refusal.is_none() => {
-                    best_error = Some(failure);
-                }
-                Err(_) => {}
-            }
+        let last = lock(&self.0).clone();
+        let mut servers: Vec<&Endpoint> = credentials.access.hosts.iter().collect();
+        let position = last.as_ref().and_then(|last| servers.iter().position(|server| **server == last.server));
+        servers.rotate_left(position.unwrap_or(0));
+        let left = last.filter(|last| last.is_left && position.is_some());
+        let connection = match left.and_then(|left| find_member(&left.cluster, &servers[1..], credentials, until)) {
+            Some(member) => member,
+            None => find_primary(&servers, credentials, until)?,
+        };
+        if !tasks::is_abandoned() {
+            let member = |cluster| Member { server: connection.server.clone(), cluster, is_left: false };
+            *lock(&self.0) = connection.cluster.clone().map(member);
         }
-        // If the whole cluster is gone, a server outside of it may take over.
-        lock(&self.0).take();
-        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+        Ok(connection)
     }
+}
+
+/// Returns the end of the time for the first of `count` servers, so that a silent one leaves time for the others.
+fn share(until: BootInstant, count: usize) -> BootInstant {
+    BootInstant::now().after(until.left() / u32::try_from(count).unwrap_or(u32::MAX))
+}
+
+/// Connects to the first of these `servers` that takes writes and proves to be a member of the `cluster`.
+fn find_member(
+    cluster: &str,
+    servers: &[&Endpoint],
+    credentials: &Credentials<Address>,
+    until: BootInstant,
+) -> Option<Connection> {
+    // After an error the caller tries all servers again, and reports it then.
+    servers.iter().enumerate().find_map(|(at, server)| {
+        let until = share(until, servers.len() + 1 - at).min(BootInstant::now().after(MEMBER_TIMEOUT));
+        let mut connection = auth::connect(server, &credentials.access, &credentials.tls, until).ok()?;
+        let may_be_member = connection.took_writes && connection.cluster.as_deref() == Some(cluster);
+        (may_be_member && is_member(&mut connection, until).ok()?).then_some(connection)
+    })
+}
+
+/// Connects to the first of these `servers` that is up and takes writes. A single one may also be a replica.
+fn find_primary(
+    servers: &[&Endpoint],
+    credentials: &Credentials<Address>,
+    until: BootInstant,
+) -> Result<Connection, RequestError> {
+    let address = &credentials.access;
+    let mut best_error: Option<RequestError> = None;
+    for (at, server) in servers.iter().enumerate() {
+        let until = share(until, servers.len() - at);
+        // A server that has turned dlock away does not tell whether it is the primary.
+        let refusal = best_error.as_ref().filter(|error| error.is_crowded() || error.is_unknown());
+        let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
+            let is_suitable = match refusal {
+                _ if servers.len() > 1 && !connection.took_writes => false,
+                Some(refusal) => is_in_charge(&mut connection, address, refusal, until)?,
+                None => true,
+            };
+            if is_suitable { Ok(connection) } else { Err(RequestError::Server(ServerError::Replica)) }
+        });
+        match opened.map_err(|failure| failure.at_server(server)) {
+            Ok(connection) => return Ok(connection),
+            // A refused login says more than a replica or the absence of another server.
+            Err(failure) if best_error.is_none() || failure.code() != 0 && refusal.is_none() => {
+                best_error = Some(failure)
+            }
+            Err(_) => {}
+        }
+    }
+    Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
 }
 
 /// Returns whether a server that takes writes is an active member of its cluster. The settings of a group do not prove that.

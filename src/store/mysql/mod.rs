@@ -132,14 +132,19 @@ impl Remote for MysqlBackend {
     fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let statement = if scope == Scope::All { self.statements.list() } else { self.statements.list_live() };
         let (statements, until) = ([format!("SELECT {CLOCK}"), statement], self.until());
-        let listed = self.with_connection(until, |connection| read::execute(connection, &statements, until));
+        let listed = self.with_connection(until, |connection| {
+            self.read_or_leave(connection, until, |connection, until| read::execute(connection, &statements, until))
+        });
         let Some(mut results) = RequestError::unless_missing(listed)? else { return Ok(Vec::new()) };
         self.note_clock(&results)?;
         Ok(rows::keys(&self.address.table, results.pop().unwrap_or_default().rows))
     }
 
     fn read_clock(&self) -> Result<Timestamp, RequestError> {
-        self.note_clock(&self.execute(&[format!("SELECT {CLOCK}")], self.until())?)
+        let (statements, until) = ([format!("SELECT {CLOCK}")], self.until());
+        self.note_clock(&self.with_connection(until, |connection| {
+            self.read_or_leave(connection, until, |connection, until| connection.execute(&statements, until))
+        })?)
     }
 
     fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
@@ -206,12 +211,12 @@ impl Server for MysqlBackend {
     /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.
     /// It does the same after an unknown error.
     fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, until: BootInstant) {
+        let is_left = connection.cluster.is_some() && failure.is_some_and(RequestError::is_of_this_member);
         if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
             self.client.idle.clear();
-        } else if connection.roll_back(until) {
+        } else if !is_left && connection.roll_back(until) {
             self.client.idle.keep(connection);
         }
-        failure.inspect(|failure| self.leave_busy_member(failure));
     }
 }
 

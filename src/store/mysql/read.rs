@@ -19,8 +19,6 @@ pub(super) fn execute(
     if !connection.took_writes {
         return Err(RequestError::Server(ServerError::Replica));
     }
-    // A node of a cluster that a backup has locked does not answer. Leave time for another one.
-    let until = if connection.cluster.is_some() { BootInstant::now().after(until.left() / 2) } else { until };
     outwait_lock(connection, true, |connection| connection.execute(statements, until).map_err(RequestError::of_table))
 }
 
@@ -47,13 +45,28 @@ pub(super) fn outwait_lock<T>(
 }
 
 impl MysqlBackend {
+    /// Runs the read of a request. A node of a cluster that a backup has locked does not answer, so this leaves time for another.
+    ///
+    /// The reads of a wait do not come here: they have too little time to tell anything about the node.
+    pub(super) fn read_or_leave<T>(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+        read: impl FnOnce(&mut Connection, BootInstant) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
+        let until = if connection.cluster.is_some() { BootInstant::now().after(until.left() / 2) } else { until };
+        read(connection, until).inspect_err(|failure| self.leave_busy_member(failure))
+    }
+
     pub(super) fn read_rows(
         &self,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        let results = RequestError::unless_missing(execute(connection, &self.statements.read_many(keys), until))?;
+        let statements = self.statements.read_many(keys);
+        let read = self.read_or_leave(connection, until, |connection, until| execute(connection, &statements, until));
+        let results = RequestError::unless_missing(read)?;
         let mut results = results.into_iter().flatten().map(|result| result.rows);
         let (liveness, records) = (results.next().unwrap_or_default(), results.next().unwrap_or_default());
         let mut waiters: HashMap<String, Vec<Row>> = HashMap::new();

@@ -117,6 +117,7 @@ fn a_holder_and_a_new_run_leave_a_node_that_a_backup_has_locked() {
     // These begin with a read, which now waits for the writes of the other node.
     both.run(&["run", "-n", "--once-per", "1h", "job", "--", "echo", "in"]).is(0, "in\n", "");
     assert_eq!(both.status("k")["held"], true);
+    assert!(both.run(&["pause", "job", "--for", "1m"]).status.success());
     holder.finish().is(7, "", "");
     backup.finish();
 }
