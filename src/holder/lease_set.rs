@@ -171,14 +171,14 @@ impl LeaseSet {
     /// Releases all leases and removes them from the set. Calls `report` with each result.
     ///
     /// `ending` returns how the command ended, for the history of a key. The last lease is released first. So a run that
-    /// waits for the first key finds the others free.
+    /// waits for the first key finds the others free. Only a lease with a success to record comes before all others.
     pub fn release(
         &mut self,
         ending: &dyn Fn(&Key) -> Option<CommandExit>,
         mut report: impl FnMut(&Lease, Option<&CommandExit>, Result<Released, StoreError>),
     ) {
         let mut has_failed = false;
-        // A success comes first. Another release may use up its time, or the last connection to a full server.
+        // Another release may use up the time of a success, or the last connection to a full server.
         self.leases.sort_by_cached_key(|lease| ending(&lease.key).as_ref().is_some_and(CommandExit::must_be_recorded));
         while let Some(lease) = self.leases.pop() {
             let ending = ending(&lease.key);
