@@ -322,7 +322,7 @@ impl Lease {
         let until = BootInstant::now().after(limit.min(forced_exit::time_left()) / 4 * 3);
         let is_answered = self.state.await_renewal(pace.patience, until);
         if !is_answered {
-            self.store.doubt_connections();
+            self.store.doubt_connections(true);
         }
         is_answered
     }

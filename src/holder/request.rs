@@ -68,6 +68,7 @@ impl Request<'_> {
         attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Reply<T>, StoreError> {
         let attempt = Arc::new(attempt);
+        let began = BootInstant::now();
         let has_connections = self.store.capabilities().beats;
         let (mut attempts, tasks, mut errors) = (Attempts::new(self.pace), Tasks::new(), Errors::default());
         loop {
@@ -75,7 +76,7 @@ impl Request<'_> {
                 Step::Send { until, beside } => {
                     if beside {
                         self.log(&self.silence());
-                        self.store.doubt_connections();
+                        self.store.doubt_connections(true);
                     }
                     let run = |until: BootInstant| {
                         let (store, attempt, sent) = (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
@@ -94,9 +95,11 @@ impl Request<'_> {
             let error = match result {
                 Ok(answer) => {
                     attempts.close();
-                    let is_late = has_connections && self.pace.is_late(BootInstant::now().since(sent));
+                    // A server that continues after a freeze may answer the newest attempt first.
+                    let waits_since = if attempts.has_open() { began } else { sent };
+                    let is_late = has_connections && self.pace.is_late(BootInstant::now().since(waits_since));
                     if is_late {
-                        self.store.doubt_connections();
+                        self.store.doubt_connections(false);
                     }
                     return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &attempts) });
                 }

@@ -77,7 +77,7 @@ pub trait RecordBackend: Send + Sync {
 
     /// See [`Store::doubt_connections`].
     #[doc(hidden)]
-    fn doubt_connections(&self) {}
+    fn doubt_connections(&self, _is_silent: bool) {}
 
     /// See [`Store::has_spare_connections`].
     #[doc(hidden)]

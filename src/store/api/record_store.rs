@@ -114,8 +114,8 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.retry_after()
     }
 
-    fn doubt_connections(&self) {
-        self.0.doubt_connections();
+    fn doubt_connections(&self, is_silent: bool) {
+        self.0.doubt_connections(is_silent);
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

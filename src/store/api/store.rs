@@ -73,9 +73,10 @@ pub trait Store: Send + Sync {
 
     /// Lets the next request open a new connection, and look again for the server that is in charge.
     ///
-    /// The caller has got no answer in time. Requests that are on their way go on.
+    /// The caller has got no answer in time. If the server still `is_silent`, another member of its cluster comes first. Requests
+    /// that are on their way go on.
     #[doc(hidden)]
-    fn doubt_connections(&self) {}
+    fn doubt_connections(&self, _is_silent: bool) {}
 
     /// Returns whether a client that only observes may keep its connections. A SQL database has few.
     #[doc(hidden)]

@@ -232,9 +232,11 @@ impl<B: Operations> RecordBackend for B {
         self.client().retry_after()
     }
 
-    fn doubt_connections(&self) {
+    fn doubt_connections(&self, is_silent: bool) {
         self.client().idle.doubt();
-        self.prefer_next_server();
+        if is_silent {
+            self.prefer_next_server();
+        }
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

@@ -260,7 +260,7 @@ impl Store for RedisStore {
         }
     }
 
-    fn doubt_connections(&self) {
+    fn doubt_connections(&self, _is_silent: bool) {
         self.router.doubt();
     }
 

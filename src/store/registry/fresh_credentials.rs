@@ -101,8 +101,8 @@ impl Store for RefreshingStore {
         self.store.retry_after()
     }
 
-    fn doubt_connections(&self) {
-        self.store.doubt_connections();
+    fn doubt_connections(&self, is_silent: bool) {
+        self.store.doubt_connections(is_silent);
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {

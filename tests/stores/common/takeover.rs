@@ -65,12 +65,15 @@ impl Pair {
 fn a_late_answer_does_not_lead_a_holder_back_to_the_former_master() {
     let Some(pair) = Pair::start() else { return };
     let job = pair.job("15");
+    let granted = pair.replica.record("k");
+    // The heartbeat has its connection by then.
+    wait_for("a renewal", || pair.replica.record("k") != granted);
     pair.master.freeze();
     pair.promote();
-    let granted = pair.replica.record("k");
-    wait_for("a renewal on the new master", || pair.replica.record("k") != granted);
+    let renewed = pair.replica.record("k");
+    wait_for("a renewal on the new master", || pair.replica.record("k") != renewed);
     pair.master.thaw();
-    wait_for("the renewal on the former master", || pair.master.record("k") != granted);
+    wait_for("the renewal on the former master", || pair.master.record("k") != renewed);
     job.finish().is(0, "", "");
     pair.has_success();
 }

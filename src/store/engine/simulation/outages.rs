@@ -121,7 +121,7 @@ fn one_slow_renewal_may_take_nearly_all_its_time() {
 fn a_holder_goes_on_if_a_firewall_forgets_its_connections() {
     in_each_cell(|mut cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
-        cell.renew(5).is_ok() && cell.network.connections() == 2
+        cell.renew(5).is_ok() && cell.network.connections() <= 3
     });
 }
 

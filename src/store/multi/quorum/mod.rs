@@ -213,7 +213,7 @@ impl Store for Quorum {
         }
     }
 
-    fn doubt_connections(&self) {
+    fn doubt_connections(&self, _is_silent: bool) {
         self.nodes.iter().for_each(Node::doubt);
     }
 

@@ -214,8 +214,8 @@ impl Store for Ring {
         }
     }
 
-    fn doubt_connections(&self) {
-        self.nodes.iter().for_each(|node| node.doubt_connections());
+    fn doubt_connections(&self, is_silent: bool) {
+        self.nodes.iter().for_each(|node| node.doubt_connections(is_silent));
     }
 
     fn capabilities(&self) -> Capabilities {
