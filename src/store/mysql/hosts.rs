@@ -119,7 +119,7 @@ fn find_primary(
             Ok(connection) => return Ok(connection),
             // A refused login says more than a replica or the absence of another server.
             Err(failure) if best_error.is_none() || failure.code() != 0 && refusal.is_none() => {
-                best_error = Some(failure)
+                best_error = Some(failure);
             }
             Err(_) => {}
         }
