@@ -4,7 +4,7 @@ use super::lease::{release_notice, script_lease};
 use crate::cli;
 use crate::config::{self, LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{self, Pace, kept};
+use crate::holder::{self, RequestLimits, kept};
 use crate::message_code::log_warn;
 use crate::model::{self, Key, Released};
 use crate::store::OpenMode;
@@ -34,9 +34,8 @@ pub(super) fn release(release: &cli::LeaseArgs, settings: &Settings) -> Result<E
     let command_exit = model::CommandExit::default();
     let timeout = settings.store_timeout.value;
     // The ttl of the lease is not known here. This one has the timeout as the limit of its release.
-    let ttl = timeout.saturating_mul(3);
-    let end = holder::briefly(ttl, timeout, timeout);
-    let released = holder::release_until(&store, &name.key, hold.lease, Some(&command_exit), Pace::of(ttl), &end)?;
+    let limits = RequestLimits::brief(timeout.saturating_mul(3), timeout, timeout);
+    let released = holder::release_until(&store, &name.key, hold.lease, Some(&command_exit), limits)?;
     if released == Released::NotYours {
         return Ok(script_lease::report_lost(&name));
     }

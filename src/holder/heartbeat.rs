@@ -34,14 +34,14 @@ pub(super) struct LeaseState {
 }
 
 impl LeaseState {
-    /// Waits until no renewal is on its way, but not after `until`, or once it is older than `patience`.
+    /// Waits until no renewal is on its way, but not after `until`, or once it is older than `overdue`.
     ///
     /// Returns `false` if there was one without an answer.
-    pub(super) fn await_renewal(&self, patience: Duration, until: BootInstant) -> bool {
+    pub(super) fn await_renewal(&self, overdue: Duration, until: BootInstant) -> bool {
         let before = *lock(&self.renewed_until);
         let renewing_since = lock(&self.renewing_since);
         let Some(since) = *renewing_since else { return true };
-        let left = since.after(patience).min(until).left();
+        let left = since.after(overdue).min(until).left();
         drop(self.renewal_ended.wait_timeout_while(renewing_since, left, |since| since.is_some()));
         *lock(&self.renewed_until) != before
     }

@@ -4,6 +4,7 @@ mod attempts;
 mod heartbeat;
 pub(crate) mod kept;
 mod lease_set;
+mod limits;
 mod owner_lease;
 mod pause_watch;
 pub mod pauses;
@@ -20,13 +21,12 @@ use std::{fmt, io};
 
 use nix::sys::signal::Signal;
 
-use self::attempts::{MIN_TIMEOUT, Symptom};
-pub(crate) use self::attempts::{Pace, briefly};
 use self::heartbeat::{Heartbeat, LeaseState};
 pub use self::lease_set::LeaseSet;
+pub(crate) use self::limits::RequestLimits;
+use self::limits::{Haste, LeaseEnd, RELEASE_TIMEOUT};
 pub use self::release::release;
 pub(crate) use self::release::release_until;
-use self::release::{RELEASE_TIMEOUT, short_limit};
 pub(crate) use self::request::send_briefly;
 use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::clock::{self, BootInstant, Deadline};
@@ -44,12 +44,6 @@ pub use self::{
     MAX_BACKOFF as PAUSE, REQUEST_TIMEOUT as REQUEST, Timeouts as Limits, WaitProgress as Meanwhile, backoff as pause,
     retry as patiently, timed_out as gave_up,
 };
-
-/// The ttl that counts at most for a release after a request to end. Docker kills a container 10 s after that.
-const STOPPED_TTL: Duration = Duration::from_secs(30);
-
-/// The time for a release after that of another lease has failed.
-const LAST_TRY: Duration = Duration::from_millis(700);
 
 /// The time limits of an acquire request.
 #[derive(Clone, Copy, Debug)]
@@ -286,59 +280,59 @@ impl Lease {
 
     /// Releases the lease, with less patience if the store `has_failed` to release another one.
     fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
-        let (ttl, asked) = (self.ttl.max(release::MIN_TTL), BootInstant::now());
-        let is_lost = self.state.is_lost.load(Ordering::Relaxed);
-        let is_stopped = ending.is_some_and(|ending| ending.stopped);
-        if !has_failed && !is_lost {
-            self.renew_for_owner(if is_stopped { ttl.min(STOPPED_TTL) } else { ttl });
+        let began = BootInstant::now();
+        let haste = self.haste(ending, has_failed);
+        if matches!(haste, Haste::None | Haste::Stopped) {
+            self.renew_for_owner(haste.ttl(self.ttl));
         }
         self.state.is_ending.store(true, Ordering::Relaxed);
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
-        let (pace, began) = (Pace::of(ttl), BootInstant::now());
-        let release = |end| release_until(&self.store, &self.key, self.level, ending.as_ref(), pace, end);
-        if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
-            let is_end_known = self.await_renewal(pace, self.end_of_success(began, true, Symptom::Silence).left());
-            return release(&|symptom| self.end_of_success(began, is_end_known, symptom));
-        }
-        let limit = if has_failed {
-            LAST_TRY
-        } else if is_lost {
-            RELEASE_TIMEOUT
-        } else if is_stopped {
-            short_limit(ttl.min(STOPPED_TTL)).saturating_sub(began.since(asked)).max(LAST_TRY)
-        } else if self.await_renewal(pace, short_limit(ttl)) {
-            short_limit(ttl)
+        let limits = if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
+            let is_answered = self.await_renewal(RequestLimits::of_success(self.ttl, self.lease_end(true)));
+            RequestLimits::of_success(self.ttl, self.lease_end(is_answered))
         } else {
-            began.after(short_limit(ttl)).left()
+            let whole_time = RequestLimits::of_release(self.ttl, haste, Duration::ZERO);
+            if haste == Haste::None && self.await_renewal(whole_time) {
+                whole_time
+            } else {
+                RequestLimits::of_release(self.ttl, haste, BootInstant::now().since(began))
+            }
         };
-        release(&briefly(ttl, limit, RELEASE_TIMEOUT))
+        release_until(&self.store, &self.key, self.level, ending.as_ref(), limits)
     }
 
-    /// Waits for a renewal that is on its way, for a part of the `limit` of the release. Returns `false` if it has no answer.
+    fn haste(&self, ending: Option<&CommandExit>, has_failed: bool) -> Haste {
+        if has_failed {
+            Haste::AfterFailure
+        } else if self.state.is_lost.load(Ordering::Relaxed) {
+            Haste::Lost
+        } else if ending.is_some_and(|ending| ending.stopped) {
+            Haste::Stopped
+        } else {
+            Haste::None
+        }
+    }
+
+    /// Returns what is known about the end of the lease. The last renewal `is_answered`, or may have had an effect.
+    fn lease_end(&self, is_answered: bool) -> LeaseEnd {
+        match lock(&self.state.renewed_until).or(self.deadline) {
+            Some(deadline) if is_answered => LeaseEnd::In(deadline.moment().left()),
+            Some(deadline) => LeaseEnd::NotBefore(deadline.moment().left()),
+            None => LeaseEnd::WithProcess,
+        }
+    }
+
+    /// Waits for a renewal that is on its way, for a part of the time of the release. Returns `false` if it has no answer.
     ///
     /// On a slow store, the release would lose a race against it, or need a new connection.
-    fn await_renewal(&self, pace: Pace, limit: Duration) -> bool {
-        let until = BootInstant::now().after(limit.min(forced_exit::time_left()) / 4 * 3);
-        let is_answered = self.state.await_renewal(pace.patience, until);
+    fn await_renewal(&self, release: RequestLimits) -> bool {
+        let until = BootInstant::now().after(release.silent.min(forced_exit::time_left()) / 4 * 3);
+        let is_answered = self.state.await_renewal(release.overdue, until);
         if !is_answered {
             self.store.doubt_connections(true);
         }
         is_answered
-    }
-
-    /// Returns until when a success is tried whose release `began` then: until the lease ends.
-    ///
-    /// That end is not known after a renewal without an answer. The earliest end then comes first, and the latest one after it.
-    fn end_of_success(&self, began: BootInstant, is_end_known: bool, symptom: Symptom) -> BootInstant {
-        match lock(&self.state.renewed_until).or(self.deadline).map(Deadline::moment) {
-            Some(earliest) if is_end_known || earliest.left() >= MIN_TIMEOUT => {
-                earliest.max(began.after(RELEASE_TIMEOUT))
-            }
-            // A directory gets no new credentials.
-            None if symptom == Symptom::Refusal => began,
-            _ => began.after(self.ttl.max(RELEASE_TIMEOUT)),
-        }
     }
 }
 

@@ -3,24 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempts::{Pace, Symptom, briefly};
+use super::limits::RequestLimits;
 use super::request::{Reply, Request};
 use super::{REQUEST_TIMEOUT, retry_on};
 use crate::clock::BootInstant;
 use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::os::forced_exit;
 use crate::store::{Store, StoreError};
-
-/// The time for releasing a lease on a store that is down. If the release fails, the lease ends when its TTL expires.
-pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The least ttl that counts for the [`Pace`] of a release. On a busy host, a shorter one would open needless connections.
-pub(super) const MIN_TTL: Duration = Duration::from_secs(3);
-
-/// Returns the time for a release on a store that is slow or crowded. A lease with a short `ttl` soon ends by itself.
-pub(super) fn short_limit(ttl: Duration) -> Duration {
-    (ttl / 10 * 3).clamp(RELEASE_TIMEOUT, Duration::from_secs(30))
-}
 
 /// Releases a level of a lease, which may have been acquired by another process.
 ///
@@ -43,25 +32,24 @@ pub fn release(
     conclude(answer, earlier, ending)
 }
 
-/// Releases a level by the rule for the requests of a holder. `end` returns when the time is over.
+/// Releases a level by the rule for the requests of a holder.
 pub(crate) fn release_until(
     store: &Arc<dyn Store>,
     key: &Key,
     level: LevelId,
     ending: Option<&CommandExit>,
-    pace: Pace,
-    end: &dyn Fn(Symptom) -> BootInstant,
+    limits: RequestLimits,
 ) -> Result<Released, StoreError> {
     // After a signal, dlock has to write its report before it is forced to exit.
-    let end = &|symptom| end(symptom).min(BootInstant::now().after(forced_exit::time_left()));
+    let deadline = &|| BootInstant::now().after(forced_exit::time_left());
     let (key, exit) = (key.clone(), ending.cloned());
     let attempt = move |store: &dyn Store, within| store.release(&key, level, exit.clone(), within);
-    let request = Request { store, pace, end, renews: None };
+    let request = Request { store, limits, deadline, renews: None };
     let Reply { answer, earlier, is_late, .. } = request.send(attempt.clone())?;
     // A former master may have answered. A success can be repeated, so send it to the present one.
     if is_late && ending.is_some_and(CommandExit::must_be_recorded) {
-        let end = &briefly(Duration::ZERO, pace.patience, RELEASE_TIMEOUT);
-        if let Ok(again) = (Request { end, ..request }).send(attempt) {
+        let repetition = Request { limits: limits.of_repetition(), ..request };
+        if let Ok(again) = repetition.send(attempt) {
             return conclude(again.answer, Some(request.silence()), ending);
         }
     }

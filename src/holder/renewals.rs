@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::attempts::Pace;
+use super::limits::RequestLimits;
 use super::request::{Reply, Request};
 use crate::clock::{self, BootInstant, Deadline, jitter};
 use crate::event::NOT_IN_TIME;
@@ -90,12 +90,11 @@ impl Renewals {
         if stop_at <= began {
             return Err(Loss::Lost(NOT_IN_TIME.into()));
         }
-        let end = &|_| if is_ending() { began } else { stop_at };
+        let deadline = &|| if is_ending() { began } else { stop_at };
         let (own_key, ttl) = (key.clone(), self.ttl);
         let attempt = move |store: &dyn Store, within| store.renew(&own_key, level, ttl, within);
-        // Soon after `stop_at`, the guardian would stop the command, and blame dlock.
-        let pace = Pace { latency: self.answered_after, grace: Duration::ZERO, ..Pace::of(ttl) };
-        match (Request { store, pace, end, renews: Some(key) }).send(attempt) {
+        let limits = RequestLimits::of_renewal(ttl, self.answered_after);
+        match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
             Ok(Reply { answer: Renewed::Until(_), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];
                 self.answered_after = BootInstant::now().since(sent);

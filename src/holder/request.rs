@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempts::{Attempts, MIN_TIMEOUT, Pace, Step, Symptom, briefly};
+use super::attempts::{Attempts, MIN_TIMEOUT, Step};
 use super::gave_up_on;
-use super::release::short_limit;
+use super::limits::{RequestLimits, release_time};
 use crate::clock::BootInstant;
 use crate::message_code::log_info;
 use crate::model::Key;
@@ -15,9 +15,9 @@ use crate::store::{ErrorKind, Store, StoreError};
 /// A request that may be repeated.
 pub(super) struct Request<'a> {
     pub(super) store: &'a Arc<dyn Store>,
-    pub(super) pace: Pace,
-    /// Returns when the time is over.
-    pub(super) end: &'a dyn Fn(Symptom) -> BootInstant,
+    pub(super) limits: RequestLimits,
+    /// Returns when the request has to end, even if its limits leave more time.
+    pub(super) deadline: &'a dyn Fn() -> BootInstant,
     /// The key of a renewal, whose failed attempts are logged.
     pub(super) renews: Option<&'a Key>,
 }
@@ -30,8 +30,9 @@ pub(crate) fn send_briefly<T: Send + 'static>(
     timeout: Duration,
     attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
 ) -> Result<T, StoreError> {
-    let end = &briefly(ttl, timeout.max(short_limit(ttl)), timeout);
-    let reply = Request { store, pace: Pace::of(ttl), end, renews: None }.send(attempt);
+    let limits = RequestLimits::brief(ttl, timeout.max(release_time(ttl)), timeout);
+    let deadline = &|| BootInstant::since_boot(Duration::MAX);
+    let reply = Request { store, limits, deadline, renews: None }.send(attempt);
     reply.map(|reply| reply.answer).map_err(|error| gave_up_on(error, timeout))
 }
 
@@ -70,11 +71,13 @@ impl Request<'_> {
         let attempt = Arc::new(attempt);
         let began = BootInstant::now();
         let has_connections = self.store.capabilities().beats;
-        let (mut attempts, tasks, mut errors) = (Attempts::new(self.pace), Tasks::new(), Errors::default());
+        let mut attempts = Attempts::new(self.limits, began);
+        let tasks = Tasks::new();
+        let mut errors = Errors::default();
         loop {
-            let wake = match attempts.step(BootInstant::now(), self.store.retry_after(), self.end) {
-                Step::Send { until, beside } => {
-                    if beside {
+            let wake = match attempts.step(BootInstant::now(), (self.deadline)(), self.store.retry_after()) {
+                Step::Send { until, is_probe } => {
+                    if is_probe {
                         self.log(&self.silence());
                         self.store.doubt_connections(true);
                     }
@@ -84,7 +87,7 @@ impl Request<'_> {
                     };
                     // Without a thread, the attempt ends when it is overdue.
                     if !has_connections || tasks.start("request", run(until)).is_err() {
-                        tasks.add(run(until.min(BootInstant::now().after(self.pace.patience)))());
+                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
                     }
                     BootInstant::now()
                 }
@@ -97,7 +100,8 @@ impl Request<'_> {
                     attempts.close();
                     // A server that continues after a freeze may answer the newest attempt first.
                     let waits_since = if attempts.has_open() { began } else { sent };
-                    let is_late = has_connections && self.pace.is_late(BootInstant::now().since(waits_since));
+                    let took = BootInstant::now().since(waits_since);
+                    let is_late = has_connections && took > self.limits.overdue.max(self.limits.latency);
                     if is_late {
                         self.store.doubt_connections(false);
                     }
@@ -112,11 +116,11 @@ impl Request<'_> {
                 self.log(&error);
                 let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
                 let kind = if self.store.retry_after().is_zero() { kind } else { ErrorKind::Crowded };
-                attempts.note_error(BootInstant::now(), kind, self.end);
+                attempts.note_error(BootInstant::now(), (self.deadline)(), kind);
             }
             // A timeout says nothing about a store that has given a reason before, or if the attempt had little time.
             let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind() != ErrorKind::Unreachable);
-            let is_vain = is_timeout && (has_reason || until.since(sent) <= self.pace.last_stretch);
+            let is_vain = is_timeout && (has_reason || until.since(sent) <= self.limits.failover_window);
             // A lost race may be one against another attempt.
             let says_nothing = is_vain || error.kind() == ErrorKind::Contended;
             errors.add(sent, error, says_nothing);

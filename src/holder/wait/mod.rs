@@ -26,8 +26,7 @@ pub(crate) use self::pool_claim::PoolClaim;
 pub(crate) use self::pool_watch::{Reopen, relief};
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
-use super::attempts::{Pace, Symptom};
-use super::{Lease, LeaseSet, RELEASE_TIMEOUT, WaitProgress, release_until};
+use super::{Lease, LeaseSet, RELEASE_TIMEOUT, RequestLimits, WaitProgress, release_until};
 use crate::clock::{self, BootInstant};
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
@@ -303,17 +302,16 @@ impl<F> Ended<F> {
 
 /// Removes a waiter that gives up from the queue. Only a store that does not answer gets the whole `timeout`.
 fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
-    let began = BootInstant::now();
-    let end = |symptom| match symptom {
-        Symptom::Refusal => began,
-        Symptom::Crowding => began.after(timeout.min(LEAVE_TIME)),
+    let limits = RequestLimits {
+        overdue: LEAVE_TIME,
+        // Hundreds of waiters may leave at once, so they open no connections for a last chance.
+        failover_window: Duration::ZERO,
+        crowded: timeout.min(LEAVE_TIME),
         // A waiter that stays in the queue delays the others. A caller in a hurry cannot help that.
-        Symptom::Contention if timeout >= RELEASE_TIMEOUT => began.after(WAITER_TTL),
-        Symptom::Contention | Symptom::Silence | Symptom::Outage(_) => began.after(timeout),
+        contended: if timeout >= RELEASE_TIMEOUT { WAITER_TTL } else { timeout },
+        ..RequestLimits::brief(WAITER_TTL, timeout, timeout)
     };
-    // Hundreds of waiters may leave at once, so they open no connections for a last chance.
-    let pace = Pace { patience: LEAVE_TIME, last_stretch: Duration::ZERO, ..Pace::of(Duration::ZERO) };
-    release_until(store, key, level, None, pace, &end)
+    release_until(store, key, level, None, limits)
 }
 
 /// Waits until `goal` is reached, a signal arrives, or `limit` is over.

@@ -1,0 +1,135 @@
+//! The time that a holder gives each kind of request.
+
+use std::time::Duration;
+
+/// The time for a release on a store that is down. If the release fails, the lease ends when its ttl expires.
+pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The least time for a release, for example after that of another lease has failed.
+const LAST_TRY: Duration = Duration::from_millis(700);
+
+/// The ttl that counts at most after a request to end. Docker kills a container 10 s after that request.
+const STOPPED_TTL: Duration = Duration::from_secs(30);
+
+/// The ttl that counts at least for a release. On a busy host, a shorter one would open needless connections.
+const MIN_TTL: Duration = Duration::from_secs(3);
+
+/// The time limits of one request. They count from its first attempt.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestLimits {
+    /// The time after which an attempt is overdue.
+    pub(super) overdue: Duration,
+    /// The time before the end in which probes become frequent, to find a server that has just taken over.
+    pub(super) failover_window: Duration,
+    /// How long a slow store usually takes. An earlier probe would only compete with the open attempt.
+    pub(super) latency: Duration,
+    /// How long after the end open attempts have to report their errors.
+    pub(super) grace: Duration,
+    /// The time for a store that does not answer.
+    pub(super) silent: Duration,
+    /// The part of that time for a store that is down.
+    pub(super) down: Duration,
+    /// The time for a store that has no room.
+    pub(super) crowded: Duration,
+    /// The time for a store in which other clients write first.
+    pub(super) contended: Duration,
+    /// The time for a store that reports a permanent error.
+    pub(super) refused: Duration,
+    /// The earliest end of a lease whose real end is unknown. The request treats it as its end, and then goes on.
+    pub(super) earliest_end: Duration,
+}
+
+impl RequestLimits {
+    /// Returns limits that give the store `time` after any error.
+    ///
+    /// A store that answers within a fifth of `ttl` gets one attempt at a time. After 15 s, a dead connection is more likely.
+    fn uniform(ttl: Duration, time: Duration) -> Self {
+        Self {
+            overdue: Duration::from_secs(15).min(ttl / 100 * 23),
+            failover_window: Duration::from_secs(2).min(ttl / 10),
+            latency: Duration::ZERO,
+            grace: Duration::from_millis(250),
+            silent: time,
+            down: time,
+            crowded: time,
+            contended: time,
+            refused: time,
+            earliest_end: Duration::ZERO,
+        }
+    }
+
+    /// Returns the limits of a renewal, which ends only when the command has to stop. The last one has taken `latency`.
+    pub(super) fn of_renewal(ttl: Duration, latency: Duration) -> Self {
+        // Soon after the end, the guardian would stop the command, and blame dlock.
+        Self { latency: latency * 9 / 8, grace: Duration::ZERO, ..Self::uniform(ttl, Duration::MAX) }
+    }
+
+    /// Returns the limits of a success, which is tried until its lease ends.
+    pub(super) fn of_success(ttl: Duration, end: LeaseEnd) -> Self {
+        let within = |time: Duration| Self::uniform(ttl.max(MIN_TTL), time.max(RELEASE_TIMEOUT));
+        match end {
+            LeaseEnd::In(left) => within(left),
+            LeaseEnd::NotBefore(left) => Self { earliest_end: left.max(RELEASE_TIMEOUT), ..within(ttl) },
+            // Only a directory has such leases, and it gets no new credentials.
+            LeaseEnd::WithProcess => Self { refused: Duration::ZERO, ..within(ttl) },
+        }
+    }
+
+    /// Returns the limits of any other release, of which earlier requests have `spent` a part.
+    pub(super) fn of_release(ttl: Duration, haste: Haste, spent: Duration) -> Self {
+        let time = match haste {
+            Haste::None | Haste::Stopped => release_time(haste.ttl(ttl)),
+            Haste::Lost => RELEASE_TIMEOUT,
+            Haste::AfterFailure => Duration::ZERO,
+        };
+        Self::brief(ttl.max(MIN_TTL), time.saturating_sub(spent).max(LAST_TRY), RELEASE_TIMEOUT)
+    }
+
+    /// Returns the limits of a request that a lease with this `ttl` can do without.
+    ///
+    /// A store that is slow or crowded gets `time`. A store that answers is tried for as long as the lease could last.
+    pub(crate) fn brief(ttl: Duration, time: Duration, down: Duration) -> Self {
+        Self { down, contended: ttl.max(time), refused: Duration::ZERO, ..Self::uniform(ttl, time) }
+    }
+
+    /// Returns the limits for a repetition of a request whose answer was late.
+    pub(super) const fn of_repetition(self) -> Self {
+        let time = self.overdue;
+        Self { silent: time, crowded: time, contended: time, down: RELEASE_TIMEOUT, refused: Duration::ZERO, ..self }
+    }
+}
+
+/// What a holder knows about the end of its lease.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LeaseEnd {
+    /// The lease ends after this time.
+    In(Duration),
+    /// A renewal without an answer may have extended the lease beyond this time.
+    NotBefore(Duration),
+    /// The lease does not expire by time.
+    WithProcess,
+}
+
+/// Why a release has less time than usual.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Haste {
+    None,
+    /// The command was asked to end.
+    Stopped,
+    /// The lease counts as lost.
+    Lost,
+    /// The store has just failed to release another lease.
+    AfterFailure,
+}
+
+impl Haste {
+    /// Returns the ttl that counts for the last requests of a lease with this `ttl`.
+    pub(super) fn ttl(self, ttl: Duration) -> Duration {
+        if self == Self::Stopped { ttl.clamp(MIN_TTL, STOPPED_TTL) } else { ttl.max(MIN_TTL) }
+    }
+}
+
+/// Returns the time for a release on a store that is slow or crowded. A lease with a short `ttl` soon ends by itself.
+pub(super) fn release_time(ttl: Duration) -> Duration {
+    (ttl / 10 * 3).clamp(RELEASE_TIMEOUT, Duration::from_secs(30))
+}
