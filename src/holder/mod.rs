@@ -1,6 +1,7 @@
 //! Acquires, renews and releases a lease.
 
 mod attempts;
+mod ending;
 mod heartbeat;
 pub(crate) mod kept;
 mod lease_set;
@@ -15,7 +16,6 @@ pub(crate) mod wait;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -23,8 +23,8 @@ use nix::sys::signal::Signal;
 
 use self::heartbeat::{Heartbeat, LeaseState};
 pub use self::lease_set::LeaseSet;
+use self::limits::RELEASE_TIMEOUT;
 pub(crate) use self::limits::RequestLimits;
-use self::limits::{Haste, LeaseEnd, RELEASE_TIMEOUT};
 pub use self::release::release;
 pub(crate) use self::release::release_until;
 pub(crate) use self::request::send_briefly;
@@ -32,9 +32,7 @@ use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::clock::{self, BootInstant, Deadline};
 use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
-use crate::model::{AcquireRequest, CommandExit, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal, Released};
-use crate::os::forced_exit;
-use crate::os::mutex::lock;
+use crate::model::{AcquireRequest, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal};
 pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{self, Store, StoreError};
 
@@ -265,74 +263,6 @@ impl Lease {
             state: Arc::clone(&self.state),
             events,
         })
-    }
-
-    /// Releases the lease, and ends the sessions with its store.
-    ///
-    /// # Errors
-    /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. With a success
-    /// that `--once-per` needs, it is tried until the lease ends.
-    pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
-        let released = self.end(ending, false);
-        self.store.close();
-        released
-    }
-
-    /// Releases the lease, with less patience if the store `has_failed` to release another one.
-    fn end(&self, ending: Option<&CommandExit>, has_failed: bool) -> Result<Released, StoreError> {
-        let began = BootInstant::now();
-        let haste = self.haste(ending, has_failed);
-        if matches!(haste, Haste::None | Haste::Stopped) {
-            self.renew_for_owner(haste.ttl(self.ttl));
-        }
-        self.state.is_ending.store(true, Ordering::Relaxed);
-        let pauses_seen = !self.grant.may_be_paused;
-        let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
-        let limits = if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
-            let is_answered = self.await_renewal(RequestLimits::of_success(self.ttl, self.lease_end(true)));
-            RequestLimits::of_success(self.ttl, self.lease_end(is_answered))
-        } else {
-            let whole_time = RequestLimits::of_release(self.ttl, haste, Duration::ZERO);
-            if haste == Haste::None && self.await_renewal(whole_time) {
-                whole_time
-            } else {
-                RequestLimits::of_release(self.ttl, haste, BootInstant::now().since(began))
-            }
-        };
-        release_until(&self.store, &self.key, self.level, ending.as_ref(), limits)
-    }
-
-    fn haste(&self, ending: Option<&CommandExit>, has_failed: bool) -> Haste {
-        if has_failed {
-            Haste::AfterFailure
-        } else if self.state.is_lost.load(Ordering::Relaxed) {
-            Haste::Lost
-        } else if ending.is_some_and(|ending| ending.stopped) {
-            Haste::Stopped
-        } else {
-            Haste::None
-        }
-    }
-
-    /// Returns what is known about the end of the lease. The last renewal `is_answered`, or may have had an effect.
-    fn lease_end(&self, is_answered: bool) -> LeaseEnd {
-        match lock(&self.state.renewed_until).or(self.deadline) {
-            Some(deadline) if is_answered => LeaseEnd::In(deadline.moment().left()),
-            Some(deadline) => LeaseEnd::NotBefore(deadline.moment().left()),
-            None => LeaseEnd::WithProcess,
-        }
-    }
-
-    /// Waits for a renewal that is on its way, for a part of the time of the release. Returns `false` if it has no answer.
-    ///
-    /// On a slow store, the release would lose a race against it, or need a new connection.
-    fn await_renewal(&self, release: RequestLimits) -> bool {
-        let until = BootInstant::now().after(release.silent.min(forced_exit::time_left()) / 4 * 3);
-        let is_answered = self.state.await_renewal(release.overdue, until);
-        if !is_answered {
-            self.store.doubt_connections(true);
-        }
-        is_answered
     }
 }
 
