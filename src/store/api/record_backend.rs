@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::listing::Listed;
 use super::listing::read_each;
-use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::{Capabilities, Diagnosis, Inspected, Observer, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor};
@@ -57,16 +57,16 @@ pub trait RecordBackend: Send + Sync {
         self.transact(key, Some(me), Some(within), change)
     }
 
-    /// Does the same for a request that replaces holders. It waits only briefly, so a crowded server does not turn it away.
+    /// Does the same as [`Self::transact_for_new_lease`] for a backend that needs to know the `request`.
     #[doc(hidden)]
-    fn transact_to_replace<T>(
+    fn transact_for_request<T>(
         &self,
         key: &Key,
-        me: LevelId,
+        request: &AcquireRequest,
         within: Duration,
         change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
-        self.transact_for_new_lease(key, me, within, change)
+        self.transact_for_new_lease(key, request.level, within, change)
     }
 
     /// Returns for how long the server has asked this process to send no request.

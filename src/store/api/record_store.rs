@@ -58,10 +58,8 @@ impl<R: RecordBackend> RecordStore<R> {
         // A request that expects a fence never waits.
         if request.level != request.lease || request.if_fence.is_some() {
             self.0.transact(key, Some(request.level), Some(within), acquire)
-        } else if request.info.replaces() {
-            self.0.transact_to_replace(key, request.level, within, acquire)
         } else {
-            self.0.transact_for_new_lease(key, request.level, within, acquire)
+            self.0.transact_for_request(key, &request, within, acquire)
         }
     }
 

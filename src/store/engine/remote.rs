@@ -8,7 +8,7 @@ use super::client::Client;
 use super::transact::Call;
 use super::wait::Wait;
 use crate::clock::{self, BootInstant};
-use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 use crate::os::time_limit;
 use crate::store::api::listing::Listed;
 use crate::store::net::error::{ClassifyError, RequestError};
@@ -163,27 +163,17 @@ impl<B: Operations> RecordBackend for B {
         self.change(call, change).map_err(|failure| self.error(failure))
     }
 
-    fn transact_for_new_lease<T>(
+    fn transact_for_request<T>(
         &self,
         key: &Key,
-        me: LevelId,
+        request: &AcquireRequest,
         within: Duration,
         change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
-        let mut call = Call::new(key, Some(me), BootInstant::now().after(within));
-        call.is_newcomer = !self.client().was_served();
-        self.change(call, change).map_err(|failure| self.error(failure))
-    }
-
-    fn transact_to_replace<T>(
-        &self,
-        key: &Key,
-        me: LevelId,
-        within: Duration,
-        change: impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<T, StoreError> {
-        let mut call = Call::new(key, Some(me), BootInstant::now().after(within));
-        call.replaces = true;
+        let mut call = Call::new(key, Some(request.level), BootInstant::now().after(within));
+        // A run that replaces holders waits only briefly, so a crowded server does not turn it away.
+        call.replaces = request.info.replaces();
+        call.is_newcomer = !call.replaces && !self.client().was_served();
         self.change(call, change).map_err(|failure| self.error(failure))
     }
 
