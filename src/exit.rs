@@ -2,12 +2,10 @@
 
 use std::{fmt, io};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::exit::*;
 use crate::message_code::MessageCode;
 use crate::sys;
-
-// The names that earlier versions had.
-#[doc(hidden)]
-pub use self::{ExitError as Failure, ExitStatus as Ending};
 
 /// The exit codes of dlock itself.
 ///

@@ -36,6 +36,7 @@ pub mod child;
 pub mod cli;
 mod codes;
 pub mod command;
+mod compat;
 pub mod config;
 #[cfg(test)]
 mod damaged_input;

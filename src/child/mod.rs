@@ -38,16 +38,14 @@ use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::watched::WatchedProcess;
 use crate::clock::{BootInstant, Deadline};
+#[doc(hidden)]
+pub use crate::compat::aliases::child::*;
 use crate::event::{ChildEvent, Event, Fault, Status};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
 use crate::message_code::log_warn;
 use crate::process;
 use crate::sys::{self, SignalState};
-
-// The names that earlier versions had.
-#[doc(hidden)]
-pub use self::StopReason as Verdict;
 
 /// How often dlock looks for orphans that have ended, if it is process 1.
 const REAP_INTERVAL: Duration = Duration::from_millis(500);

@@ -16,11 +16,9 @@ pub use self::args::{
     Acquire, AcquireArgs, Completions, Doctor, Fence, Forget, Guard, History, Keys, LeaseArgs, Man, Metrics, OnLost,
     Overdue, Pause, Renew, Resume, Run, Setup, Status, Unlock, Wait,
 };
-use crate::exit::ExitError;
-
-// Aliases for the names of earlier versions.
 #[doc(hidden)]
-pub use self::{AcquireArgs as Terms, LeaseArgs as Mine, Parsed as Asked, Subcommand as Verb};
+pub use crate::compat::aliases::cli::*;
+use crate::exit::ExitError;
 
 /// The command line.
 #[derive(Debug, Parser)]

@@ -45,15 +45,13 @@ pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::terms::LeaseName;
 pub(crate) use self::time_zone::Zone;
 use crate::cli::{self, LogFormat};
+#[doc(hidden)]
+pub use crate::compat::aliases::config::*;
 use crate::exit::{Code, ExitError};
 use crate::message_code::log_warn;
 use crate::model::{Key, LeaseId};
 use crate::output::{Format, Verbosity};
 use crate::store::StoreUrl;
-
-// Aliases for the names of earlier versions.
-#[doc(hidden)]
-pub use self::{AcquireOptions as Terms, EnclosingLeases as Held, parse_duration as span, script_lease as mine};
 
 /// The settings that all subcommands share.
 #[derive(Clone)]

@@ -30,18 +30,13 @@ pub(crate) use self::release::release_until;
 pub(crate) use self::request::send_briefly;
 use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::clock::{self, BootInstant, Deadline};
+#[doc(hidden)]
+pub use crate::compat::aliases::holder::*;
 use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
 use crate::model::{AcquireRequest, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal};
 pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{self, Store, StoreError};
-
-// The names that earlier versions had.
-#[doc(hidden)]
-pub use self::{
-    MAX_BACKOFF as PAUSE, REQUEST_TIMEOUT as REQUEST, Timeouts as Limits, WaitProgress as Meanwhile, backoff as pause,
-    retry as patiently, timed_out as gave_up,
-};
 
 /// The time limits of an acquire request.
 #[derive(Clone, Copy, Debug)]

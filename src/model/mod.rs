@@ -59,11 +59,5 @@ pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{Attempt, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence};
 pub(crate) use self::terms::{KeeperProcesses, Request, Terms};
 pub use self::timestamp::Timestamp;
-
-// The names that earlier versions had.
 #[doc(hidden)]
-pub use self::{
-    AcquireRequest as Ask, AcquireResult as Answer, CommandExit as Ending, FenceCheck as Passage, Holder as Hold,
-    InvalidLeaseId as NotALease, LevelState as Standing, MAX_CLOCK_SKEW as AHEAD, OwnerInfo as Info,
-    Timestamp as Stamp, WAITER_TTL as SIGN_OF_LIFE, WaitMode as Patience,
-};
+pub use crate::compat::aliases::model::*;

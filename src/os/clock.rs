@@ -7,10 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
-
-// The names that earlier versions had.
 #[doc(hidden)]
-pub use self::{BootInstant as Moment, jitter as some_of};
+pub use crate::compat::aliases::clock::*;
 
 /// A point in time of `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,13 +14,11 @@ use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
 use super::forced_exit::{self, END_REQUESTS};
+#[doc(hidden)]
+pub use crate::compat::aliases::signal::*;
 use crate::event::Event;
 use crate::event_loop::EventSender;
 use crate::sys;
-
-// The names that earlier versions had.
-#[doc(hidden)]
-pub use self::{PendingSignal as Asked, with_signals_blocked as unheard};
 
 /// The signals that dlock handles, besides SIGINT.
 const FORWARDED: [Signal; 8] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH, SIGCONT, SIGTSTP];

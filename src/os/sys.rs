@@ -18,11 +18,9 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, getppid, setpgid};
 
-use crate::event::Status;
-
-// The names that earlier versions had.
 #[doc(hidden)]
-pub use self::{SignalState as Inherited, WaitStatus as Change};
+pub use crate::compat::aliases::sys::*;
+use crate::event::Status;
 
 /// Signals that report a failed write: to a closed pipe, or beyond the maximum size of a file.
 ///

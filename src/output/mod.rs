@@ -27,12 +27,8 @@ pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};
 pub use self::terminal::{Stream, Terminal};
 pub use self::text::{escape, escape_json, truncate, width, wrap};
-
-// The names that earlier versions had.
 #[doc(hidden)]
-pub use self::{
-    Terminal as Screen, escape as clean, escape_json as clean_json, print_message as say, truncate as clip,
-};
+pub use crate::compat::aliases::output::*;
 
 struct StderrLogger;
 

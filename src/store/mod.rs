@@ -30,7 +30,6 @@ mod registry;
 mod s3;
 #[cfg(feature = "remote")]
 mod sql;
-mod type_aliases;
 
 pub use self::api::doctor::{Diagnosis, Finding, Severity};
 pub use self::api::error::{ErrorKind, StoreError};
@@ -65,5 +64,5 @@ pub use redis::{Address, RedisStore, ServerList};
 pub use s3::{S3Address, S3Backend};
 
 #[doc(hidden)]
-pub use self::type_aliases::*;
+pub use crate::compat::aliases::store::*;
 use crate::os::mutex::lock;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules that every other module except `model` may import.
-const FOUNDATIONS: [&str; 18] = [
+const FOUNDATIONS: &[&str] = &[
     "clock",
     "codes",
     "damaged_input",
@@ -27,7 +27,7 @@ const FOUNDATIONS: [&str; 18] = [
 ];
 
 /// The modules that each module may import besides itself and the foundations.
-const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("exit", &[]),
     ("output", &[]),
@@ -37,10 +37,11 @@ const ALLOWED_IMPORTS: [(&str, &[&str]); 9] = [
     ("cli", &["exit"]),
     ("config", &["cli", "child", "exit", "holder", "model", "output", "store"]),
     ("command", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
+    ("compat", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: [&str; 40] = [
+const FOLDERS: &[&str] = &[
     "child",
     "cli",
     "codes",
@@ -51,6 +52,7 @@ const FOLDERS: [&str; 40] = [
     "command/history",
     "command/lease",
     "command/view",
+    "compat",
     "config",
     "events",
     "holder",
@@ -128,9 +130,10 @@ fn sources() -> Vec<Source> {
     found
 }
 
-/// Returns the modules that a text names as `crate::module`, comments excluded.
+/// Returns the modules that a text names as `crate::module`, without comments and re-exports of `compat`.
 fn imports(text: &str) -> BTreeSet<String> {
-    let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let is_code = |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::compat::");
+    let code: Vec<&str> = text.lines().filter(is_code).collect();
     let code = code.join("\n");
     let after = code.split("crate::").skip(1);
     let name = |rest: &str| rest.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect::<String>();
@@ -160,7 +163,7 @@ fn modules_import_only_what_the_architecture_allows() {
 fn every_folder_is_known() {
     let folder = |source: &Source| source.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let found: BTreeSet<String> = sources().iter().filter_map(folder).collect();
-    assert_eq!(found, FOLDERS.map(ToOwned::to_owned).into());
+    assert_eq!(found, FOLDERS.iter().map(ToString::to_string).collect());
 }
 
 #[test]
