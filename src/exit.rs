@@ -2,9 +2,9 @@
 
 use std::{fmt, io};
 
+use crate::codes::MessageCode;
 #[doc(hidden)]
 pub use crate::compat::aliases::exit::*;
-use crate::message_code::MessageCode;
 use crate::sys;
 
 /// The exit codes of dlock itself.

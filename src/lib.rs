@@ -50,8 +50,7 @@ pub mod secret;
 pub mod store;
 mod url_scheme;
 
-pub use self::codes::message_code;
-use self::codes::stable_ids;
+pub use self::compat::message_code;
 pub use self::events::{event, event_loop, joint_deadline};
 use self::os::timer;
 pub use self::os::{clock, process, signal, stdio, sys, user_file};

@@ -38,12 +38,12 @@ use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::watched::WatchedProcess;
 use crate::clock::{BootInstant, Deadline};
+use crate::codes::log_warn;
 #[doc(hidden)]
 pub use crate::compat::aliases::child::*;
 use crate::event::{ChildEvent, Event, Fault, Status};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
-use crate::message_code::log_warn;
 use crate::process;
 use crate::sys::{self, SignalState};
 

@@ -9,8 +9,8 @@ use nix::sys::signal::Signal::SIGKILL;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
+use crate::codes::log_warn;
 use crate::event::{Fault, Status};
-use crate::message_code::log_warn;
 use crate::process::{Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 use crate::timer::TICK;

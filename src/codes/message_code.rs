@@ -2,11 +2,10 @@
 
 use log::kv::{ToValue, Value};
 
-use crate::stable_ids::stable_ids;
+use super::stable_ids::stable_ids;
 
 stable_ids! {
     /// The code of a kind of message. man/messages.md explains them all.
-    #[expect(missing_docs, reason = "the names speak for themselves, and man/messages.md has a table of them")]
     MessageCode
     // Why dlock failed, one for each exit code.
     Usage "usage"
@@ -90,14 +89,14 @@ impl ToValue for MessageCode {
 /// Prints an error with a code: `log_error!(Killed, "…")`.
 macro_rules! log_error {
     ($code:ident, $($text:tt)+) => {
-        log::error!(code = $crate::message_code::MessageCode::$code; $($text)+)
+        log::error!(code = $crate::codes::MessageCode::$code; $($text)+)
     };
 }
 
 /// Prints a warning with a code.
 macro_rules! log_warn {
     ($code:ident, $($text:tt)+) => {
-        log::warn!(code = $crate::message_code::MessageCode::$code; $($text)+)
+        log::warn!(code = $crate::codes::MessageCode::$code; $($text)+)
     };
 }
 
@@ -106,14 +105,14 @@ macro_rules! log_warn {
 macro_rules! log_warn_once {
     ($code:ident, $($text:tt)+) => {{
         static WARNED: std::sync::Once = std::sync::Once::new();
-        WARNED.call_once(|| $crate::message_code::log_warn!($code, $($text)+));
+        WARNED.call_once(|| $crate::codes::log_warn!($code, $($text)+));
     }};
 }
 
 /// Prints information with a code, if the user asked for it with `-v`.
 macro_rules! log_info {
     ($code:ident, $($text:tt)+) => {
-        log::info!(code = $crate::message_code::MessageCode::$code; $($text)+)
+        log::info!(code = $crate::codes::MessageCode::$code; $($text)+)
     };
 }
 

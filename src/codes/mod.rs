@@ -1,4 +1,11 @@
-//! The codes by which scripts and alerts know the messages of dlock.
+//! The codes by which scripts and alerts know the messages and the findings of dlock.
 
-pub mod message_code;
-pub(crate) mod stable_ids;
+mod finding_id;
+mod message_code;
+mod stable_ids;
+
+pub(crate) use self::finding_id::FindingId;
+#[cfg(feature = "postgres")]
+pub(crate) use self::message_code::log_warn_once;
+pub(crate) use self::message_code::{MessageCode, log_error, log_info, log_warn};
+pub(crate) use self::stable_ids::{StableIds, released_ids};

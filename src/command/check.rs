@@ -3,9 +3,9 @@
 use super::lease::script_lease;
 use crate::cli;
 use crate::clock::{BootInstant, Deadline};
+use crate::codes::log_warn;
 use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
-use crate::message_code::log_warn;
 use crate::store::OpenMode;
 
 /// The output for a lease that does not expire.

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal};
 
 use super::view::messages;
 use crate::cli;
+use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::message_code::{MessageCode, log_error, log_warn};
 use crate::model::{Forgotten, Holder, Record};
 use crate::output;
 use crate::store::OpenMode;

@@ -9,9 +9,9 @@ use super::lease::report::RunReport;
 use super::lease::run_command::{Admission, PreparedRun};
 use crate::child::Environment;
 use crate::cli;
+use crate::codes::log_error;
 use crate::config::{EnclosingLeases, GuardPlan};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::message_code::log_error;
 use crate::model::{Fence, FenceCheck};
 use crate::store::{self, Store};
 

@@ -29,11 +29,11 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 
 use crate::cli::{self, Parsed, Subcommand};
+use crate::codes::MessageCode;
 use crate::config::{self, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
-use crate::message_code::MessageCode;
 use crate::os::{forced_exit, progress};
 use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
@@ -52,7 +52,7 @@ pub fn main(args: &[OsString]) -> ExitStatus {
 fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
     panic::set_hook(Box::new(|info| {
         let message = info.to_string().replace('\n', " ");
-        output::print_message(Level::Error, MessageCode::Bug, &format!("this is a bug: {message}; please report it"));
+        output::print_always(Level::Error, MessageCode::Bug, &format!("this is a bug: {message}; please report it"));
     }));
     panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Code::Bug.into())
 }

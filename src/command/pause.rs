@@ -9,10 +9,10 @@ use super::view::paused_keys::{change_all, patterns, select};
 use super::view::{key_filter::KeyFilter, key_filter::Listed, messages};
 use crate::cli;
 use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, pauses};
-use crate::message_code::{MessageCode, log_error, log_warn};
 use crate::model::{Key, Pause, Record};
 use crate::store::{OpenMode, Store, StoreError};
 

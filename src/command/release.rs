@@ -2,10 +2,10 @@
 
 use super::lease::{release_notice, script_lease};
 use crate::cli;
+use crate::codes::log_warn;
 use crate::config::{self, LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, RequestLimits, kept};
-use crate::message_code::log_warn;
 use crate::model::{self, Key, Released};
 use crate::store::OpenMode;
 

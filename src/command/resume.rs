@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use super::view::messages;
 use super::view::paused_keys::{all, change_all, patterns, select};
 use crate::cli;
+use crate::codes::{MessageCode, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
-use crate::message_code::{MessageCode, log_warn};
 use crate::model::{Fence, Key, LeaseId, OwnerInfo, Pause, Record, matches};
 use crate::store::{OpenMode, Store, StoreError};
 

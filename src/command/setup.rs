@@ -8,11 +8,11 @@ use super::store_id;
 use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
+use crate::codes::{log_info, log_warn};
 use crate::config::{self, Settings};
 use crate::event::Event;
 use crate::event_loop::Woken;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::message_code::{log_info, log_warn};
 use crate::store::{OpenMode, SetupOutcome};
 use crate::sys;
 

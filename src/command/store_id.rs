@@ -10,13 +10,15 @@ use nix::sys::signal::Signal;
 
 use super::lease::acquire;
 use super::{open_store, retry};
+use crate::codes::FindingId;
 use crate::config::{self, Setting, Settings};
 use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::holder::{self, MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::model::{AcquireResult, Key, Pause, Record, WaitMode};
-use crate::store::{ErrorKind, Finding, FindingId, OpenMode, Store, StoreError};
+use crate::store::diagnosis::Finding;
+use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// How long the pause lasts: 60 years, which fit the 31 bits that Kubernetes has for seconds.
 const LIFE: Duration = Duration::from_secs(60 * 365 * 86_400);

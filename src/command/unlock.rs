@@ -10,9 +10,9 @@ use log::LevelFilter;
 use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_info, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::message_code::{MessageCode, log_info, log_warn};
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::output::{self, Level, Line, Stream, Terminal, live};
 use crate::store::{OpenMode, Store, WaitFor};
@@ -60,7 +60,7 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
     if !unlock.yes {
         for hold in &selected {
             let taken = messages::taken(&key, &[(*hold).clone()], 0, store.now());
-            output::print_message(Level::Info, MessageCode::Holder, &format!("{taken}, lease {}", hold.lease.short()));
+            output::print_always(Level::Info, MessageCode::Holder, &format!("{taken}, lease {}", hold.lease.short()));
         }
         let attended = selected.iter().any(|hold| hold.attended && !hold.is_cooling());
         let confirmed = output::confirm(match (unlock.force, attended) {
@@ -116,7 +116,7 @@ fn remove_waiter(
     if !unlock.yes {
         let age = messages::span(store.now().since(waiter.asked_at));
         let state = format!("{who} has waited {age} for '{key}', lease {lease}");
-        output::print_message(Level::Info, MessageCode::Holder, &state);
+        output::print_always(Level::Info, MessageCode::Holder, &state);
         let confirmed = output::confirm("remove it from the queue?");
         if !confirmed.map_err(|error| ExitError::os("cannot ask for confirmation", &error))? {
             return Ok(Code::Busy.into());

@@ -13,11 +13,11 @@ use super::view::key_filter::KeyFilter;
 use super::view::messages;
 use crate::cli;
 use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Attempt, Goal, TakenKey, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
-use crate::message_code::{MessageCode, log_error};
 use crate::model::{Key, LevelId, Record, Timestamp};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 

@@ -3,3 +3,5 @@
 //! Each module re-exports its items under their old paths. Nothing else may depend on this one.
 
 pub(crate) mod aliases;
+pub mod message_code;
+pub(crate) mod output;

@@ -15,8 +15,8 @@ use toml::de::{DeTable, DeValue};
 use super::origin::{Origin, Setting};
 use super::spelling::nearest;
 use super::{absolute, config, duration, pipe, secret_file, store_id};
+use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
-use crate::message_code::{log_info, log_warn};
 use crate::store::StoreUrl;
 use crate::sys;
 

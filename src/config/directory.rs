@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use super::pipe::is_process_specific;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::store::StoreUrl;
 
 /// The end of each error about a directory: what the user should write instead.

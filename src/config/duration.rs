@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::codes::log_warn;
 use crate::exit::ExitError;
-use crate::message_code::log_warn;
 
 /// The longest duration that is accepted.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::Path;
 
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 
 /// The folders that hold only lock files.
 const LOCK_FOLDERS: [&str; 3] = ["/var/lock", "/run/lock", "/var/run/lock"];

@@ -45,10 +45,10 @@ pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::terms::LeaseName;
 pub(crate) use self::time_zone::Zone;
 use crate::cli::{self, LogFormat};
+use crate::codes::log_warn;
 #[doc(hidden)]
 pub use crate::compat::aliases::config::*;
 use crate::exit::{Code, ExitError};
-use crate::message_code::log_warn;
 use crate::model::{Key, LeaseId};
 use crate::output::{Format, Verbosity};
 use crate::store::StoreUrl;

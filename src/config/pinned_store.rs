@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use super::config_file::{File, MACHINE, VARIABLE};
 use super::origin::{Origin, Setting};
 use super::store::{self, StoreName, Variable};
+use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
-use crate::message_code::{log_info, log_warn};
 use crate::store::StoreUrl;
 
 /// The mode bit that lets all users read a file.

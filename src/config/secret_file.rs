@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use nix::unistd::{Gid, Group};
 
 use super::config;
+use crate::codes::log_warn;
 use crate::exit::ExitError;
-use crate::message_code::log_warn;
 use crate::secret::Secret;
 use crate::{sys, user_file};
 

@@ -4,7 +4,7 @@ use std::env;
 use std::ffi::OsStr;
 
 use crate::cli;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::sys;
 
 /// The variables that a user may set, each with names that are often used in its place.

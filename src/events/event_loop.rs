@@ -12,8 +12,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::clock::BootInstant;
+use crate::codes::log_warn;
 use crate::event::{Event, Fault};
-use crate::message_code::log_warn;
 use crate::signal::{self, PendingSignal, SignalReader};
 use crate::timer::{TICK, Timer};
 

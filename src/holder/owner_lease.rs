@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, send_briefly};
 use crate::clock::{BootInstant, Deadline};
+use crate::codes::{log_info, log_warn};
 use crate::joint_deadline::LeaseNumber;
-use crate::message_code::{log_info, log_warn};
 use crate::model::{Grant, Holder, Key, LevelId, Renewed};
 use crate::signal;
 use crate::store::{Store, StoreError};

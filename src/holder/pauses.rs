@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{
     AcquireRequest, Event, EventKind, Grant, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Timestamp, matches,
 };

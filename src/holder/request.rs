@@ -7,7 +7,7 @@ use super::attempts::{Attempts, MIN_TIMEOUT, Step};
 use super::gave_up_on;
 use super::limits::{RequestLimits, release_time};
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::Key;
 use crate::os::tasks::Tasks;
 use crate::store::{ErrorKind, Store, StoreError};

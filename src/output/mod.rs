@@ -17,7 +17,7 @@ use log::kv::Key;
 use log::{LevelFilter, Metadata, Record};
 use serde_json::json;
 
-use crate::message_code::MessageCode;
+use crate::codes::MessageCode;
 
 pub use log::Level;
 
@@ -29,6 +29,7 @@ pub use self::terminal::{Stream, Terminal};
 pub use self::text::{escape, escape_json, truncate, width, wrap};
 #[doc(hidden)]
 pub use crate::compat::aliases::output::*;
+pub use crate::compat::output::print_message;
 
 struct StderrLogger;
 
@@ -116,7 +117,7 @@ pub fn write(text: &str) -> io::Result<()> {
 }
 
 /// Prints a message on stderr, even with `-q`.
-pub fn print_message(level: Level, code: MessageCode, message: &str) {
+pub(crate) fn print_always(level: Level, code: MessageCode, message: &str) {
     print_line(level, code.text(), None, message);
 }
 
@@ -150,7 +151,7 @@ fn json_line(level: Level, code: &str, reason: Option<&str>, message: &str) -> S
 /// If stdin or stderr fails.
 pub fn confirm(question: &str) -> io::Result<bool> {
     if is_json() {
-        print_message(Level::Info, MessageCode::Question, question);
+        print_always(Level::Info, MessageCode::Question, question);
     } else {
         write!(io::stderr(), "dlock: {} [y/N] ", escape(question))?;
     }

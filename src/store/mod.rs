@@ -31,15 +31,16 @@ mod s3;
 #[cfg(feature = "remote")]
 mod sql;
 
-pub use self::api::doctor::{Diagnosis, Finding, Severity};
+pub use self::api::diagnosis::Severity;
 pub use self::api::error::{ErrorKind, StoreError};
-pub use self::api::finding_id::FindingId;
+use self::api::examination;
+pub use self::api::examination::{Diagnosis, Finding, FindingId};
 pub use self::api::listing::{Inspected, Listing, Scope};
 pub use self::api::observer::{Changed, Observer};
 pub use self::api::record_backend::RecordBackend;
 pub use self::api::record_store::RecordStore;
 pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
-pub(crate) use self::api::{parallel, retry};
+pub(crate) use self::api::{diagnosis, parallel, retry};
 #[cfg(feature = "redis")]
 pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]

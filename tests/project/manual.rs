@@ -3,9 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use dlock::message_code::MessageCode;
-use dlock::store::FindingId;
-
 use crate::jobs::schedule::{has_zones, yearly};
 use crate::support::{DLOCK, Store, command, finish, has, skipped};
 
@@ -304,12 +301,17 @@ fn assert_explained(name: &str, heading: &str, known: &[&str]) {
     assert_eq!(documented, known);
 }
 
+/// Returns the texts in a list of `src/codes/`. The public enums lack those of this version.
+fn stable_ids(source: &str) -> Vec<&str> {
+    let (_, list) = source.split_once("stable_ids! {").expect("the file has a list");
+    let lines = list.lines().take_while(|line| *line != "}");
+    lines.filter_map(|line| Some(line.strip_suffix('"')?.split_once(" \"")?.1)).collect()
+}
+
 #[test]
 fn all_findings_and_message_codes_are_explained() {
-    let findings: Vec<&str> = FindingId::ALL.iter().map(|id| id.text()).collect();
-    assert_explained("doctor", "## Ids of findings", &findings);
-    let codes: Vec<&str> = MessageCode::ALL.iter().map(|code| code.text()).collect();
-    assert_explained("messages", "# Codes of messages", &codes);
+    assert_explained("doctor", "## Ids of findings", &stable_ids(include_str!("../../src/codes/finding_id.rs")));
+    assert_explained("messages", "# Codes of messages", &stable_ids(include_str!("../../src/codes/message_code.rs")));
 }
 
 /// A new symbol may need a newer glibc than that of the servers on which users copy the binary.

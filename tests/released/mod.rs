@@ -13,8 +13,7 @@
 //! - A public struct gets no field, a public enum no variant, and a public trait no required method.
 //! - A type that has to grow gets a private successor, and the released type converts to it in one place. Do not put new
 //!   facts into `unknown`, or give a variant a second meaning, to keep a public type as it is.
-//! - A new message or finding uses the existing code or id of its kind: `MessageCode` and `FindingId` are public enums,
-//!   too.
+//! - New options and verbs go into `src/cli/`, and the codes of new messages and findings into `src/codes/`. Both are private.
 //! - A new item is private unless a user needs it.
 //!
 //! # After a release

@@ -1,9 +1,10 @@
 //! Determines which findings of `dlock doctor` the user accepts.
 
 use crate::cli;
+use crate::codes::{FindingId, StableIds as _, log_warn};
 use crate::config::{self, Settings};
-use crate::message_code::log_warn;
-use crate::store::{Finding, FindingId, Severity};
+use crate::store::Severity;
+use crate::store::diagnosis::Finding;
 
 /// The ids of the findings that the user accepts.
 pub(in crate::command) struct AcceptedFindings(Vec<FindingId>);

@@ -1,7 +1,8 @@
 //! Finds mistakes in the configuration that may make two jobs lock in different places.
 
+use crate::codes::FindingId;
 use crate::config::{self, Origin, Settings};
-use crate::store::{Finding, FindingId};
+use crate::store::diagnosis::Finding;
 
 /// The consequence of locks in different places.
 const BOTH_RUN: &str = "jobs that use different stores do not lock each other out, and may run at the same time";

@@ -15,11 +15,13 @@ use super::view::json::SCHEMA;
 use super::view::messages;
 use crate::cli;
 use crate::clock::{self, BootInstant};
+use crate::codes::FindingId;
 use crate::config::{Origin, Setting, Settings, Zone};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::Timestamp;
 use crate::output::{self, Stream, Terminal};
-use crate::store::{Diagnosis, ErrorKind, Finding, FindingId, OpenMode, Scope, Severity, Store, StoreError};
+use crate::store::diagnosis::{Diagnosis, Finding};
+use crate::store::{ErrorKind, OpenMode, Scope, Severity, Store, StoreError};
 
 /// How many times the clock of the store is read.
 const CLOCK_SAMPLES: usize = 50;
@@ -170,7 +172,7 @@ impl Report {
         self.findings.extend(timing.latency_finding(heartbeat));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
-        let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.examine(silence))?;
+        let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.run_doctor(silence))?;
         self.facts = facts;
         self.findings.extend(findings);
         match Found::read(&*store, None) {

@@ -5,12 +5,14 @@ use std::thread;
 use std::time::Duration;
 
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
 use crate::command::lease::acquire;
 use crate::command::retry;
 use crate::config::Settings;
 use crate::holder::{self, REQUEST_TIMEOUT};
 use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
-use crate::store::{self, ErrorKind, Finding, FindingId, OpenMode, Store, StoreError, WaitFor};
+use crate::store::diagnosis::Finding;
+use crate::store::{self, ErrorKind, OpenMode, Store, StoreError, WaitFor};
 use crate::url_scheme::Scheme;
 
 /// How long the waiter has to begin its watch before the holder releases the key.

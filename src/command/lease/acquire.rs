@@ -6,12 +6,12 @@ use nix::unistd::getppid;
 
 use super::enclosing_run;
 use super::report::Reason;
+use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::TakenKey;
 use crate::holder::{self, Lease, LeaseSet, kept};
-use crate::message_code::{MessageCode, log_error, log_info, log_warn};
 use crate::model::{
     self, AcquireRequest, CommandExit, Holder, Key, LeaseId, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
 };

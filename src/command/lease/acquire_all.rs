@@ -13,6 +13,7 @@ use super::obstacle;
 use super::report::{self, Reason, RunReport};
 use super::schedule::Stage;
 use super::{acquire, confirm, enclosing_run};
+use crate::codes::{log_info, log_warn};
 use crate::command::retry;
 use crate::command::view::waiting_holders;
 use crate::config::{AcquireOptions, EnclosingLeases, RunPlan, Settings};
@@ -20,7 +21,6 @@ use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
-use crate::message_code::{log_info, log_warn};
 use crate::model::{AcquireRequest, BuildState, Key, Obstacle, Record, Refusal, Waiter};
 use crate::store::{Store, StoreError};
 

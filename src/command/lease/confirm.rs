@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::report::{Outcome, RunReport};
 use super::{acquire, obstacle};
+use crate::codes::log_error;
 use crate::command::retry;
 use crate::config::{RunPlan, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
-use crate::message_code::log_error;
 use crate::model::{AcquireRequest, AcquireResult, Key, Request, Terms};
 use crate::store::{Store, StoreError};
 

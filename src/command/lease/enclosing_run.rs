@@ -3,9 +3,9 @@
 //! A nested run usually finds the lease in its environment and enters it again. `sudo` and `env -i` remove that.
 
 use super::wait_progress;
+use crate::codes::log_warn;
 use crate::config::Settings;
 use crate::holder::{WaitProgress, kept};
-use crate::message_code::log_warn;
 use crate::model::{Holder, Key, LeaseId};
 use crate::process::{self, EnclosingRun};
 use crate::store::Store;

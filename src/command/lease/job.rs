@@ -9,11 +9,11 @@ use super::schedule::{ScheduledJob, Stage};
 use super::verdict::Verdict;
 use super::{acquire, confirm};
 use crate::cli;
+use crate::codes::{MessageCode, log_info};
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Once, RunPlan, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease};
-use crate::message_code::{MessageCode, log_info};
 use crate::model::{CommandExit, Occurrence, Record};
 use crate::store::{Inspected, Store, StoreError};
 

@@ -1,7 +1,7 @@
 //! Lets only one of the runs of a job do something, on all hosts together.
 
+use crate::codes::log_info;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::message_code::log_info;
 use crate::model::{JobNote, Mark, Record};
 use crate::store::Store;
 

@@ -8,7 +8,7 @@ use nix::libc;
 use nix::sys::stat::{fstat, stat};
 
 use super::job_marks::Marks;
-use crate::message_code::log_error;
+use crate::codes::log_error;
 use crate::model::{Event, OwnerInfo};
 
 /// For how many seconds a file counts as just emptied.

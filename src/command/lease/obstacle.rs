@@ -2,9 +2,9 @@
 
 use super::acquire;
 use super::report::Reason;
+use crate::codes::MessageCode;
 use crate::config::AcquireOptions;
 use crate::exit::{ExitError, ExitStatus};
-use crate::message_code::MessageCode;
 use crate::model::{BuildState, Obstacle};
 use crate::store::Store;
 

@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error};
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::config::{self, RunPlan};
 use crate::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::message_code::{MessageCode, log_error};
 use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, Timestamp};
 use crate::output;
 use crate::sys;

@@ -8,13 +8,13 @@ use super::job_warnings::Warnings;
 use super::report::Reason;
 use super::turn::Turn;
 use super::verdict::Verdict;
+use crate::codes::{log_error, log_info, log_warn};
 use crate::command::view::job_state::ending_words;
 use crate::command::view::json::millis;
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Calendar, RunPlan, ScheduleOptions};
 use crate::exit::{Code, ExitError};
 use crate::holder::{self, Lease};
-use crate::message_code::{log_error, log_info, log_warn};
 use crate::model::{
     Fence, Holder, JobNote, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence, Record, Schedule, Starts, Timestamp,
 };

@@ -11,8 +11,8 @@ use std::path::Path;
 use nix::errno::Errno;
 
 use crate::child::find_program;
+use crate::codes::log_warn;
 use crate::exit::Code;
-use crate::message_code::log_warn;
 use crate::output;
 
 /// How many bytes of a script Linux reads to find its interpreter.

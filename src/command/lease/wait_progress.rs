@@ -11,6 +11,7 @@ use log::LevelFilter;
 use nix::sys::signal::Signal;
 
 use crate::clock::BootInstant;
+use crate::codes::log_info;
 use crate::command::open_store;
 use crate::command::view::follow::{Update, follow};
 use crate::command::view::key_filter::KeyFilter;
@@ -18,7 +19,6 @@ use crate::command::view::messages::{self, Wait};
 use crate::config::Settings;
 use crate::holder::WaitProgress;
 use crate::holder::wait::TakenKey;
-use crate::message_code::log_info;
 use crate::model::{Key, LeaseId, Record, Timestamp};
 use crate::os::mutex::lock;
 use crate::output::{Line, Stream, Terminal, live};

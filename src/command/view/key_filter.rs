@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Fence, Key, Record, matches};
 use crate::store::{ErrorKind, Inspected, Scope, Store, StoreError};
 

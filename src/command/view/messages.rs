@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::codes::{MessageCode, log_error};
 use crate::config::{Origin, Settings};
 use crate::holder::wait::TakenKey;
-use crate::message_code::{MessageCode, log_error};
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;

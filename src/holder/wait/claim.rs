@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::requester::Requester;
 use super::{Answer, Attempt, Goal, TakenKey};
 use crate::clock::{self, BootInstant};
+use crate::codes::{log_info, log_warn};
 use crate::holder::{Lease, kept, new_lease_id};
-use crate::message_code::{log_info, log_warn};
 use crate::model::{
     AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
 };

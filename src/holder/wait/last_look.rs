@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{TakenKey, Wait};
 use crate::clock::{self, BootInstant};
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::os::mutex::lock;
 use crate::signal;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{self, BootInstant, jitter};
+use crate::codes::log_info;
 use crate::holder::backoff;
-use crate::message_code::log_info;
 use crate::model::{Key, Record};
 use crate::store::{Changed, Observer, Store, StoreError};
 

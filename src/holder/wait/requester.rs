@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{BootInstant, Deadline};
+use crate::codes::log_info;
 use crate::holder::{Lease, pauses};
 use crate::joint_deadline::LeaseNumber;
-use crate::message_code::log_info;
 use crate::model::{AcquireRequest, Decision, Grant, Key, Refusal, Renewed};
 use crate::store::{Store, StoreError};
 

@@ -1,8 +1,8 @@
 //! What a store offers to the rest of dlock, and what a backend has to provide.
 
-pub(super) mod doctor;
+pub(crate) mod diagnosis;
 pub(super) mod error;
-pub(super) mod finding_id;
+pub(super) mod examination;
 pub(super) mod listing;
 pub(super) mod observer;
 pub(crate) mod parallel;

@@ -8,7 +8,10 @@ use super::listing::read_each;
 use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 #[cfg(doc)]
 use crate::store::Store;
-use crate::store::{Capabilities, Diagnosis, Inspected, Observer, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor};
+use crate::store::diagnosis::Diagnosis;
+use crate::store::{
+    Capabilities, Inspected, Observer, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor, examination,
+};
 
 /// A backend that keeps one [`Record`] for each key.
 pub trait RecordBackend: Send + Sync {
@@ -153,7 +156,13 @@ pub trait RecordBackend: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be used.
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError>;
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError>;
+
+    /// Examines the store for `dlock doctor`, which also knows the findings of later versions.
+    #[doc(hidden)]
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.examine(silence).map(examination::Diagnosis::successor)
+    }
 
     /// See [`Store::set_up`].
     ///

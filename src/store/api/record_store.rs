@@ -9,9 +9,10 @@ use crate::model::{
     LevelId, OwnerInfo, Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL,
     WaitMode,
 };
+use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Capabilities, Diagnosis, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError,
-    StoreUrl, WaitFor,
+    Capabilities, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError, StoreUrl,
+    WaitFor, examination,
 };
 
 /// A store that applies the lock rules in the transactions of a backend.
@@ -221,8 +222,12 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.clock_grain()
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.0.examine(silence)
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.0.run_doctor(silence)
     }
 
     fn set_up(&self, _: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::{self, BootInstant, jitter};
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::store::{ErrorKind, StoreError};
 
 /// The timeout of a single request.

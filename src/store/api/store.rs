@@ -3,8 +3,9 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use super::doctor::Diagnosis;
+use super::diagnosis::Diagnosis;
 use super::error::{ErrorKind, StoreError};
+use super::examination;
 use super::listing::Listed;
 use super::listing::{Inspected, Listing, Scope, read_each};
 use super::observer::Observer;
@@ -254,7 +255,13 @@ pub trait Store: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be used.
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError>;
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError>;
+
+    /// Examines the store for `dlock doctor`, which also knows the findings of later versions.
+    #[doc(hidden)]
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.examine(silence).map(examination::Diagnosis::successor)
+    }
 
     /// Prepares the store for locks, if the first lock does not do so by itself.
     ///

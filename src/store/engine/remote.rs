@@ -11,12 +11,13 @@ use crate::clock::{self, BootInstant};
 use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 use crate::os::time_limit;
 use crate::store::api::listing::Listed;
+use crate::store::diagnosis::Diagnosis;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
-    Capabilities, Changed, Diagnosis, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
-    WaitFor, parallel,
+    Capabilities, Changed, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor,
+    examination, parallel,
 };
 
 /// How often an observer reads the records if the server does not announce their changes.
@@ -245,7 +246,11 @@ impl<B: Operations> RecordBackend for B {
         self.resolution()
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         self.diagnose(silence).map_err(|failure| self.error(failure))
     }
 

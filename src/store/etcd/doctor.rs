@@ -10,8 +10,9 @@ use super::wire::answer::{Alarm, Header, Member, Refusal, Status};
 use super::wire::api;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::Remote as _;
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest one that it was tested with.
 const VERSIONS: ((u32, u32), (u32, u32)) = ((3, 4), (3, 5));

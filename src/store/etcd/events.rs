@@ -12,7 +12,7 @@ use super::wire::answer::Kv;
 use super::wire::api::{self, Operation};
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Event, MAX_EVENTS, Record};
 
 /// Old events are deleted once in this many grants.

@@ -17,7 +17,7 @@ use super::wire::api::{self, Request};
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record};
 use crate::store::engine::Remote as _;
 

@@ -42,10 +42,11 @@ use self::wire::connection::{Connection, Protocol};
 use super::engine::{Call, Client, Operations, Remote, Wait};
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
-use super::{Diagnosis, Inspected, Observer, Scope, StoreError, StoreUrl, lock};
+use super::{Inspected, Observer, Scope, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 
 /// How many records or names one request reads.
 const BATCH_SIZE: u32 = 200;

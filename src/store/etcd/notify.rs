@@ -8,7 +8,7 @@ use super::snapshot::{Snapshot, liveness_names};
 use super::wire::api::{self, Compare, Operation};
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Record};
 use crate::store::engine::Remote as _;
 use crate::store::engine::notify::{self, ACT};

@@ -16,7 +16,7 @@ use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
 use super::{events, offer, overflow};
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::store::engine::{Attempt, Backoff, Call, Delay, Remote as _, precedence, repeat};
 

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::LevelId;
 
 /// The socket of a waiter.

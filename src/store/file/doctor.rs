@@ -11,8 +11,10 @@ use nix::sys::statvfs::{FsFlags, Statvfs, fstatvfs};
 use nix::unistd::{AccessFlags, Gid, Group, Uid, User, eaccess, faccessat, geteuid};
 
 use super::directory::{Directory, io_error};
+use crate::codes::FindingId;
 use crate::process::read_proc;
-use crate::store::{Diagnosis, Finding, FindingId, StoreError};
+use crate::store::StoreError;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::sys;
 
 /// Local file systems, by their numbers in statfs(2) (linux/magic.h).

@@ -38,11 +38,12 @@ use self::snapshot::{Extent, MAX_READS, Snapshot};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
-    Capabilities, Diagnosis, ErrorKind, Observer, RecordBackend, Scope, StoreError, WaitFor, lock as lock_mutex,
+    Capabilities, ErrorKind, Observer, RecordBackend, Scope, StoreError, WaitFor, examination, lock as lock_mutex,
 };
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 
 /// How long to wait for another process to finish its change. Changes take microseconds, so a process that takes this
 /// long is stopped, or the machine is overloaded.
@@ -289,7 +290,11 @@ impl RecordBackend for FileBackend {
         Ok(self.now())
     }
 
-    fn examine(&self, _: Duration) -> Result<Diagnosis, StoreError> {
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, StoreError> {
         doctor::examine(&self.directory)
     }
 

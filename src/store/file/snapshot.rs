@@ -8,7 +8,7 @@ use super::directory::Kind;
 use super::format::{self, Content, Page};
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
 use crate::process;
 use crate::store::{ErrorKind, StoreError};

@@ -4,8 +4,8 @@ use super::KubernetesBackend;
 use super::api::Connection;
 use super::error::RequestError;
 use crate::clock::BootInstant;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::Remote as _;
-use crate::store::{Diagnosis, Finding};
 
 impl KubernetesBackend {
     pub(super) fn examine_server(&self, connection: &mut Connection) -> Result<Diagnosis, RequestError> {

@@ -33,11 +33,12 @@ use super::api::listing::Listed;
 use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
-use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::os::progress::Progress;
+use crate::store::diagnosis::Diagnosis;
 
 /// The number of keys from which on one list is faster than a request for each.
 const MIN_LISTED: usize = 8;

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::clock_reading::ClockReading;
 use super::fan_out::fan_out;
 use crate::clock::BootInstant;
-use crate::store::{Diagnosis, ErrorKind, Finding, FindingId, Store, StoreError};
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
+use crate::store::{ErrorKind, Store, StoreError};
 
 /// Examines all stores in parallel. `impact` says what it means for locks if one of them does not answer.
 ///
@@ -17,7 +19,7 @@ pub(in crate::store) fn examine(
     silence: Duration,
     impact: &str,
 ) -> Result<Diagnosis, StoreError> {
-    let examine_one = |store: &&dyn Store| Ok((read_clock(*store)?, store.examine(silence)?));
+    let examine_one = |store: &&dyn Store| Ok((read_clock(*store)?, store.run_doctor(silence)?));
     let results = fan_out(stores, examine_one).map_err(|error: io::Error| StoreError::new(ErrorKind::Os, error))?;
     let mut found = Diagnosis::default();
     let mut answered = Vec::new();

@@ -11,10 +11,11 @@ use super::schema::literal;
 use super::wire::auth;
 use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::sql::table::foreign_tables;
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest versions of MySQL and of MariaDB that dlock supports, and the newest that it was tested with.
 const MYSQL: [(u32, u32); 2] = [(8, 0), (9, 7)];

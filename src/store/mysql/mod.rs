@@ -36,9 +36,10 @@ use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 
 /// The number in the row of a key, which each write raises.
 type Version = u64;

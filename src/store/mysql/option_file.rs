@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::{fs, io};
 
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::store::lock;
 use crate::store::net::drivers::switch;
 use crate::sys;

@@ -16,7 +16,7 @@ use super::MysqlBackend;
 use super::error::RequestError;
 use super::wire::connection::{Connection, QueryResult};
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
 use crate::store::WaitFor;
 use crate::store::engine::{Remote as _, Wait};

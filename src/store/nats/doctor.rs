@@ -11,11 +11,12 @@ use super::schema::{self, Peer, StreamInfo};
 use super::wire::connection::{Connection, Received, ServerInfo, plain};
 use super::{NatsBackend, RequestError};
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
 use crate::model::Timestamp;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::DeadlineSocket;
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest that it was tested with.
 const VERSIONS: ((u32, u32), (u32, u32)) = ((2, 9), (2, 15));

@@ -13,7 +13,7 @@ use super::swap::{parse_swap_reply, swap};
 use super::value::{Snapshot, Value, Version, swap_headers};
 use super::wire::connection::{Connection, Request, plain};
 use crate::clock::{BootInstant, jitter};
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{Key, LevelId, Record};
 use crate::store::engine::{Backoff, Call, Remote as _, Write};
 

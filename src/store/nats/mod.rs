@@ -31,10 +31,11 @@ use self::wire::connection::{Connection, KnownServer, plain};
 use super::engine::{Client, Read, Remote, Server, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
-use super::{Diagnosis, ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
+use super::{ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 
 /// The maximum number of servers to try that the URL does not name. They share the time with the others, and clients may
 /// be unable to reach them.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use super::PostgresBackend;
 use super::error::{RequestError, in_other_schema, published};
 use super::wire::connection::{Connection, plain, with};
+use crate::codes::FindingId;
 use crate::store::api::error::shown;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::sql::table::foreign_tables;
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version that dlock supports, and the newest that it was tested with.
 const VERSIONS: (u32, u32) = (12, 18);

@@ -44,9 +44,10 @@ use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Diagnosis, Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 
 /// The transaction that has last written a row, if it was read. Writes do not need it: they compare the record.
 type Version = Option<String>;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::sys;
 use crate::user_file;
 

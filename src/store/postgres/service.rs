@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::wire::libpq::{Environment, home, names, path};
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::sys;
 use crate::user_file;
 

@@ -9,7 +9,7 @@ use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, CREATION_LOCK};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
 

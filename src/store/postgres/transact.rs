@@ -16,7 +16,7 @@ use super::tables::{FOR_SELECT, FOR_UPDATE};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::{PostgresBackend, Version, encoding};
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;

@@ -52,13 +52,16 @@ use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
 use wait::QueuePosition;
 
-use super::{Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, lock};
+use super::{
+    Capabilities, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, examination, lock,
+};
 use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::os::time_limit;
+use crate::store::diagnosis::Diagnosis;
 
 /// A store in Redis.
 pub struct RedisStore {
@@ -386,7 +389,11 @@ impl Store for RedisStore {
         Ok(now)
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         self.diagnose(silence).map_err(|failure| self.store_error(failure))
     }
 

@@ -14,8 +14,9 @@ use crate::model::{
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
 use crate::store::api::listing::Listed;
+use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Capabilities, Diagnosis, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
+    Capabilities, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor, examination,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -212,8 +213,12 @@ impl Store for RefreshingStore {
         self.store.clock_grain()
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.request(|store| store.examine(silence))
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.request(|store| store.run_doctor(silence))
     }
 
     fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {

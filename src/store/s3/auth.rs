@@ -13,7 +13,7 @@ use super::profile::Files;
 use super::runtime::Host;
 use super::source::Source;
 use crate::clock::{BootInstant, wall_clock};
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::Timestamp;
 use crate::signal;
 use crate::store::lock;

@@ -8,10 +8,11 @@ use super::conditions::Probe;
 use super::error::RequestError;
 use super::request::Condition;
 use crate::clock::{self, BootInstant};
+use crate::codes::FindingId;
 use crate::signal;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::http::{Connection, PROXY_REMEDY};
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The object that the clients of the race write.
 const RACE: &str = "checks/race.json";

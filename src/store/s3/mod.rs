@@ -33,12 +33,13 @@ use self::conditions::Probe;
 use self::error::{Reported, RequestError};
 use self::transact::{KEYS, Version};
 pub use self::url::Address as S3Address;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{Client, Remote, Server as _};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
 use crate::store::net::tls::{self, Tls};
-use crate::store::{Diagnosis, Observer, Scope, StoreError, StoreUrl};
+use crate::store::{Observer, Scope, StoreError, StoreUrl};
 
 /// The records in a bucket.
 pub struct S3Backend {

@@ -1,7 +1,7 @@
 //! Parses the rows of the two tables of a store.
 
 use super::table::Table;
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Key, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::Entry;

@@ -8,6 +8,7 @@ use super::network::Network;
 use super::{Bug, checks};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
+use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{
     Client, CoarseTime, Entry, Overflow, Place, QueueLimits, Read, Remote, Server, Swapped, Transactions, Wait, Waits,
@@ -16,7 +17,7 @@ use crate::store::engine::{
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
-use crate::store::{Diagnosis, ErrorKind, Scope, StoreError, StoreUrl};
+use crate::store::{ErrorKind, Scope, StoreError, StoreUrl};
 
 pub(super) type RequestError = error::RequestError<Refusal>;
 

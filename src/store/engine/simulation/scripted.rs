@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::memory::{Connection, Refusal, RequestError};
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, AcquireResult, Key, LeaseId, Record, Timestamp};
+use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{
     Admission, Client, Entry, Liveness, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait, Waits,
     Write,
 };
 use crate::store::net::socket::Endpoint;
-use crate::store::{Diagnosis, RecordBackend, Scope, StoreError, StoreUrl, WaitFor, lock};
+use crate::store::{RecordBackend, Scope, StoreError, StoreUrl, WaitFor, lock};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

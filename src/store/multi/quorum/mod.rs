@@ -34,9 +34,10 @@ use crate::model::{
     Refusal, RefusedRun, Released, Renewed, Schedule, Terms, Timestamp, Unlocked,
 };
 use crate::os::time_limit;
+use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl,
-    WaitFor, lock,
+    Address, Capabilities, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor,
+    examination, lock,
 };
 
 /// Once a majority has answered, the other nodes get as long again, and this much more.
@@ -352,7 +353,11 @@ impl Store for Quorum {
         Ok(merge::median(clocks.into_iter().map(|(_, clock)| clock)))
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         let impact = "the quorum tolerates fewer further failures: if most of the nodes are down, dlock cannot acquire \
                       locks, and holders lose their locks";
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &*node.store as &dyn Store).collect();

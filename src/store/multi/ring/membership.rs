@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use md5::{Digest, Md5};
 
+use crate::codes::FindingId;
 use crate::model::{Fence, Key, Timestamp};
-use crate::store::{ErrorKind, Finding, FindingId, Store, StoreError};
+use crate::store::diagnosis::Finding;
+use crate::store::{ErrorKind, Store, StoreError};
 
 /// The names of the nodes of a ring, sorted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

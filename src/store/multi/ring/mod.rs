@@ -23,14 +23,15 @@ use super::doctor;
 use super::fan_out::fan_out;
 use super::observer::Observers;
 use crate::clock::BootInstant;
-use crate::message_code::log_info;
+use crate::codes::log_info;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Capabilities, Diagnosis, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
-    StoreUrl, WaitFor,
+    Address, Capabilities, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl,
+    WaitFor, examination,
 };
 
 /// Opens the node with a given name, `HOST:PORT`, which need not be in the list.
@@ -353,7 +354,11 @@ impl Store for Ring {
         Err(failed.unwrap_or_else(|| StoreError::new(ErrorKind::Unfit, "the ring has no nodes")))
     }
 
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
+        self.run_doctor(silence).map(examination::Diagnosis::of)
+    }
+
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &**node as &dyn Store).collect();
         let mut found = doctor::examine(&stores, silence, NODE_DOWN)?;
         for reply in self.ask_all(|node| Ok::<_, StoreError>((node.describe(), node.step(Step::Look)?.roll)))? {

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use super::hash_ring::HashRing;
 use super::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
-use crate::message_code::log_warn;
+use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::{ErrorKind, Scope, StoreError};
 

@@ -20,7 +20,7 @@ use super::hosts::Server;
 use super::security::{Binding, Method, Mode};
 use super::tls::{PROTOCOL, end_point};
 use crate::clock::BootInstant;
-use crate::message_code::log_warn_once;
+use crate::codes::log_warn_once;
 use crate::secret::Secret;
 use crate::store::net::credentials::Credentials;
 use crate::store::net::socket::Endpoint;

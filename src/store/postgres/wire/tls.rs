@@ -7,7 +7,7 @@ use rustls::pki_types::CertificateRevocationListDer;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 use super::security::{Authorities, Certificates, Mode, Security};
-use crate::message_code::log_warn_once;
+use crate::codes::log_warn_once;
 use crate::store::net::pem;
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};

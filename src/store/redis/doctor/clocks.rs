@@ -4,13 +4,15 @@ use redis::cmd;
 
 use super::count;
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::ErrorKind;
+use crate::store::diagnosis::Finding;
 use crate::store::multi::clock_reading::ClockReading;
 use crate::store::redis::address::{Access, Endpoint};
 use crate::store::redis::connection::Connection;
 use crate::store::redis::error::RequestError;
 use crate::store::redis::fan_out::fan_out;
 use crate::store::redis::{RedisStore, reply};
-use crate::store::{ErrorKind, Finding, FindingId};
 
 impl RedisStore {
     /// Compares the clocks of masters and replicas. Each pair has a master and one of its replicas.

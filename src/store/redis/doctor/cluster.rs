@@ -8,6 +8,9 @@ use redis::{Value, cmd};
 use super::server::{ServerInfo, parse_lines};
 use super::{MIN_VOTERS, count, distinct, each_once, is_replaced_too_late, span};
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::ErrorKind;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::redis::address::Endpoint;
 use crate::store::redis::cluster::{self, ClusterMap, Range};
 use crate::store::redis::error::{RequestError, server_message};
@@ -15,7 +18,6 @@ use crate::store::redis::fan_out::fan_out;
 use crate::store::redis::pool::RequestOptions;
 use crate::store::redis::slot::SLOTS;
 use crate::store::redis::{RedisStore, reply};
-use crate::store::{Diagnosis, ErrorKind, Finding, FindingId};
 
 /// A master, one of its slots, and those of its replicas that are not known to be down.
 struct Master {

@@ -14,8 +14,9 @@ use super::RedisStore;
 use super::address::Servers;
 use super::cluster::no_nodes;
 use super::error::RequestError;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::multi::doctor::each_once;
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The time after a master counts as dead: about two seconds to elect a new one, and two for a holder to find it.
 const FAILOVER_TIME: Duration = Duration::from_secs(4);

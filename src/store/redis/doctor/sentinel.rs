@@ -6,6 +6,8 @@ use redis::Value;
 
 use super::{MIN_VOTERS, distinct, each_once, is_replaced_too_late, span};
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::tls::TlsConfig;
 use crate::store::redis::RedisStore;
@@ -14,7 +16,6 @@ use crate::store::redis::connection::Connection;
 use crate::store::redis::error::{RequestError, server_message};
 use crate::store::redis::fan_out::fan_out;
 use crate::store::redis::sentinel::{field, master_queries, parse_master};
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// What a sentinel reports about the master.
 struct MasterView {

@@ -5,13 +5,14 @@ use std::collections::HashMap;
 use redis::{Cmd, Value, cmd};
 
 use crate::clock::BootInstant;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::net::tls::TlsConfig;
 use crate::store::redis::address::Endpoint;
 use crate::store::redis::connection::Connection;
 use crate::store::redis::error::{RequestError, server_message};
 use crate::store::redis::pool::RequestOptions;
 use crate::store::redis::{RedisStore, reply};
-use crate::store::{Diagnosis, Finding, FindingId};
 
 /// The oldest version of Redis that dlock is tested with, and the newest major version of each kind of server.
 const OLDEST: (u32, u32) = (6, 2);

@@ -1,10 +1,9 @@
 //! The ids of all findings of `dlock doctor`. Users accept findings by their id.
 
-use crate::stable_ids::stable_ids;
+use super::stable_ids::stable_ids;
 
 stable_ids! {
     /// The id of a kind of finding. man/doctor.md explains them all.
-    #[expect(missing_docs, reason = "the names speak for themselves, and man/doctor.md has a table of them")]
     FindingId
     // Errors: no lock can be taken.
     Unreachable "unreachable"

@@ -2,33 +2,34 @@
 
 use std::fmt;
 
-use crate::store::{ErrorKind, FindingId, StoreError};
+use crate::codes::FindingId;
+use crate::store::{ErrorKind, StoreError};
 
 /// The facts and the findings about a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     /// What the store is and how it is configured, as names in `snake_case` and values. Scripts read the names, so
     /// they never change.
-    pub facts: Vec<(&'static str, String)>,
+    pub(crate) facts: Vec<(&'static str, String)>,
     /// The problems of the store.
-    pub findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
     /// An id of the running server process. It is new after each start and differs between servers.
-    pub run: Option<String>,
+    pub(crate) run: Option<String>,
 }
 
 /// A problem of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub(crate) struct Finding {
     /// The kind of finding.
-    pub id: FindingId,
+    pub(crate) id: FindingId,
     /// The severity.
-    pub severity: Severity,
+    pub(crate) severity: Severity,
     /// The problem itself.
-    pub what: String,
+    pub(crate) what: String,
     /// What the problem means for locks.
-    pub why: String,
+    pub(crate) why: String,
     /// How to solve the problem.
-    pub remedy: String,
+    pub(crate) remedy: String,
 }
 
 /// The severity of a finding. The worst comes first.
@@ -47,14 +48,19 @@ impl Diagnosis {
     pub(crate) const UNKNOWN_CLOCK: &str = "clock";
 
     /// Adds a fact.
-    pub fn know(&mut self, name: &'static str, value: impl Into<String>) {
+    pub(crate) fn know(&mut self, name: &'static str, value: impl Into<String>) {
         self.facts.push((name, value.into()));
     }
 }
 
 impl Finding {
     /// Creates a finding that a lock may be lost.
-    pub fn warning(id: FindingId, what: impl Into<String>, why: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn warning(
+        id: FindingId,
+        what: impl Into<String>,
+        why: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self { id, severity: Severity::Warning, what: what.into(), why: why.into(), remedy: remedy.into() }
     }
 
@@ -92,7 +98,12 @@ impl Finding {
     }
 
     /// Creates a finding that is good to know.
-    pub fn note(id: FindingId, what: impl Into<String>, why: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub(crate) fn note(
+        id: FindingId,
+        what: impl Into<String>,
+        why: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self { severity: Severity::Note, ..Self::warning(id, what, why, remedy) }
     }
 }
