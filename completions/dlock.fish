@@ -75,9 +75,9 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l schedule -d 'Succeed
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Succeed once in each minute, hour, day, week, month or year, or within DUR' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zone of the schedule, such as Europe/Berlin [default: the local one]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start at most N times for one scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l start-within -d 'Start at most DUR after the scheduled time' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -89,8 +89,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s s -l shared -d 'Shar
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all ordinary waiters'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
@@ -204,8 +204,8 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s s -l shared -d '
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l first -d 'Queue ahead of all ordinary waiters'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print key, lease, fence and end as JSON'
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l replace -d 'Stop the holders, and go first in the queue'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'

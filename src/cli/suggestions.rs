@@ -7,7 +7,8 @@ use std::ffi::{OsStr, OsString};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, CommandFactory};
 
-use super::{Cli, flock, is_option};
+use super::args::Cli;
+use super::{flock, is_option};
 
 /// The subcommands that run a command.
 const WITH_COMMAND: [&str; 2] = ["run", "guard"];

@@ -17,7 +17,7 @@ use super::lease::keeper::Keeper;
 use super::lease::{acquire, enclosing_run, obstacle, replace};
 use super::store_id;
 use super::view::json::{SCHEMA, millis, rfc3339};
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -30,11 +30,7 @@ use crate::store::OpenMode;
 use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
-pub(super) fn acquire(
-    acquire: cli::Acquire,
-    additions: &cli::Additions,
-    settings: &Settings,
-) -> Result<ExitStatus, ExitError> {
+pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<ExitStatus, ExitError> {
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
@@ -42,11 +38,11 @@ pub(super) fn acquire(
     config::warn_of_descriptor(&acquire.key);
     let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();
-    let mut options = AcquireOptions::read(config::key(&acquire.key)?, acquire.terms, program, settings)?;
+    let mut options = AcquireOptions::from_args(config::key(&acquire.key)?, acquire.terms, program, settings)?;
     if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
         options.info.pid = pid.unsigned_abs();
     }
-    if additions.replace {
+    if acquire.replace {
         replace::demand(&mut options)?;
     }
     // The lease belongs to no process, so no later one has to recognise its holder.
@@ -69,7 +65,7 @@ pub(super) fn acquire(
         // The enclosing run holds the key until this process ends, so waiting would never succeed.
         return Ok(acquire::report_refusal(&options, Refusal::TooDeep(0)).0);
     }
-    if additions.replace {
+    if acquire.replace {
         let keys = vec![options.key.clone()];
         if let ControlFlow::Break(signal) =
             replace::restrict(&mut options, keys, None, &store, &mut limit, &mut events)?

@@ -1,7 +1,7 @@
 //! `dlock check`: prints for how long a lease is still valid.
 
 use super::lease::script_lease;
-use crate::cli;
+use crate::cli::args;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::log_warn;
 use crate::config::{LeaseName, Settings};
@@ -14,7 +14,7 @@ const NO_EXPIRY: &str = "inf";
 /// Prints for how many whole seconds the lease is still valid. Returns code 76 if it is not.
 ///
 /// Takes one round trip to the store.
-pub(super) fn check(check: &cli::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(check)?;
     let key = &name.key;
     let store = super::open(settings, OpenMode::Look)?;

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -15,7 +15,7 @@ use crate::store::OpenMode;
 const UNKNOWN: ExitStatus = ExitStatus::Code(1);
 
 /// Removes the past of a key, unless the key is held.
-pub(super) fn forget(forget: &cli::Forget, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&forget.key)?;
     if !forget.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to forget without confirmation"));

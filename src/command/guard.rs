@@ -8,7 +8,7 @@ use super::lease::acquire;
 use super::lease::report::RunReport;
 use super::lease::run_command::{Admission, PreparedRun};
 use crate::child::Environment;
-use crate::cli;
+use crate::cli::args;
 use crate::codes::log_error;
 use crate::config::{EnclosingLeases, GuardPlan};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -16,8 +16,8 @@ use crate::model::{Fence, FenceCheck};
 use crate::store::{self, Store};
 
 /// Locks a resource and runs a command, unless its fencing token is stale.
-pub(super) fn guard(guard: cli::Guard, global: &cli::Global) -> Result<ExitStatus, ExitError> {
-    let plan = GuardPlan::read(guard, global)?;
+pub(super) fn guard(guard: args::Guard, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let plan = GuardPlan::from_args(guard, global)?;
     let enclosing = EnclosingLeases::read()?;
     let mut prepared = PreparedRun::prepare(&plan.run, None)?;
     let guards = store::open_guards(&plan.directory)?;

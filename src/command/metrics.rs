@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::overdue;
 use super::view::key_filter::KeyFilter;
-use crate::cli;
+use crate::cli::args;
 use crate::config::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
@@ -176,7 +176,7 @@ const JOB_FAMILIES: [Family; 4] = [
 /// Prints the metrics of all keys.
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
-pub(super) fn metrics(metrics: &cli::Metrics, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
     let store = super::open(settings, OpenMode::Look)?;
     let mut records = super::retry(settings, &*store, || filter.read(&*store)?.complete())?;

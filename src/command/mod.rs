@@ -28,7 +28,8 @@ use std::ffi::OsString;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 
-use crate::cli::{self, Parsed, Subcommand};
+use crate::cli::args::{self, Subcommand};
+use crate::cli::parser::{self, Parsed};
 use crate::codes::MessageCode;
 use crate::config::{self, Settings};
 use crate::event_loop::EventLoop;
@@ -60,20 +61,20 @@ fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
 /// Parses the arguments, sets up the output and runs the subcommand.
 fn parse_and_perform(args: &[OsString]) -> ExitStatus {
     output::hide_arguments(args);
-    let parsed = cli::parse_all(args).inspect_err(|_| output::hide_command(args));
+    let parsed = parser::parse(args).inspect_err(|_| output::hide_command(args));
     let (verbosity, log_format) = match &parsed {
-        Ok((Parsed::Verb(cli), _)) => (config::verbosity(&cli.global), cli.global.log_format.unwrap_or_default()),
-        Ok((Parsed::Text(_), _)) | Err(_) => (Verbosity::Normal, cli::log_format(args)),
+        Ok(Parsed::Verb(cli)) => (config::verbosity_of(&cli.global), cli.global.log_format.unwrap_or_default()),
+        Ok(Parsed::Text(_)) | Err(_) => (Verbosity::Normal, parser::log_format(args)),
     };
-    output::open(verbosity, config::format(log_format));
-    let status = parsed.and_then(|(parsed, additions)| match parsed {
+    output::open(verbosity, config::format_of(log_format));
+    let status = parsed.and_then(|parsed| match parsed {
         Parsed::Text(text) => print(&text).map(|()| ExitStatus::OK),
-        Parsed::Verb(cli) => perform(*cli, &additions),
+        Parsed::Verb(cli) => perform(*cli),
     });
     status.unwrap_or_else(|error| report_error(&error))
 }
 
-fn perform(cli: cli::Cli, additions: &cli::Additions) -> Result<ExitStatus, ExitError> {
+fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
     let reads_many_keys = match &cli.verb {
         Subcommand::Status(status) => !status.watch,
         verb => matches!(
@@ -91,24 +92,24 @@ fn perform(cli: cli::Cli, additions: &cli::Additions) -> Result<ExitStatus, Exit
         });
     }
     match cli.verb {
-        Subcommand::Run(run) => run::run(run, additions, &cli.global),
-        Subcommand::Status(status) => status::status(&status, &Settings::read(&cli.global)?),
-        Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &Settings::read(&cli.global)?),
-        Subcommand::Pause(pause) => pause::pause(pause, &Settings::read(&cli.global)?),
-        Subcommand::Resume(resume) => resume::resume(resume, &Settings::read(&cli.global)?),
-        Subcommand::Wait(wait) => wait::wait(&wait, &Settings::read(&cli.global)?),
-        Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::read(&cli.global)?),
-        Subcommand::Forget(forget) => forget::forget(&forget, &Settings::read(&cli.global)?),
-        Subcommand::Fence(fence) => fence::fence(&fence, &Settings::read(&cli.global)?),
-        Subcommand::Acquire(acquire) => acquire::acquire(acquire, additions, &Settings::read(&cli.global)?),
-        Subcommand::Renew(renew) => renew::renew(&renew, &Settings::read(&cli.global)?),
-        Subcommand::Release(release) => release::release(&release, &Settings::read(&cli.global)?),
-        Subcommand::Check(check) => check::check(&check, &Settings::read(&cli.global)?),
+        Subcommand::Run(run) => run::run(run, &cli.global),
+        Subcommand::Status(status) => status::status(&status, &Settings::from_args(&cli.global)?),
+        Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &Settings::from_args(&cli.global)?),
+        Subcommand::Pause(pause) => pause::pause(pause, &Settings::from_args(&cli.global)?),
+        Subcommand::Resume(resume) => resume::resume(resume, &Settings::from_args(&cli.global)?),
+        Subcommand::Wait(wait) => wait::wait(&wait, &Settings::from_args(&cli.global)?),
+        Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::from_args(&cli.global)?),
+        Subcommand::Forget(forget) => forget::forget(&forget, &Settings::from_args(&cli.global)?),
+        Subcommand::Fence(fence) => fence::fence(&fence, &Settings::from_args(&cli.global)?),
+        Subcommand::Acquire(acquire) => acquire::acquire(acquire, &Settings::from_args(&cli.global)?),
+        Subcommand::Renew(renew) => renew::renew(&renew, &Settings::from_args(&cli.global)?),
+        Subcommand::Release(release) => release::release(&release, &Settings::from_args(&cli.global)?),
+        Subcommand::Check(check) => check::check(&check, &Settings::from_args(&cli.global)?),
         Subcommand::Guard(guard) => guard::guard(guard, &cli.global),
-        Subcommand::History(history) => history::history(&history, additions, &Settings::read(&cli.global)?),
-        Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &Settings::read(&cli.global)?),
-        Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &Settings::read(&cli.global)?),
-        Subcommand::Setup(setup) => setup::setup(&setup, &Settings::read(&cli.global)?),
+        Subcommand::History(history) => history::history(&history, &Settings::from_args(&cli.global)?),
+        Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &Settings::from_args(&cli.global)?),
+        Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &Settings::from_args(&cli.global)?),
+        Subcommand::Setup(setup) => setup::setup(&setup, &Settings::from_args(&cli.global)?),
         Subcommand::Keys(keys) => complete_keys::keys(&keys),
         Subcommand::Completions(completions) => {
             print(&generate::completions(completions.shell)).map(|()| ExitStatus::OK)

@@ -8,7 +8,7 @@ use super::view::job_state::{self, LastAttempt};
 use super::view::json::{SCHEMA, millis, schedule_json};
 use super::view::key_filter::KeyFilter;
 use super::view::{messages, paused_keys};
-use crate::cli;
+use crate::cli::args;
 use crate::codes::log_error;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -31,7 +31,7 @@ const COLUMNS: [Column; 7] = [
 ];
 
 /// Lists the overdue jobs. Returns code 1 if there is one or if a name matches no job, and 0 only if all records could be read.
-pub(super) fn overdue(overdue: &cli::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = overdue.grace.as_ref().map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))?;
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
     let store = super::open(settings, OpenMode::Look)?;

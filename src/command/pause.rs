@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::view::paused_keys::{change_all, patterns, select};
 use super::view::{key_filter::KeyFilter, key_filter::Listed, messages};
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
@@ -17,7 +17,7 @@ use crate::model::{Key, Pause, Record};
 use crate::store::{OpenMode, Store, StoreError};
 
 /// Pauses keys. Their present holders go on.
-pub(super) fn pause(pause: cli::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let patterns = patterns(&pause.keys)?;
     let duration = config::pause_duration(&pause.duration)?;
     let info = config::operator(pause.note);

@@ -1,7 +1,7 @@
 //! `dlock release`: releases a lease of `dlock acquire`.
 
 use super::lease::{release_notice, script_lease};
-use crate::cli;
+use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::{self, LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -10,7 +10,7 @@ use crate::model::{self, Key, Released};
 use crate::store::OpenMode;
 
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
-pub(super) fn release(release: &cli::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(release)?;
     // With an owner, only the store can tell whether the lease is meant.
     let notice = name.id.filter(|_| name.owner.is_none()).map(|id| release_notice::send(&name.key, id));

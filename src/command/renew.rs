@@ -1,7 +1,7 @@
 //! `dlock renew`: extends a lease of `dlock acquire`.
 
 use super::lease::{acquire, script_lease};
-use crate::cli;
+use crate::cli::args;
 use crate::config::{LeaseName, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
@@ -9,7 +9,7 @@ use crate::model::Renewed;
 use crate::store::{OpenMode, Store};
 
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
-pub(super) fn renew(renew: &cli::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(&renew.mine)?;
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
     let store = super::open(settings, OpenMode::Look)?;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::view::messages;
 use super::view::paused_keys::{all, change_all, patterns, select};
-use crate::cli;
+use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{ExitError, ExitStatus};
@@ -20,7 +20,7 @@ use crate::store::{OpenMode, Store, StoreError};
 pub(super) const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
 
 /// Ends the pauses with these patterns. A single key can be taken out of a pause, too.
-pub(super) fn resume(resume: cli::Resume, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let by = config::operator(resume.note);
     let names = patterns(&resume.keys)?;
     let store = super::open(settings, OpenMode::Look)?;

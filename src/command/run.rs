@@ -8,26 +8,21 @@ use super::lease::report::{self, RunReport};
 use super::lease::run_command::{Admission, PreparedRun};
 use super::lease::{acquire, confirm, replace};
 use crate::child::Environment;
-use crate::cli;
+use crate::cli::args;
 use crate::config::{self, EnclosingLeases, RunPlan, Settings};
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Mode;
 
 /// Runs a command under a key. Writes a report if the user wants one.
-pub(super) fn run(run: cli::Run, additions: &cli::Additions, global: &cli::Global) -> Result<ExitStatus, ExitError> {
+pub(super) fn run(run: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let (file, key) = (run.report.clone(), run.key.clone());
-    report::with_report(file.as_deref(), &key, |report| run_with_key(run, additions, global, report))
+    report::with_report(file.as_deref(), &key, |report| run_with_key(run, global, report))
 }
 
 /// Acquires the keys, runs the command and releases the keys.
-fn run_with_key(
-    run: cli::Run,
-    additions: &cli::Additions,
-    global: &cli::Global,
-    report: &mut RunReport,
-) -> Result<ExitStatus, ExitError> {
-    let settings = Settings::read(global)?;
-    let mut job = Job::read(&run, additions, &settings)?;
+fn run_with_key(run: args::Run, global: &args::Global, report: &mut RunReport) -> Result<ExitStatus, ExitError> {
+    let settings = Settings::from_args(global)?;
+    let mut job = Job::read(&run, &settings)?;
     let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
     let pool = KeyPool::read(&run)?;
     let has_pool = pool.is_some();
@@ -35,9 +30,10 @@ fn run_with_key(
         config::warn_of_lock_file(key);
         config::warn_of_own_path(key, &run.command);
     }
-    let mut plan = RunPlan::read(run, &settings)?;
+    let replaces = run.replace;
+    let mut plan = RunPlan::from_args(run, &settings)?;
     plan.terms.info.set_scheduled(job.as_ref().is_some_and(Job::is_scheduled));
-    if additions.replace {
+    if replaces {
         replace::demand(&mut plan.terms)?;
     }
     report.set_plan(&plan);

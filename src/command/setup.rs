@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use super::store_id;
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
 use crate::config::{self, Settings};
@@ -21,7 +21,7 @@ use crate::sys;
 /// Some stores must be closed for this until the holders of some keys have released them. Requests that find the store
 /// closed are retried for `--store-timeout`. So the default wait for the holders is half of that. A timeout or a signal
 /// ends the wait and reopens the store unchanged.
-pub(super) fn setup(setup: &cli::Setup, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn setup(setup: &args::Setup, settings: &Settings) -> Result<ExitStatus, ExitError> {
     if setup.print {
         return print(settings);
     }

@@ -16,7 +16,7 @@ use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
 use super::view::key_filter::KeyFilter;
 use super::view::waiting_holders::WaitingHolders;
 use super::view::{job_state, messages};
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::config::{self, Settings};
@@ -63,7 +63,7 @@ const KEY_WIDTH: usize = 30;
 const TICK: Duration = Duration::from_secs(1);
 
 /// Shows the selected keys. Returns code 0 if any of them is held, and 1 if none is.
-pub(super) fn status(status: &cli::Status, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn status(status: &args::Status, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let named: Vec<Key> = status.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
     let prefix = status.prefix.clone().unwrap_or_default();
     let filter = if named.is_empty() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use log::LevelFilter;
 
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_info, log_warn};
 use crate::config::{self, Settings};
@@ -27,7 +27,7 @@ const TICK: Duration = Duration::from_secs(1);
 const WAS_FREE: ExitStatus = ExitStatus::Code(1);
 
 /// Revokes the leases of a key and waits until their holders have stopped.
-pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&unlock.key)?;
     let wanted = unlock.lease.as_deref().map(parse_lease_prefix).transpose()?;
     let wait = unlock.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
@@ -106,7 +106,7 @@ pub(super) fn unlock(unlock: &cli::Unlock, settings: &Settings) -> Result<ExitSt
 
 /// Removes a waiter from the queue.
 fn remove_waiter(
-    unlock: &cli::Unlock,
+    unlock: &args::Unlock,
     settings: &Settings,
     store: &dyn Store,
     key: &Key,

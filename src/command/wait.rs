@@ -11,7 +11,7 @@ use super::store_id;
 use super::view::follow::{Update, follow};
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::config::{self, Settings};
@@ -25,7 +25,7 @@ use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Waits until a key has no holder, no pause and no waiter. Returns code 75 if the time is over before that.
-pub(super) fn wait(wait: &cli::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&wait.key)?;
     let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());

@@ -3,5 +3,7 @@
 //! Each module re-exports its items under their old paths. Nothing else may depend on this one.
 
 pub(crate) mod aliases;
+pub(crate) mod cli;
+pub(crate) mod config;
 pub mod message_code;
 pub(crate) mod output;

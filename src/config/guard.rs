@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::origin::Setting;
 use super::store::default_directory;
 use super::{RunPlan, Settings, config};
-use crate::cli;
+use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::Fence;
 use crate::store::StoreUrl;
@@ -33,7 +33,7 @@ impl GuardPlan {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
-    pub fn read(guard: cli::Guard, global: &cli::Global) -> Result<Self, ExitError> {
+    pub(crate) fn from_args(guard: args::Guard, global: &args::Global) -> Result<Self, ExitError> {
         let mut settings = Settings::read_for_guard(global)?;
         if settings.store.value.directory().is_none() {
             if global.store.is_some() || global.store_file.is_some() {
@@ -52,8 +52,8 @@ impl GuardPlan {
                  command; run it inside 'dlock run', or use '--fence N'"
             ))),
         }?;
-        let run = cli::Run { key: guard.resource, command: guard.command, ..cli::Run::default() };
-        let mut run = RunPlan::read(run, &settings)?;
+        let run = args::Run { key: guard.resource, command: guard.command, ..args::Run::default() };
+        let mut run = RunPlan::from_args(run, &settings)?;
         // The owner in the environment is that of the lock, not of the resource.
         run.terms.info.change_terms(|terms| terms.owner = None);
         Ok(Self { run, fence, directory, settings })

@@ -44,10 +44,12 @@ pub use self::spelling::nearest;
 pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::terms::LeaseName;
 pub(crate) use self::time_zone::Zone;
-use crate::cli::{self, LogFormat};
+use crate::cli;
+use crate::cli::args::{self, LogFormat};
 use crate::codes::log_warn;
 #[doc(hidden)]
 pub use crate::compat::aliases::config::*;
+pub use crate::compat::config::{format, script_lease, verbosity};
 use crate::exit::{Code, ExitError};
 use crate::model::{Key, LeaseId};
 use crate::output::{Format, Verbosity};
@@ -84,8 +86,7 @@ pub struct Settings {
 }
 
 /// Returns how many messages to print.
-#[must_use]
-pub fn verbosity(global: &cli::Global) -> Verbosity {
+pub(crate) fn verbosity_of(global: &args::Global) -> Verbosity {
     match (global.quiet, global.verbose) {
         (true, _) => Verbosity::Quiet,
         (_, true) => Verbosity::Verbose,
@@ -94,8 +95,7 @@ pub fn verbosity(global: &cli::Global) -> Verbosity {
 }
 
 /// Returns the format of the messages.
-#[must_use]
-pub fn format(form: LogFormat) -> Format {
+pub(crate) fn format_of(form: LogFormat) -> Format {
     match form {
         LogFormat::Text => Format::Text,
         LogFormat::Json => Format::Json,
@@ -107,16 +107,16 @@ impl Settings {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
-    pub fn read(global: &cli::Global) -> Result<Self, ExitError> {
+    pub(crate) fn from_args(global: &args::Global) -> Result<Self, ExitError> {
         Self::resolve(global, true)
     }
 
     /// Resolves the settings for `guard`. It keeps its own records, so it may use another store than the pinned one.
-    fn read_for_guard(global: &cli::Global) -> Result<Self, ExitError> {
+    fn read_for_guard(global: &args::Global) -> Result<Self, ExitError> {
         Self::resolve(global, false)
     }
 
-    fn resolve(global: &cli::Global, must_match_pin: bool) -> Result<Self, ExitError> {
+    fn resolve(global: &args::Global, must_match_pin: bool) -> Result<Self, ExitError> {
         variables::warn_about_misspellings(global);
         // A deleted directory only matters if the store has a relative path. Opening that store then fails.
         let current_dir = env::current_dir().unwrap_or_default();
@@ -306,7 +306,7 @@ fn confusable_name(character: char) -> Option<&'static str> {
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if one of them is missing or invalid.
-pub fn script_lease(args: &cli::LeaseArgs) -> Result<(Key, LeaseId), ExitError> {
+pub(crate) fn key_and_lease(args: &args::LeaseArgs) -> Result<(Key, LeaseId), ExitError> {
     let key_text = args.key.clone().or_else(|| env::var_os("DLOCK_KEY"));
     let id = args.lease.clone().or_else(|| env::var_os("DLOCK_LEASE"));
     let (Some(key_text), Some(id)) = (key_text, id) else {

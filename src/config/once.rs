@@ -7,7 +7,7 @@ use super::duration::{parse_period, positive};
 use super::spelling::nearest;
 use super::time_zone::Zone;
 use super::{Origin, Setting, Settings, flag};
-use crate::cli;
+use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::Limits;
 
@@ -32,17 +32,10 @@ impl Once {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
-    pub(crate) fn read(
-        run: &cli::Run,
-        additions: &cli::Additions,
-        settings: &Settings,
-    ) -> Result<Option<Self>, ExitError> {
+    pub(crate) fn read(run: &args::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
         let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
-            let companions = [
-                ("--time-zone", &run.time_zone),
-                ("--attempts", &additions.attempts),
-                ("--start-within", &additions.start_within),
-            ];
+            let companions =
+                [("--time-zone", &run.time_zone), ("--attempts", &run.attempts), ("--start-within", &run.start_within)];
             if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
                 let message = format!("'{option}' needs '--schedule', or '--once-per' with a word such as 'day'");
                 return Err(ExitError::usage(message));
@@ -53,7 +46,7 @@ impl Once {
             return Ok(period(run)?.map(Self::Within));
         };
         let expression = Expression::parse(text).map_err(ExitError::usage)?;
-        let limits = limits(additions)?;
+        let limits = limits(run)?;
         let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
         let zone = Zone::load(flag.as_ref().or(settings.time_zone.as_ref()))?;
         Ok(Some(Self::Scheduled(Box::new(ScheduleOptions { calendar: Calendar::new(expression, zone), limits }))))
@@ -61,13 +54,13 @@ impl Once {
 }
 
 /// Parses `--attempts` and `--start-within`.
-fn limits(additions: &cli::Additions) -> Result<Limits, ExitError> {
+fn limits(run: &args::Run) -> Result<Limits, ExitError> {
     let count = |name: &str, text: &str| match text.parse() {
         Ok(number @ 1..) => Ok(number),
         _ => Err(format!("{name} '{text}' is not a number of starts; give a whole number from 1 to {}", u32::MAX)),
     };
-    let attempts = flag("--attempts", additions.attempts.as_deref(), count)?;
-    let window = flag("--start-within", additions.start_within.as_deref(), positive)?;
+    let attempts = flag("--attempts", run.attempts.as_deref(), count)?;
+    let window = flag("--start-within", run.start_within.as_deref(), positive)?;
     Ok(Limits {
         attempts: attempts.map(|attempts| attempts.value),
         start_within_ms: window.map(|window| window.value.as_millis().try_into().unwrap_or(u64::MAX)),
@@ -80,7 +73,7 @@ fn expression_of(word: &str) -> Option<&'static str> {
 }
 
 /// Parses the value of `--once-per` if it is a duration.
-pub(super) fn period(run: &cli::Run) -> Result<Option<Duration>, ExitError> {
+pub(super) fn period(run: &args::Run) -> Result<Option<Duration>, ExitError> {
     let Some(text) = run.once_per.as_deref().filter(|text| expression_of(text).is_none()) else { return Ok(None) };
     if text.starts_with(['@', '*']) || text.contains(" *") {
         return Err(ExitError::usage(format!("'{text}' is a schedule; write: --schedule '{text}'")));

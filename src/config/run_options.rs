@@ -12,7 +12,7 @@ use super::duration::{parse_duration, parse_period, positive};
 use super::user_name::user_name;
 use super::{Settings, flag, key, once};
 use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
-use crate::cli::{self, OnLost};
+use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
 use crate::exit::{Code, ExitError};
 use crate::holder::Timeouts;
@@ -69,9 +69,9 @@ impl AcquireOptions {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if an option is invalid.
-    pub fn read(
+    pub(crate) fn from_args(
         key: Key,
-        terms: cli::AcquireArgs,
+        terms: args::AcquireArgs,
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
@@ -82,7 +82,7 @@ impl AcquireOptions {
     /// Parses the options of a request whose ttl is already known.
     fn with_ttl(
         key: Key,
-        terms: cli::AcquireArgs,
+        terms: args::AcquireArgs,
         ttl: Duration,
         program: Option<String>,
         settings: &Settings,
@@ -129,7 +129,7 @@ impl RunPlan {
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if an argument is invalid.
-    pub fn read(run: cli::Run, settings: &Settings) -> Result<Self, ExitError> {
+    pub(crate) fn from_args(run: args::Run, settings: &Settings) -> Result<Self, ExitError> {
         let key = key(&run.key)?;
         let also = other_keys(&key, &run.also)?;
         let once_per = once::period(&run)?;

@@ -9,7 +9,7 @@ use nix::unistd::geteuid;
 use super::config_file::{Address, File, VARIABLE, hint, is_name};
 use super::origin::{Origin, Setting};
 use super::{absolute, config, directory, pipe, secret_file};
-use crate::cli;
+use crate::cli::args;
 use crate::exit::ExitError;
 use crate::store::StoreUrl;
 
@@ -158,7 +158,7 @@ pub(super) fn check_pin(pin: &File, store: &Setting<StoreUrl>) -> Result<(), Exi
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if flags conflict, or 78 if variables do or are invalid.
-pub(super) fn named(global: &cli::Global) -> Result<Option<Setting<StoreName>>, ExitError> {
+pub(super) fn named(global: &args::Global) -> Result<Option<Setting<StoreName>>, ExitError> {
     let text = |text, from| Ok(Some(Setting { value: StoreName::Text(text), from }));
     let file = |file: OsString, from: Origin| {
         if is_url(&file) {

@@ -3,8 +3,8 @@
 use std::env;
 use std::ffi::OsString;
 
-use super::{key, script_lease};
-use crate::cli;
+use super::{key, key_and_lease};
+use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, Terms};
 
@@ -22,7 +22,7 @@ pub(crate) struct LeaseName {
 
 impl LeaseName {
     /// Parses the arguments of `renew`, `release` and `check`. They take precedence over all variables.
-    pub(crate) fn read(args: &cli::LeaseArgs) -> Result<Self, ExitError> {
+    pub(crate) fn read(args: &args::LeaseArgs) -> Result<Self, ExitError> {
         let named_key = env::var_os("DLOCK_KEY");
         // An enclosing run sets both variables, for its own key.
         let is_other_key = args.key.is_some() && named_key.is_some() && args.key != named_key;
@@ -30,7 +30,7 @@ impl LeaseName {
             || args.owner.is_none() && env::var_os("DLOCK_LEASE").is_some_and(|id| !id.is_empty()) && !is_other_key;
         let owner = if has_id { args.owner.clone().map(parse_flag).transpose()? } else { owner(args.owner.clone())? };
         if has_id || owner.is_none() {
-            let (key, id) = script_lease(args)?;
+            let (key, id) = key_and_lease(args)?;
             return Ok(Self { key, id: Some(id), owner });
         }
         let name = args.key.clone().or(named_key);
@@ -40,7 +40,7 @@ impl LeaseName {
 }
 
 /// Parses the terms among the options of a request.
-pub(super) fn read(args: &cli::AcquireArgs) -> Result<Terms, ExitError> {
+pub(super) fn read(args: &args::AcquireArgs) -> Result<Terms, ExitError> {
     Ok(Terms {
         sequence: args.sequence.as_deref().map(parse_sequence).transpose()?,
         owner: owner(args.owner.clone())?,

@@ -3,7 +3,7 @@
 use std::env;
 use std::ffi::OsStr;
 
-use crate::cli;
+use crate::cli::args;
 use crate::codes::log_warn;
 use crate::sys;
 
@@ -55,7 +55,7 @@ const VARIABLES: [(&str, &[&str]); 9] = [
 ];
 
 /// Warns about each variable whose name resembles that of a variable that dlock reads.
-pub(super) fn warn_about_misspellings(global: &cli::Global) {
+pub(super) fn warn_about_misspellings(global: &args::Global) {
     // A script may store the value of a flag in such a variable. That is no mistake.
     let flags = [&global.store, &global.store_file, &global.config];
     let is_used = |value: &OsStr, intended: &str| {

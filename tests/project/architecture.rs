@@ -51,6 +51,7 @@ const FOLDERS: &[&str] = &[
     "command/lease",
     "command/view",
     "compat",
+    "compat/cli",
     "config",
     "events",
     "holder",
@@ -153,6 +154,19 @@ fn modules_import_only_what_the_architecture_allows() {
             // The simulation is a test, and runs the wait and the renewals on the engine.
             let is_simulated = source.path.starts_with("store/engine/simulation/") && import == "holder";
             assert!(is_allowed || is_simulated, "{} imports {import}", source.path);
+        }
+    }
+}
+
+/// `cli` re-exports the released types, so [`imports`] does not show their use.
+#[test]
+fn only_compat_uses_the_released_command_line() {
+    let own_items = ["args", "parser", "definition", "is_option", "self"];
+    for Source { path, text } in sources().into_iter().filter(|source| source.module() != "compat") {
+        let lines = text.lines().filter(|line| !line.starts_with("pub use crate::compat::"));
+        for rest in lines.flat_map(|line| line.split("cli::").skip(1)) {
+            let item = rest.trim_start_matches('{');
+            assert!(own_items.iter().any(|own| item.starts_with(own)), "{path} uses cli::{rest}");
         }
     }
 }

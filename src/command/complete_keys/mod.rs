@@ -12,7 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use self::bash::{Insertion, Line};
-use crate::cli::{self, KeyPlace};
+use crate::cli::args;
+use crate::cli::parser::{self, KeyPlace};
 use crate::clock::BootInstant;
 use crate::config::Settings;
 use crate::exit::{ExitError, ExitStatus};
@@ -38,7 +39,7 @@ fn scope(verb: &str) -> Scope {
 }
 
 /// Prints the keys that complete the last word of a line, one per line. Returns code 1 if that word is not a key.
-pub(super) fn keys(args: &cli::Keys) -> Result<ExitStatus, ExitError> {
+pub(super) fn keys(args: &args::Keys) -> Result<ExitStatus, ExitError> {
     output::mute();
     let deadline = BootInstant::now().after(TIMEOUT);
     let no_key = Ok(ExitStatus::Code(1));
@@ -54,7 +55,7 @@ pub(super) fn keys(args: &cli::Keys) -> Result<ExitStatus, ExitError> {
     };
     let Some(typed) = words.pop().and_then(|word| word.into_string().ok()) else { return no_key };
     let before: Vec<OsString> = words.into_iter().map(expand_home).collect();
-    let Some(place) = cli::key_place(&before, &typed) else { return no_key };
+    let Some(place) = parser::key_place(&before, &typed) else { return no_key };
     // Other shells filter the keys, and not all of them by prefix. bash cannot do it if the word is quoted.
     let filter = PrefixFilter { prefix: typed, even_few: insertion.is_some() };
     let mut offered = request_keys(place, filter, deadline);
@@ -93,7 +94,7 @@ struct PrefixFilter {
 fn request_keys(place: KeyPlace, filter: PrefixFilter, deadline: BootInstant) -> Vec<Key> {
     let (sender, receiver) = mpsc::channel();
     let work = move || {
-        let settings = Settings::read(&place.global).ok()?;
+        let settings = Settings::from_args(&place.global).ok()?;
         let store = super::open(&settings, OpenMode::Look).ok()?;
         send_keys(&*store, scope(&place.verb), &filter, &sender).ok()
     };

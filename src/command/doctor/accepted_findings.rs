@@ -1,6 +1,6 @@
 //! Determines which findings of `dlock doctor` the user accepts.
 
-use crate::cli;
+use crate::cli::args;
 use crate::codes::{FindingId, StableIds as _, log_warn};
 use crate::config::{self, Settings};
 use crate::store::Severity;
@@ -11,7 +11,7 @@ pub(in crate::command) struct AcceptedFindings(Vec<FindingId>);
 
 impl AcceptedFindings {
     /// Reads the ids from the flags and the config file. Warns about unknown ids, which another version may know.
-    pub(in crate::command) fn read(doctor: &cli::Doctor, settings: &Settings) -> Self {
+    pub(in crate::command) fn read(doctor: &args::Doctor, settings: &Settings) -> Self {
         let flags = doctor.accept.iter().map(|id| (id.as_str(), "--accept"));
         let all = flags.chain(settings.accept.iter().map(|(id, source)| (id.as_str(), source.as_str())));
         let parse = |(text, source): (&str, &str)| {

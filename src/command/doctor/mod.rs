@@ -13,7 +13,7 @@ use self::accepted_findings::AcceptedFindings;
 use super::store_id::{self, Found};
 use super::view::json::SCHEMA;
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::clock::{self, BootInstant};
 use crate::codes::FindingId;
 use crate::config::{Origin, Setting, Settings, Zone};
@@ -83,7 +83,7 @@ struct Report {
 ///
 /// Returns code 1 if there are warnings, because a lock may be lost. If no lock can be taken, returns the code of the
 /// error.
-pub(super) fn doctor(doctor: &cli::Doctor, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let ttl = settings.ttl(None)?;
     let kill_after = settings.kill_after(None, &ttl)?;
     settings.time_zone.as_ref().map(|name| Zone::load(Some(name))).transpose()?;

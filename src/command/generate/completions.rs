@@ -6,7 +6,7 @@
 use clap::Command;
 use clap_complete::Shell;
 
-use crate::cli;
+use crate::cli::{self, parser};
 
 /// The addition for bash: completes keys and commands, and calls the function of clap for everything else.
 ///
@@ -137,7 +137,7 @@ fn visible_commands() -> Command {
 
 /// Adds the keys to a line of clap's script for fish if its option takes one. Fish would offer files.
 fn fish_option(line: &str) -> String {
-    let takes_key = cli::KEY_ARGUMENTS.iter().any(|name| line.contains(&format!(" -l {name} ")));
+    let takes_key = parser::KEY_ARGUMENTS.iter().any(|name| line.contains(&format!(" -l {name} ")));
     match line.strip_suffix(" -r") {
         Some(option) if takes_key => {
             format!("{option} -x -k -a '(__fish_dlock_at_key; string join \\n -- $__fish_dlock_offered)'")
@@ -156,7 +156,7 @@ fn zsh_argument(line: &str) -> String {
     };
     let action = match name {
         "command" => "_dlock_command",
-        name if cli::KEY_ARGUMENTS.contains(&name) => "_dlock_keys",
+        name if parser::KEY_ARGUMENTS.contains(&name) => "_dlock_keys",
         _ => return line.to_owned(),
     };
     line.replace(":_default' \\", &format!(":{action}' \\"))

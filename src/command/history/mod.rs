@@ -17,7 +17,7 @@ use self::holds::{HoldHistory, holds};
 use super::view::json::SCHEMA;
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
-use crate::cli;
+use crate::cli::args;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Fence, Key, Record, RefusedRun, Timestamp};
@@ -48,15 +48,11 @@ impl<'a> Past<'a> {
 }
 
 /// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
-pub(super) fn history(
-    history: &cli::History,
-    additions: &cli::Additions,
-    settings: &Settings,
-) -> Result<ExitStatus, ExitError> {
-    let names: Vec<Key> = additions.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
-    let span = match &additions.since {
+pub(super) fn history(history: &args::History, settings: &Settings) -> Result<ExitStatus, ExitError> {
+    let names: Vec<Key> = history.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
+    let span = match &history.since {
         Some(text) => Some(config::parse_duration("--since", text)?),
-        None => additions.timeline.then_some(TIMELINE_SPAN),
+        None => history.timeline.then_some(TIMELINE_SPAN),
     };
     let store = super::open(settings, OpenMode::Look)?;
     let mut found = super::retry(settings, &*store, || filter(&names).read(&*store))?;
@@ -66,7 +62,7 @@ pub(super) fn history(
     let is_single = matches!((&names[..], &found.records[..]), ([name], [record]) if record.key == *name);
     let mut pasts: Vec<Past> = found.records.iter().map(|record| Past::of(record, start, now)).collect();
     // A job that did not run is what a timeline has to show.
-    let is_job = |past: &Past| additions.timeline && past.record.schedule.is_some();
+    let is_job = |past: &Past| history.timeline && past.record.schedule.is_some();
     pasts.retain(|past| !past.is_empty() || names.contains(&past.record.key) || is_job(past));
     let terminal = Terminal::of(Stream::Stdout);
     if history.json {
@@ -74,7 +70,7 @@ pub(super) fn history(
         let single = if is_single { keys.pop() } else { None };
         let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
-    } else if additions.timeline && !pasts.is_empty() {
+    } else if history.timeline && !pasts.is_empty() {
         super::print(&timeline::draw(&pasts, start..now, terminal))?;
     } else if pasts.iter().all(Past::is_empty) {
         report_nothing(&names, is_single, span, &*store);

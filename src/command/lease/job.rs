@@ -8,7 +8,7 @@ use super::report::{Reason, RunReport};
 use super::schedule::{ScheduledJob, Stage};
 use super::verdict::Verdict;
 use super::{acquire, confirm};
-use crate::cli;
+use crate::cli::args;
 use crate::codes::{MessageCode, log_info};
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, Once, RunPlan, Settings};
@@ -33,12 +33,8 @@ enum Rule {
 
 impl Job {
     /// Parses the options of a run. Returns `None` if the run is never left out.
-    pub(in crate::command) fn read(
-        run: &cli::Run,
-        additions: &cli::Additions,
-        settings: &Settings,
-    ) -> Result<Option<Self>, ExitError> {
-        let Some(once) = Once::read(run, additions, settings)? else { return Ok(None) };
+    pub(in crate::command) fn read(run: &args::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
+        let Some(once) = Once::read(run, settings)? else { return Ok(None) };
         let warnings = Warnings::new(&run.command);
         let rule = match once {
             Once::Within(period) => Rule::Within(period, warnings),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::acquire_all::{Acquisition, Admission, Waited};
 use super::report::Reason;
 use super::{acquire, enclosing_run, wait_progress};
-use crate::cli;
+use crate::cli::args;
 use crate::codes::MessageCode;
 use crate::command::open_store;
 use crate::command::view::messages;
@@ -28,7 +28,7 @@ pub(in crate::command) struct KeyPool {
 
 impl KeyPool {
     /// Parses the keys of a run. Returns `None` without `--or`.
-    pub(in crate::command) fn read(run: &cli::Run) -> Result<Option<Self>, ExitError> {
+    pub(in crate::command) fn read(run: &args::Run) -> Result<Option<Self>, ExitError> {
         if run.or.is_empty() {
             return Ok(None);
         }

@@ -1,0 +1,231 @@
+//! Defines the arguments of the verbs that acquire or hold a lease.
+#![expect(clippy::doc_markdown, reason = "these comments are the help texts, which know no Markdown")]
+
+use std::ffi::OsString;
+
+use clap::{Args, ValueEnum};
+
+use super::flock;
+
+/// The options that `--replace` excludes.
+const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
+
+/// `dlock run`.
+#[derive(Debug, Default, Args)]
+#[command(
+    override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...\n       dlock run KEY [OPTIONS] -c STRING",
+    args = flock::command_options(),
+    arg = flock::exclusive_option()
+)]
+pub(crate) struct Run {
+    /// The name of the lock, 1 to 200 bytes
+    pub(crate) key: OsString,
+    /// The command to run while the lock is held
+    #[arg(last = true, required_unless_present = flock::SHELL_STRING, value_name = "CMD")]
+    pub(crate) command: Vec<OsString>,
+
+    /// The options of the request for the lock.
+    #[command(flatten)]
+    pub(crate) terms: AcquireArgs,
+
+    /// Hold KEY as well, and start only with all; can be repeated
+    #[arg(long, value_name = "KEY", help_heading = "Several locks", conflicts_with = "if_fence")]
+    pub(crate) also: Vec<OsString>,
+    /// Take KEY instead if it is free first; can be repeated
+    #[arg(
+        long,
+        value_name = "KEY",
+        help_heading = "Several locks",
+        conflicts_with_all = ["also", "if_fence", "schedule", "once_per", "sequence", "first"]
+    )]
+    pub(crate) or: Vec<OsString>,
+    /// Let runs inside this one enter the same lock up to N levels deep [default: 16]
+    #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
+    pub(crate) max_reentry: Option<u32>,
+    /// Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]
+    #[arg(short, long, value_name = "DUR", help_heading = "Command", allow_hyphen_values = true)]
+    pub(crate) kill_after: Option<String>,
+    /// Stop the command after DUR, and exit with 124
+    #[arg(long, value_name = "DUR", help_heading = "Command", allow_hyphen_values = true)]
+    pub(crate) max_run: Option<String>,
+    /// If the lock is lost, stop the command or let it continue: stop, continue [default: stop]
+    #[arg(long, value_name = "WHAT", help_heading = "Command", hide_possible_values = true)]
+    pub(crate) on_lost: Option<OnLost>,
+    /// Hold the lock until the background processes of the command have ended, too
+    #[arg(long, help_heading = "Command")]
+    pub(crate) wait_for_background: bool,
+    /// Write a JSON report of the run to FILE
+    #[arg(long, value_name = "FILE", help_heading = "Command")]
+    pub(crate) report: Option<OsString>,
+
+    /// Succeed once for each time of CRON, on any host: '0 3 * * *', @daily
+    #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
+    pub(crate) schedule: Option<String>,
+    /// Succeed once in each minute, hour, day, week, month or year, or within DUR
+    #[arg(
+        long,
+        value_name = "DUR",
+        help_heading = "Once",
+        allow_hyphen_values = true,
+        conflicts_with_all = ["shared", "slots"]
+    )]
+    pub(crate) once_per: Option<String>,
+    /// The zone of the schedule, such as Europe/Berlin [default: the local one]
+    #[arg(long, value_name = "NAME", help_heading = "Once")]
+    pub(crate) time_zone: Option<String>,
+    /// Exit with N if the job has succeeded already [default: as -E]
+    #[arg(long, value_name = "N", help_heading = "Once", allow_negative_numbers = true)]
+    pub(crate) done_exit_code: Option<u8>,
+    /// Start at most N times for one scheduled time
+    #[arg(long, value_name = "N", help_heading = "Once", allow_hyphen_values = true)]
+    pub(crate) attempts: Option<String>,
+    /// Start at most DUR after the scheduled time
+    #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
+    pub(crate) start_within: Option<String>,
+
+    /// Stop the holders, and go first in the queue
+    #[arg(long, help_heading = "Pipelines", conflicts_with_all = NOT_WITH_REPLACE, conflicts_with = "or")]
+    pub(crate) replace: bool,
+}
+
+/// The options of a request for a lock.
+#[derive(Debug, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct AcquireArgs {
+    /// Do not wait if the lock is held
+    #[arg(
+        short,
+        long,
+        aliases = ["nb", "nonblocking"],
+        overrides_with = "nonblock",
+        help_heading = "Waiting",
+        conflicts_with = "wait"
+    )]
+    pub(crate) nonblock: bool,
+    /// Wait for the lock for at most DUR [default: no limit]
+    #[arg(
+        short,
+        long,
+        alias = "timeout",
+        overrides_with = "wait",
+        value_name = "DUR",
+        help_heading = "Waiting",
+        allow_hyphen_values = true
+    )]
+    pub(crate) wait: Option<String>,
+    /// Exit with N if the lock stayed busy [default: 75]
+    #[arg(
+        short = 'E',
+        long,
+        overrides_with = "conflict_exit_code",
+        value_name = "N",
+        help_heading = "Waiting",
+        allow_negative_numbers = true
+    )]
+    pub(crate) conflict_exit_code: Option<u8>,
+    /// Acquire the lock only if it is free and its last fencing token is N
+    #[arg(long, value_name = "N", help_heading = "Waiting", allow_negative_numbers = true)]
+    pub(crate) if_fence: Option<u64>,
+
+    /// Share the lock with other --shared holders
+    #[arg(short, long, overrides_with = "shared", help_heading = "Lease", conflicts_with = "slots")]
+    pub(crate) shared: bool,
+    /// Let up to N holders have the lock at once
+    #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
+    pub(crate) slots: Option<u32>,
+    /// Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]
+    #[arg(long, value_name = "DUR", help_heading = "Lease", allow_hyphen_values = true)]
+    pub(crate) ttl: Option<String>,
+    /// Keep the lock for at least DUR, even if the command ends sooner
+    #[arg(long, value_name = "DUR", help_heading = "Lease", allow_hyphen_values = true)]
+    pub(crate) min_hold: Option<String>,
+    /// A note for others, shown by status (or DLOCK_NOTE)
+    #[arg(long, value_name = "TEXT", help_heading = "Lease")]
+    pub(crate) note: Option<String>,
+
+    /// Build number: give up if a higher one waits or has had the lock
+    #[arg(long, value_name = "N", help_heading = "Pipelines", allow_hyphen_values = true)]
+    pub(crate) sequence: Option<String>,
+    /// Use the lease that acquire takes for NAME (or DLOCK_OWNER)
+    #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
+    pub(crate) owner: Option<OsString>,
+    /// Queue ahead of all ordinary waiters
+    #[arg(long, help_heading = "Pipelines", conflicts_with = "if_fence")]
+    pub(crate) first: bool,
+    /// Get the lock although it is paused
+    #[arg(long, help_heading = "Pipelines")]
+    pub(crate) ignore_pause: bool,
+}
+
+/// What a lost lease does to the command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum OnLost {
+    /// Stop it.
+    #[default]
+    Stop,
+    /// Let it continue. dlock still exits with 76.
+    Continue,
+}
+
+/// `dlock acquire`.
+#[derive(Debug, Default, Args)]
+#[command(arg = flock::exclusive_option())]
+pub(crate) struct Acquire {
+    /// The name of the lock, 1 to 200 bytes
+    pub(crate) key: OsString,
+    /// The options of the request for the lock.
+    #[command(flatten)]
+    pub(crate) terms: AcquireArgs,
+    /// Renew the lease until the process PID ends, and stop that process if the lease is lost
+    #[arg(
+        long = "while",
+        value_name = "PID",
+        help_heading = "Lease",
+        allow_negative_numbers = true,
+        value_parser = clap::value_parser!(i32).range(1..)
+    )]
+    pub(crate) while_pid: Option<i32>,
+    /// Print key, lease, fence and end as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Stop the holders, and go first in the queue
+    #[arg(long, help_heading = "Pipelines", conflicts_with_all = NOT_WITH_REPLACE)]
+    pub(crate) replace: bool,
+}
+
+/// `dlock renew`.
+#[derive(Debug, Default, Args)]
+pub(crate) struct Renew {
+    /// The lease.
+    #[command(flatten)]
+    pub(crate) mine: LeaseArgs,
+    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) ttl: Option<String>,
+}
+
+/// The key and the id of a lease that a script holds.
+#[derive(Debug, Default, Args)]
+pub(crate) struct LeaseArgs {
+    /// The name of the lock (or DLOCK_KEY)
+    pub(crate) key: Option<OsString>,
+    /// The id of the lease (or DLOCK_LEASE, which other users of this machine cannot read)
+    pub(crate) lease: Option<OsString>,
+    /// The owner of the lease, in place of its id (or DLOCK_OWNER)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) owner: Option<OsString>,
+}
+
+/// `dlock guard`.
+#[derive(Debug, Default, Args)]
+#[command(override_usage = "dlock guard RESOURCE [--fence N] -- CMD [ARG]...")]
+pub(crate) struct Guard {
+    /// The name of the resource to protect, 1 to 200 bytes
+    pub(crate) resource: OsString,
+    /// The command to run unless the fencing token is outdated
+    #[arg(last = true, required = true, value_name = "CMD")]
+    pub(crate) command: Vec<OsString>,
+    /// The fencing token of the lock that the command runs under [default: DLOCK_FENCE]
+    #[arg(long, value_name = "N", allow_hyphen_values = true)]
+    pub(crate) fence: Option<OsString>,
+}

@@ -1,0 +1,186 @@
+//! Parses a command line, or finds the place of a key in an unfinished one.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _};
+
+use super::args::{Cli, Global, LogFormat, Run, Subcommand};
+use super::{flock, suggestions};
+use crate::exit::ExitError;
+
+/// The parsed command line.
+#[derive(Debug)]
+pub(crate) enum Parsed {
+    /// A subcommand with its options.
+    Verb(Box<Cli>),
+    /// A text to print: the help or the version.
+    Text(String),
+}
+
+/// The names of the arguments that are keys, for all subcommands.
+pub(crate) const KEY_ARGUMENTS: [&str; 4] = ["key", "keys", "also", "or"];
+
+/// The context of a key in an unfinished command line.
+pub(crate) struct KeyPlace {
+    /// The subcommand.
+    pub(crate) verb: String,
+    /// The global options, which may name the store.
+    pub(crate) global: Global,
+}
+
+/// Returns the context of `typed`, the last word of an unfinished command line, or `None` if it is not a key.
+pub(crate) fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
+    // A placeholder that no user types. It begins with a dash if the word does, so that it parses the same way.
+    let placeholder = OsString::from(if typed.starts_with('-') { "-\u{1}" } else { "\u{1}" });
+    let line = before.iter().chain([&placeholder]);
+    // Ignore errors, because the user may still type the missing arguments.
+    let matches = Cli::command().ignore_errors(true).try_get_matches_from(line).ok()?;
+    let (verb, matches) = matches.subcommand()?;
+    let last = |id| matches.try_get_many::<OsString>(id).ok().flatten().and_then(Iterator::last);
+    let found = KEY_ARGUMENTS.iter().any(|id| last(id) == Some(&placeholder));
+    let global = Global::from_arg_matches(matches).ok()?;
+    found.then(|| KeyPlace { verb: verb.to_owned(), global })
+}
+
+/// Parses the arguments.
+///
+/// # Errors
+/// An [`ExitError`] with a message of one line, which suggests a correction if possible.
+pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
+    if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
+        return Ok(Parsed::Verb(Box::new(run)));
+    }
+    match Cli::command().try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
+        Ok(cli) => Ok(Parsed::Verb(Box::new(cli))),
+        Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
+            Ok(Parsed::Text(error.render().to_string()))
+        }
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand
+            ) =>
+        {
+            Err(ExitError::usage("a verb is missing; see 'dlock --help'"))
+        }
+        Err(error) if suggestions::unknown_verb(&error) == Some("help") => {
+            // The help lists no verb for this, so `dlock help VERB` is read as `dlock VERB --help`.
+            let verb = args.iter().skip(1).skip_while(|word| *word != "help").nth(1).filter(|verb| *verb != "help");
+            parse(&args.iter().take(1).chain(verb).cloned().chain(["--help".into()]).collect::<Vec<_>>())
+        }
+        Err(error) => Err(ExitError::usage(suggestions::explain(&error, args))),
+    }
+}
+
+/// Converts the arguments that clap has found. The string of `-c` becomes the command.
+fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
+    let mut cli = Cli::from_arg_matches(matches)?;
+    if let (Subcommand::Run(run), Some(command)) = (&mut cli.verb, flock::shell_command(matches)) {
+        run.command = command;
+    }
+    Ok(cli)
+}
+
+/// Parses `dlock run KEY -- CMD [ARG]...`. Returns `None` for any other line, also for one with options.
+///
+/// Most runs have no options. To define them takes a tenth of the time that dlock needs for a short command.
+fn parse_plain_run(args: &[OsString]) -> Option<Cli> {
+    let [_, verb, key, dashes, command @ ..] = args else { return None };
+    let is_plain = verb == "run" && dashes == "--" && !key.as_encoded_bytes().starts_with(b"-") && !command.is_empty();
+    let run = || Run { key: key.clone(), command: command.to_vec(), ..Run::default() };
+    is_plain.then(|| Cli { global: Global::default(), verb: Subcommand::Run(run()) })
+}
+
+/// Parses a valid line of `dlock run`. Returns `None` for any other.
+///
+/// To define all subcommands takes longer than to parse a line. A run is what happens thousands of times.
+fn parse_run(args: &[OsString]) -> Option<Cli> {
+    // It may follow options, or be the value of one.
+    args.split(|word| word == "--").next()?.iter().find(|word| *word == "run")?;
+    let definition = Global::augment_args(Command::new("dlock")).subcommand(Run::augment_args(Command::new("run")));
+    from_matches(&definition.try_get_matches_from(args).ok()?).ok()
+}
+
+/// Returns the format of the messages, as far as invalid arguments show it.
+pub(crate) fn log_format(args: &[OsString]) -> LogFormat {
+    let own_args = args.split(|arg| arg == "--").next().unwrap_or_default();
+    let json = own_args.iter().any(|arg| arg == "--log-format=json")
+        || own_args.windows(2).any(|pair| pair[0] == "--log-format" && pair[1] == "json");
+    if json { LogFormat::Json } else { LogFormat::Text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Cli, key_place, parse_plain_run};
+    use clap::{CommandFactory, Parser};
+
+    #[test]
+    fn the_place_of_a_key_is_found_on_a_line_that_is_not_whole() {
+        let place = |line: &str| {
+            let (before, typed) = line.rsplit_once(' ').expect("a blank");
+            let before: Vec<_> = before.split(' ').map(Into::into).collect();
+            key_place(&before, typed).map(|place| (place.verb, place.global.store.unwrap_or_default()))
+        };
+        let at = |verb: &str, store: &str| Some((verb.to_owned(), store.into()));
+        for line in
+            ["dlock unlock ", "dlock unlock k", "dlock unlock -w 5 ", "dlock unlock -- -k", "dlock unlock --yes "]
+        {
+            assert_eq!(place(line), at("unlock", ""), "{line}");
+        }
+        for (line, verb) in [
+            ("dlock run -n -w 5 ", "run"),
+            ("dlock run k --also ", "run"),
+            ("dlock run k --or ", "run"),
+            ("dlock run --also a --also b", "run"),
+            ("dlock status a b ", "status"),
+            ("dlock renew ", "renew"),
+            ("dlock check k", "check"),
+            ("dlock acquire --slots 3 ", "acquire"),
+        ] {
+            assert_eq!(place(line), at(verb, ""), "{line}");
+        }
+        for line in ["dlock -S x: fence ", "dlock fence -Sx: ", "dlock fence --store=x: ", "dlock fence --store x: "] {
+            assert_eq!(place(line), at("fence", "x:"), "{line}");
+        }
+        for line in [
+            "dlock ",
+            "dlock unl",
+            "dlock unlock k ",
+            "dlock unlock -",
+            "dlock unlock --lease ",
+            "dlock unlock --lease=",
+            "dlock acquire --slots ",
+            "dlock renew k ",
+            "dlock run k -- ",
+            "dlock run k -- dlock unlock ",
+            "dlock --store ",
+            "dlock completions ",
+            "dlock nonsense ",
+            "dlock unlock --help ",
+        ] {
+            assert_eq!(place(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_run_without_options_is_parsed_as_the_definition_says() {
+        let parse = |line: &str| {
+            let args: Vec<_> = line.split(' ').map(Into::into).collect();
+            (format!("{:?}", parse_plain_run(&args)), format!("{:?}", Cli::try_parse_from(args).ok()))
+        };
+        for line in ["dlock run k -- true", "dlock run -- -- a", "dlock run é=* -- -n -- dlock run", "x run  --  a"] {
+            let (plain, defined) = parse(line);
+            assert_eq!(plain, defined, "{line}");
+        }
+        for line in ["dlock run k --", "dlock run -n -- a", "dlock run k a -- b", "dlock run k", "dlock status k -- a"]
+        {
+            assert_eq!(parse(line).0, "None", "{line}");
+        }
+    }
+
+    #[test]
+    fn the_definition_of_the_command_line_is_sound() {
+        Cli::command().debug_assert();
+    }
+}
