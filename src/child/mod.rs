@@ -2,17 +2,13 @@
 //!
 //! This module does not know about leases, only about deadlines.
 
-mod awaited;
 mod background;
 mod group_signals;
 mod guardian;
 mod launch;
 mod message;
-mod orphans;
 mod process_tree;
-mod relations;
 mod supervise;
-mod watched;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -30,13 +26,12 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
-pub(crate) use self::awaited::Work;
 pub(crate) use self::launch::find_program;
 pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use self::message::{GuardianMessage, Report};
+pub(crate) use self::process_tree::children_of;
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
-pub(crate) use self::watched::WatchedProcess;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::log_warn;
 #[doc(hidden)]
@@ -372,7 +367,7 @@ impl Drop for Guardian {
 }
 
 /// Tells the user which process could not be stopped.
-fn warn_of_protected(pid: Pid) {
+pub(crate) fn warn_of_protected(pid: Pid) {
     let name = process::program(pid.as_raw()).unwrap_or_else(|| "?".into());
     log_warn!(
         NotStopped,

@@ -122,7 +122,7 @@ pub(super) fn kill_all(
 }
 
 /// Returns the children of a process, by their ids in the pid namespace of `/proc`.
-pub(super) fn children_of(process: &str) -> std::io::Result<Vec<i32>> {
+pub(crate) fn children_of(process: &str) -> std::io::Result<Vec<i32>> {
     match listed_children(process) {
         // A kernel without CONFIG_PROC_CHILDREN has no such lists.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => children_by_parent(process),

@@ -32,7 +32,7 @@ impl Policy {
     /// Returns how long before the deadline of the lease the guardian kills the remaining processes.
     ///
     /// An overloaded kernel may need this time to end a process tree.
-    pub(super) fn margin(&self) -> Duration {
+    pub(crate) fn margin(&self) -> Duration {
         (self.kill_after / 4).clamp(Duration::from_millis(25), Duration::from_millis(250))
     }
 }

@@ -12,8 +12,6 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::lease::background_process::Forked;
-use super::lease::keeper::Keeper;
 use super::lease::{acquire, enclosing_run, obstacle, replace};
 use super::store_id;
 use super::view::json::{SCHEMA, millis, rfc3339};
@@ -23,6 +21,7 @@ use crate::config::{self, AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
+use crate::keeper::{Forked, Keeper, kept};
 use crate::model::Refusal;
 use crate::os::forced_exit;
 use crate::output;
@@ -78,8 +77,11 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     if let Some(keeper) = &keeper {
         keeper.prepare(&mut request, &mut events);
     }
-    let joining = if keeper.is_some() { Joining::Keep } else { Joining::Renew { has_ttl: ttl.is_some() } };
-    let claim = Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
+    let claim = |joining| Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
+    let claim = match acquire.while_pid {
+        Some(pid) => claim(Joining::Keep).waiting_for(move |holder| !kept::guards(holder, pid)),
+        None => claim(Joining::Renew { has_ttl: ttl.is_some() }).waiting_for(kept::is_for_stranger),
+    };
     let mut held = LeaseSet::new(Arc::clone(&store));
     let start_wait = |_: &[TakenKey], level| {
         if let Some(keeper) = &keeper {
@@ -121,7 +123,10 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     };
     match (&failure, keeper) {
         (Some(_), _) if is_new => acquire::release(lease),
-        (None, Some(keeper)) => keeper.keep(lease, held, &mut events),
+        (None, Some(mut keeper)) => {
+            let exit = keeper.keep(lease, &mut held, &mut events);
+            acquire::release_all(held, &|_| Some(exit.clone()), true);
+        }
         _ => {}
     }
     failure.unwrap_or(Ok(ExitStatus::OK))

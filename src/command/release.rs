@@ -1,11 +1,12 @@
 //! `dlock release`: releases a lease of `dlock acquire`.
 
-use super::lease::{release_notice, script_lease};
+use super::lease::script_lease;
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::{self, LeaseName, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{self, RequestLimits, kept};
+use crate::holder::{self, RequestLimits};
+use crate::keeper::{kept, release_notice};
 use crate::model::{self, Key, Released};
 use crate::store::OpenMode;
 

@@ -3,7 +3,6 @@
 mod attempts;
 mod ending;
 mod heartbeat;
-pub(crate) mod kept;
 mod lease_set;
 mod limits;
 mod owner_lease;

@@ -34,7 +34,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("child", &[]),
     ("cli", &["exit"]),
     ("config", &["cli", "child", "exit", "holder", "model", "output", "store"]),
-    ("command", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
+    ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
+    ("command", &["cli", "config", "child", "exit", "holder", "keeper", "model", "output", "store"]),
     ("compat", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
 ];
 
@@ -56,6 +57,7 @@ const FOLDERS: &[&str] = &[
     "events",
     "holder",
     "holder/wait",
+    "keeper",
     "model",
     "os",
     "output",

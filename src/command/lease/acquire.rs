@@ -11,7 +11,8 @@ use crate::command::view::messages;
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::TakenKey;
-use crate::holder::{self, Lease, LeaseSet, kept};
+use crate::holder::{self, Lease, LeaseSet};
+use crate::keeper::kept;
 use crate::model::{
     self, AcquireRequest, CommandExit, Holder, Key, LeaseId, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
 };

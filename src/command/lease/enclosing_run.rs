@@ -5,7 +5,8 @@
 use super::wait_progress;
 use crate::codes::log_warn;
 use crate::config::Settings;
-use crate::holder::{WaitProgress, kept};
+use crate::holder::WaitProgress;
+use crate::keeper::kept;
 use crate::model::{Holder, Key, LeaseId};
 use crate::process::{self, EnclosingRun};
 use crate::store::Store;

@@ -2,16 +2,13 @@
 
 pub(super) mod acquire;
 mod acquire_all;
-pub(super) mod background_process;
 pub(super) mod confirm;
 pub(super) mod enclosing_run;
 pub(super) mod job;
 mod job_marks;
 mod job_warnings;
-pub(super) mod keeper;
 pub(super) mod obstacle;
 pub(super) mod pool;
-pub(super) mod release_notice;
 pub(super) mod replace;
 pub(super) mod report;
 pub(super) mod run_command;

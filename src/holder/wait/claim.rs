@@ -9,7 +9,7 @@ use super::requester::Requester;
 use super::{Answer, Attempt, Goal, TakenKey};
 use crate::clock::{self, BootInstant};
 use crate::codes::{log_info, log_warn};
-use crate::holder::{Lease, kept, new_lease_id};
+use crate::holder::{Lease, new_lease_id};
 use crate::model::{
     AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
 };
@@ -59,6 +59,8 @@ pub(crate) struct Claim {
     wanted: AcquireRequest,
     terms: Terms,
     joining: Joining,
+    /// Tells whether a lease of the owner is held for another process, so that `dlock acquire` must wait for its end.
+    is_foreign: Box<dyn Fn(&Holder) -> bool + Send>,
     phase: Phase,
     /// Sends the request of the present phase.
     requester: Requester,
@@ -79,10 +81,16 @@ impl Claim {
             requester: Requester::new(store, key, request.clone()),
             wanted: request,
             joining,
+            is_foreign: Box::new(|_| false),
             phase: Phase::Queue,
             has_missed: false,
             has_logged: false,
         }
+    }
+
+    /// Lets the client wait for the end of a lease of its owner if `is_foreign` says that another process has it.
+    pub(crate) fn waiting_for(self, is_foreign: impl Fn(&Holder) -> bool + Send + 'static) -> Self {
+        Self { is_foreign: Box::new(is_foreign), ..self }
     }
 
     /// Lets `request` be the next one.
@@ -173,14 +181,12 @@ impl Claim {
 
     /// Decides what to do about the lease of the owner.
     fn join(&mut self, holder: Box<Holder>) -> Result<Attempt, StoreError> {
-        let is_guarded = || kept::is_for(&holder, self.wanted.info.pid.cast_signed()) && kept::has_live_keeper(&holder);
         let entry = AcquireRequest { lease: holder.lease, level: new_id()?, max_reentry: 1, ..self.wanted.clone() };
         Ok(match self.joining {
             Joining::Never => self.obstructed(Obstacle::Owned(holder)),
             Joining::Keep if !holder.has_keeper() => self.obstructed(Obstacle::Owned(holder)),
             // The end of the other process would end the lease for both.
-            Joining::Keep if !is_guarded() => self.wait_for(*holder),
-            Joining::Renew { .. } if kept::is_for_stranger(&holder) => self.wait_for(*holder),
+            Joining::Keep | Joining::Renew { .. } if (self.is_foreign)(&holder) => self.wait_for(*holder),
             Joining::Enter if holder.levels.len() > 1 => self.wait_for(*holder),
             Joining::Enter => self.turn_to(Phase::Enter(holder), entry),
             // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.

@@ -22,7 +22,7 @@ use crate::exit::ExitStatus;
 use crate::sys::{self, SignalState, WaitStatus};
 
 /// The result of a fork, in each of the two processes.
-pub(in crate::command) enum Forked<T> {
+pub(crate) enum Forked<T> {
     /// This is dlock. The child has detached itself or ended, and dlock exits with this status.
     Parent(ExitStatus),
     Child(T),

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::{Policy, process_tree, warn_of_protected};
+use crate::child::{Policy, children_of, warn_of_protected};
 use crate::clock::{BootInstant, Deadline};
 use crate::process::{self, KEEPER_NAME, Stat};
 use crate::sys;
@@ -22,27 +22,27 @@ const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A process. Its start time tells it apart from a later one with the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WatchedProcess {
+pub(super) struct WatchedProcess {
     pid: Pid,
     start: u64,
 }
 
 impl WatchedProcess {
     /// Returns whether `/proc` shows the processes with the ids that this process knows them by.
-    pub(crate) fn is_supported() -> bool {
+    pub(super) fn is_supported() -> bool {
         fs::read_link("/proc/self").is_ok_and(|own| own.to_str() == Some(&Pid::this().to_string()))
     }
 
     /// Returns the process with this id, or `None` if there is none or only a zombie.
-    pub(crate) fn find(pid: Pid) -> Option<Self> {
+    pub(super) fn find(pid: Pid) -> Option<Self> {
         Some(Self { pid, start: Stat::read(pid.as_raw())?.start_if_alive()? })
     }
 
-    pub(crate) const fn pid(self) -> Pid {
+    pub(super) const fn pid(self) -> Pid {
         self.pid
     }
 
-    pub(crate) fn has_ended(self) -> bool {
+    pub(super) fn has_ended(self) -> bool {
         process::has_ended(self.pid.as_raw(), self.start)
     }
 
@@ -62,12 +62,12 @@ impl WatchedProcess {
     }
 
     /// Returns whether this process lacks the permission to signal the watched one.
-    pub(crate) fn is_protected(self) -> bool {
+    pub(super) fn is_protected(self) -> bool {
         sys::kill(self.pid, 0) == Err(Errno::EPERM)
     }
 
     /// Returns when the process has to be stopped at the latest, even if no heartbeat has reported a loss.
-    pub(crate) fn stop_time(policy: Policy, deadline: Deadline) -> BootInstant {
+    pub(super) fn stop_time(policy: Policy, deadline: Deadline) -> BootInstant {
         deadline.moment().before(policy.kill_after.saturating_sub(policy.margin()))
     }
 
@@ -75,7 +75,7 @@ impl WatchedProcess {
     ///
     /// They get SIGTERM at once, and SIGKILL after the time of `policy` or shortly before `deadline`. Calls `announce` after
     /// the first signal.
-    pub(crate) fn stop(processes: Vec<Self>, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
+    pub(super) fn stop(processes: Vec<Self>, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
         let usual = BootInstant::now().after(policy.kill_after);
         let kill_at = deadline.map_or(usual, |deadline| deadline.moment().before(policy.margin()).min(usual));
         let mut tree = Tree(processes);
@@ -103,7 +103,7 @@ impl WatchedProcess {
     pub(super) fn children(self) -> impl Iterator<Item = Self> {
         let is_keeper =
             |pid: &i32| process::program(*pid).is_some_and(|name| name.as_bytes() == KEEPER_NAME.to_bytes());
-        let children = process_tree::children_of(&self.pid.to_string()).unwrap_or_default();
+        let children = children_of(&self.pid.to_string()).unwrap_or_default();
         children.into_iter().filter(move |pid| !is_keeper(pid)).map(Pid::from_raw).filter_map(Self::find)
     }
 }

@@ -3,6 +3,14 @@
 //! The store treats its lease like that of a `dlock run`. So `dlock unlock` revokes the lease, and the key stays taken
 //! until the keeper has stopped the process.
 
+mod background_process;
+pub(crate) mod kept;
+mod orphans;
+mod relations;
+pub(crate) mod release_notice;
+mod watched;
+mod work;
+
 use std::os::fd::AsFd as _;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -12,17 +20,19 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::acquire;
-use super::background_process::{BackgroundProcess, Forked};
-use super::release_notice::{Listener, Notice};
-use crate::child::{Policy, WatchedProcess, Work};
+use self::background_process::BackgroundProcess;
+pub(crate) use self::background_process::Forked;
+use self::release_notice::{Listener, Notice};
+use self::watched::WatchedProcess;
+use self::work::Work;
+use crate::child::Policy;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{AcquireOptions, Settings};
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::{Lease, LeaseSet, kept};
+use crate::holder::{Lease, LeaseSet};
 use crate::model::{self, AcquireRequest, CommandExit, EventKind, Holder, Key};
 use crate::process::{self, KEEPER_NAME, Stat};
 use crate::store::Store;
@@ -34,7 +44,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the keeper.
-pub(in crate::command) struct Keeper {
+pub(crate) struct Keeper {
     own: BackgroundProcess,
     process: WatchedProcess,
     policy: Policy,
@@ -56,11 +66,7 @@ impl Keeper {
     /// Forks the keeper for the process `pid`. The keeper goes on to acquire the key, and dlock waits for the result.
     ///
     /// `ttl` is the argument of `--ttl`. This must happen before dlock starts a thread or opens a store.
-    pub(in crate::command) fn fork(
-        pid: i32,
-        ttl: Option<&str>,
-        settings: &Settings,
-    ) -> Result<Forked<Self>, ExitError> {
+    pub(crate) fn fork(pid: i32, ttl: Option<&str>, settings: &Settings) -> Result<Forked<Self>, ExitError> {
         let process = find_process(Pid::from_raw(pid))?;
         let kill_after = settings.kill_after(None, &settings.ttl(ttl)?)?.value;
         let policy = Policy { stop_when_lost: true, kill_after, max_run: None, wait_for_background: false };
@@ -72,8 +78,9 @@ impl Keeper {
     }
 
     /// Makes `request` one of this keeper. From now on, the end of the process arrives at `events` as a SIGHUP.
-    pub(in crate::command) fn prepare(&self, request: &mut AcquireRequest, events: &mut EventLoop) {
-        let (process, sender) = (self.process, events.sender());
+    pub(crate) fn prepare(&self, request: &mut AcquireRequest, events: &mut EventLoop) {
+        let process = self.process;
+        let sender = events.sender();
         request.attended = true;
         request.info.program = process::program(process.pid().as_raw());
         request.info.set_keeper(kept::processes(process.pid().as_raw()));
@@ -87,7 +94,7 @@ impl Keeper {
     }
 
     /// Tells the user if the key is held for the process already. The wait goes on, because a subshell may release the key.
-    pub(in crate::command) fn warn_of_own_lease(&self, store: &dyn Store, key: &Key) {
+    pub(crate) fn warn_of_own_lease(&self, store: &dyn Store, key: &Key) {
         let pid = self.process.pid();
         // After an error, only this hint is missing.
         let holders = store.inspect_head(key).ok().flatten().map(|record| record.holders).unwrap_or_default();
@@ -97,59 +104,58 @@ impl Keeper {
     }
 
     /// Listens for the notice that the script releases this lease. Without the socket, the keeper learns that from the store.
-    pub(in crate::command) fn listen(&mut self, lease: &Lease) {
+    pub(crate) fn listen(&mut self, lease: &Lease) {
         self.notices = Listener::bind(lease.key(), lease.id()).ok();
     }
 
     /// Reports that the process has ended during the wait, and returns the exit status. Returns `None` if it still runs.
-    pub(in crate::command) fn report_early_end(&self, options: &AcquireOptions) -> Option<ExitStatus> {
-        self.process.has_ended().then(|| {
-            log_warn!(Busy, "process {} has ended while dlock waited for '{}'", self.process.pid(), options.key);
-            ExitStatus::Code(options.conflict)
-        })
+    pub(crate) fn report_early_end(&self, options: &AcquireOptions) -> Option<ExitStatus> {
+        if !self.process.has_ended() {
+            return None;
+        }
+        log_warn!(Busy, "process {} has ended while dlock waited for '{}'", self.process.pid(), options.key);
+        Some(ExitStatus::Code(options.conflict))
     }
 
     /// Lets dlock exit, and holds `lease` until the script releases it, or the process and its commands have ended.
     ///
-    /// `held` is an empty set. Stops the process if the lease is lost or revoked.
-    pub(in crate::command) fn keep(mut self, lease: Lease, mut held: LeaseSet, events: &mut EventLoop) {
+    /// Stops the process if the lease is lost or revoked. Adds the lease to the empty set `held`, and returns the exit with which
+    /// the caller releases it.
+    pub(crate) fn keep(&mut self, lease: Lease, held: &mut LeaseSet, events: &mut EventLoop) -> CommandExit {
         let mut work = Work::of(self.process);
         work.look();
         self.own.detach();
         let key = lease.key().clone();
         held.add(lease);
         held.keep_later(self.policy.kill_after, events);
-        let end = self.await_end(&mut work, &mut held, events);
+        let end = self.await_end(&mut work, held, events);
         // A release that comes now need not wait for an answer.
         self.notices = None;
-        let stop = |held: &LeaseSet, code: MessageCode, why: String| {
-            let processes = work.processes();
-            let pid = processes.first()?.pid();
-            self.own.reopen_stderr(self.process.pid());
-            WatchedProcess::stop(
-                processes,
-                self.policy,
-                deadline(held),
-                || log::error!(code = code; "{why}; stopping process {pid}"),
-            );
-            Some(Code::Lost.number().into())
-        };
-        let exit = match end {
-            End::ProcessEnded => None,
+        match end {
+            End::ProcessEnded => CommandExit::default(),
             End::Releasing(notice) => {
                 // If the keeper ended the lease first, `dlock release` would report a loss.
                 let release = [(notice.as_fd(), PollFlags::POLLIN)];
                 while !self.process.has_ended() && !matches!(events.wait(&release, None), Woken::Ready(_)) {}
-                None
+                CommandExit::default()
             }
-            End::Lost(_) if self.was_released(&held, &key) => None,
-            End::Lost(why) => stop(&held, MessageCode::Lost, format!("lost '{key}': {why}")),
+            End::Lost(_) if self.was_released(held, &key) => CommandExit::default(),
+            End::Lost(why) => self.stop(&work, held, MessageCode::Lost, &format!("lost '{key}': {why}")),
             End::Revoked(by) => {
                 let by = by.as_deref().unwrap_or("an unknown user");
-                stop(&held, MessageCode::Revoked, format!("'{key}' was unlocked by {by}"))
+                self.stop(&work, held, MessageCode::Revoked, &format!("'{key}' was unlocked by {by}"))
             }
-        };
-        acquire::release_all(held, &|_| Some(CommandExit { exit, ..CommandExit::default() }), true);
+        }
+    }
+
+    /// Stops the processes that need the key, and tells the script `why`. Returns the exit for the history of the key.
+    fn stop(&self, work: &Work, held: &LeaseSet, code: MessageCode, why: &str) -> CommandExit {
+        let processes = work.processes();
+        let Some(pid) = processes.first().map(|process| process.pid()) else { return CommandExit::default() };
+        self.own.reopen_stderr(self.process.pid());
+        let announce = || log::error!(code = code; "{why}; stopping process {pid}");
+        WatchedProcess::stop(processes, self.policy, deadline(held), announce);
+        CommandExit { exit: Some(Code::Lost.number().into()), ..CommandExit::default() }
     }
 
     /// Waits for a reason to give up the lease.
@@ -193,7 +199,9 @@ impl Keeper {
     /// The request never delays a stop that is due.
     fn was_released(&self, held: &LeaseSet, key: &Key) -> bool {
         let spare = deadline(held).map(|deadline| deadline.moment().before(self.policy.kill_after).left());
-        let (store, lease, key) = (Arc::clone(held.store()), held[key].id(), key.clone());
+        let store = Arc::clone(held.store());
+        let lease = held[key].id();
+        let key = key.clone();
         let (sender, answer) = mpsc::channel();
         // Without the thread there is no answer, and the lease counts as lost.
         let _ = thread::Builder::new().name("history".into()).spawn(move || drop(sender.send(store.inspect(&key))));

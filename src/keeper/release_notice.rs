@@ -21,14 +21,14 @@ use crate::model::{Key, LeaseId};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A notice that the caller has sent. It lasts until it is dropped.
-pub(in crate::command) struct Sent {
+pub(crate) struct Sent {
     _connection: Option<UnixStream>,
     /// A command of the script that still runs. The keeper releases the lease after its end.
-    pub(in crate::command) awaited: Option<Pid>,
+    pub(crate) awaited: Option<Pid>,
 }
 
 /// Tells the keeper of a lease that the caller releases it, if the lease has one on this machine.
-pub(in crate::command) fn send(key: &Key, lease: LeaseId) -> Sent {
+pub(crate) fn send(key: &Key, lease: LeaseId) -> Sent {
     let connection = address(key, lease).and_then(|address| UnixStream::connect_addr(&address)).ok();
     Sent { awaited: connection.as_ref().and_then(read_answer), _connection: connection }
 }

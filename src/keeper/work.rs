@@ -25,7 +25,7 @@ const LAST_INTERVAL: Duration = Duration::from_millis(100);
 const TRAP_TIME: Duration = Duration::from_secs(5);
 
 /// A process, the commands for which it waits, and those for which they wait.
-pub(crate) struct Work {
+pub(super) struct Work {
     process: WatchedProcess,
     phase: Phase,
     commands: Vec<WatchedProcess>,
@@ -53,7 +53,7 @@ enum Phase {
 }
 
 impl Work {
-    pub(crate) fn of(process: WatchedProcess) -> Self {
+    pub(super) fn of(process: WatchedProcess) -> Self {
         Self {
             process,
             phase: Phase::Running,
@@ -69,8 +69,11 @@ impl Work {
     }
 
     /// Returns the processes that need the key, each after its parent.
-    pub(crate) fn processes(&self) -> Vec<WatchedProcess> {
-        let mut processes = Vec::from_iter(Some(self.process).filter(|_| self.phase == Phase::Running));
+    pub(super) fn processes(&self) -> Vec<WatchedProcess> {
+        let mut processes = Vec::new();
+        if self.phase == Phase::Running {
+            processes.push(self.process);
+        }
         for process in self.foreground.iter().chain(&self.commands).chain(&self.unsettled) {
             if !processes.contains(process) {
                 processes.push(*process);
@@ -80,12 +83,12 @@ impl Work {
     }
 
     /// Returns whether the process has released the key, and only its end will show whether its commands still need it.
-    pub(crate) const fn is_in_doubt(&self) -> bool {
+    pub(super) const fn is_in_doubt(&self) -> bool {
         matches!(self.phase, Phase::Released(_))
     }
 
     /// Returns whether no process needs the key any more.
-    pub(crate) fn has_ended(&mut self) -> bool {
+    pub(super) fn has_ended(&mut self) -> bool {
         if self.phase != Phase::Ended {
             if !self.process.has_ended() {
                 let Phase::Released(end) = self.phase else { return false };
@@ -96,7 +99,11 @@ impl Work {
         for orphan in mem::take(&mut self.unsettled) {
             let is_settled = is_asleep(orphan);
             if !self.orphans.is_background_job(orphan) {
-                if is_settled { &mut self.commands } else { &mut self.unsettled }.push(orphan);
+                if is_settled {
+                    self.commands.push(orphan);
+                } else {
+                    self.unsettled.push(orphan);
+                }
             }
         }
         self.processes().into_iter().all(WatchedProcess::has_ended)
@@ -116,7 +123,7 @@ impl Work {
     }
 
     /// Returns the foreground commands that still run although the process has gone on to start `releaser`.
-    pub(crate) fn abandoned_before(&self, releaser: Pid) -> Vec<WatchedProcess> {
+    pub(super) fn abandoned_before(&self, releaser: Pid) -> Vec<WatchedProcess> {
         let lineage: Vec<_> = process::lineage_of(releaser.as_raw()).collect();
         let children: Vec<_> = self.process.children().collect();
         let (older, pipeline) = match children.iter().position(|child| lineage.contains(&child.pid().as_raw())) {
@@ -135,7 +142,7 @@ impl Work {
     }
 
     /// Follows only these commands from now on, because `releaser` has released the key.
-    pub(crate) fn narrow_to(&mut self, commands: Vec<WatchedProcess>, releaser: Pid) {
+    pub(super) fn narrow_to(&mut self, commands: Vec<WatchedProcess>, releaser: Pid) {
         // After `exec dlock release`, the script is over.
         let is_over = releaser == self.process.pid();
         self.phase = if is_over { Phase::Ended } else { Phase::Released(BootInstant::now().after(TRAP_TIME)) };
@@ -144,24 +151,24 @@ impl Work {
     }
 
     /// Returns when to call [`Self::look`].
-    pub(crate) const fn next_look(&self) -> BootInstant {
+    pub(super) const fn next_look(&self) -> BootInstant {
         self.next_look
     }
 
     /// Returns the descriptors after whose events to call [`Self::note_end`].
-    pub(crate) fn ends(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+    pub(super) fn ends(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.ends.iter().map(|end| end.as_fd())
     }
 
     /// Notes that a command has ended, so that another one may be about to start.
-    pub(crate) fn note_end(&mut self) {
+    pub(super) fn note_end(&mut self) {
         self.ends.clear();
         self.interval = FIRST_INTERVAL;
         self.next_look = BootInstant::now().after(FIRST_INTERVAL);
     }
 
     /// Updates the commands. One that is known stays until it ends, or until the process is seen to go on without it.
-    pub(crate) fn look(&mut self) {
+    pub(super) fn look(&mut self) {
         let began = BootInstant::now();
         let before = self.processes();
         let mut found = Vec::new();

@@ -6,7 +6,7 @@ use crate::model::{Holder, KeeperProcesses};
 use crate::process;
 
 /// Returns the names under which this process, as a keeper, and the one that it guards are noted with their lease.
-pub(crate) fn processes(guarded: i32) -> Option<KeeperProcesses> {
+pub(super) fn processes(guarded: i32) -> Option<KeeperProcesses> {
     Some(KeeperProcesses {
         keeper: process::unique_name(std::process::id().cast_signed())?,
         guarded: process::unique_name(guarded)?,
@@ -29,9 +29,9 @@ pub(crate) fn is_for_stranger(holder: &Holder) -> bool {
     holder.has_keeper() && !process::lineage().any(|pid| is_for(holder, pid))
 }
 
-/// Returns whether the keeper of the lease is known to run.
-pub(super) fn has_live_keeper(holder: &Holder) -> bool {
+/// Returns whether a keeper that still runs holds the lease for the process `pid`.
+pub(crate) fn guards(holder: &Holder, pid: i32) -> bool {
     let Some(KeeperProcesses { keeper, .. }) = holder.info.keeper_processes() else { return false };
-    let pid = keeper.split('.').next().and_then(|pid| pid.parse().ok());
-    pid.and_then(process::unique_name) == Some(keeper)
+    let keeper_pid = keeper.split('.').next().and_then(|pid| pid.parse().ok());
+    is_for(holder, pid) && keeper_pid.and_then(process::unique_name) == Some(keeper)
 }
