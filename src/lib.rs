@@ -43,6 +43,7 @@ mod damaged_input;
 mod events;
 pub mod exit;
 pub mod holder;
+mod job;
 mod keeper;
 pub mod model;
 mod os;

@@ -6,11 +6,11 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::overdue;
 use super::view::key_filter::KeyFilter;
 use crate::cli::args;
 use crate::config::Settings;
 use crate::exit::{ExitError, ExitStatus};
+use crate::job::{GRACE, JobState};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
 use crate::store::OpenMode;
@@ -148,26 +148,29 @@ const JOB_FAMILIES: [Family; 4] = [
         name: "dlock_overdue",
         kind: Kind::Gauge,
         help: "1 if dlock overdue lists the job with its default grace of an hour, otherwise 0.",
-        value: |record, now| record.schedule.as_ref().map(|_| number(record.is_overdue(now, overdue::GRACE).into())),
+        value: |record, now| {
+            let job = JobState::of(record, now);
+            job.schedule().map(|_| number(job.is_overdue(GRACE).into()))
+        },
     },
     Family {
         name: "dlock_scheduled_success_timestamp_seconds",
         kind: Kind::Seconds,
         help: "When a scheduled run last succeeded, in Unix time; missing before its first success.",
-        value: |record, now| record.valid_success(now).map(|(success, _)| timestamp(success.at)),
+        value: |record, now| JobState::of(record, now).success().map(|success| timestamp(success.end.at)),
     },
     Family {
         name: "dlock_next_scheduled_timestamp_seconds",
         kind: Kind::Seconds,
         help: "The oldest scheduled time without a success, in Unix time; in the past while the job is due.",
-        value: |record, now| record.due(now).map(timestamp),
+        value: |record, now| JobState::of(record, now).due().map(timestamp),
     },
     Family {
         name: "dlock_missed_times",
         kind: Kind::Counter,
         help: "How many scheduled times had no success before a run began for a later one.",
         value: |record, now| {
-            let missed = record.valid_starts(now).map_or(0, |starts| starts.missed);
+            let missed = JobState::of(record, now).starts().map_or(0, |starts| starts.missed);
             record.schedule.as_ref().map(|_| Value::Number(missed))
         },
     },

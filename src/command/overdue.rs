@@ -1,7 +1,5 @@
 //! `dlock overdue`: lists the jobs that have not succeeded for a scheduled time.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use super::view::job_state::{self, LastAttempt};
@@ -12,12 +10,10 @@ use crate::cli::args;
 use crate::codes::log_error;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::{GRACE, JobState};
 use crate::model::{Record, Timestamp, matches};
 use crate::output::{self, Column, Stream, Table, Terminal};
 use crate::store::OpenMode;
-
-/// How long after its scheduled time a job may take to succeed, unless the user gives another time.
-pub(super) const GRACE: Duration = Duration::from_secs(3600);
 
 /// The columns of the table, which has a row for each job.
 const COLUMNS: [Column; 7] = [
@@ -55,7 +51,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     for job in &jobs {
         messages::report_ignored_success(job, now);
     }
-    let late: Vec<&Record> = jobs.into_iter().filter(|job| job.is_overdue(now, grace)).collect();
+    let late: Vec<&Record> = jobs.into_iter().filter(|job| JobState::of(job, now).is_overdue(grace)).collect();
     if overdue.json {
         let jobs: Vec<Value> = late.iter().map(|job| job_json(job, now)).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
@@ -79,7 +75,8 @@ pub(super) fn overdue_line<'a>(
     terminal: Terminal,
 ) -> String {
     const HINT: &str = "; see 'dlock overdue'";
-    let mut late: Vec<&str> = records.filter(|job| job.is_overdue(now, GRACE)).map(|job| job.key.as_str()).collect();
+    let is_overdue = |record: &&Record| JobState::of(record, now).is_overdue(GRACE);
+    let mut late: Vec<&str> = records.filter(is_overdue).map(|job| job.key.as_str()).collect();
     late.sort_unstable();
     let jobs = match late[..] {
         [] => return String::new(),
@@ -90,22 +87,23 @@ pub(super) fn overdue_line<'a>(
 }
 
 fn job_json(job: &Record, now: Timestamp) -> Value {
-    let late = job.due(now).map(|due| millis(now.since(due)));
+    let late = JobState::of(job, now).due().map(|due| millis(now.since(due)));
     json!({ "key": job.key.as_str(), "late_ms": late, "schedule": schedule_json(job, now) })
 }
 
 fn table(jobs: &[&Record], now: Timestamp) -> Table {
     let mut table = Table::new(&COLUMNS);
-    for job in jobs {
-        let attempt = LastAttempt::of(job, now).filter(|_| job_state::is_tried(job, now));
+    for record in jobs {
+        let job = JobState::of(record, now);
+        let attempt = LastAttempt::of(job).filter(|_| job.is_tried());
         let cells = [
-            Some(job.key.to_string()),
-            job.due(now).map(messages::local_time),
-            Some(result(job, attempt.as_ref(), now)),
-            Some(attempts(job, now)),
+            Some(record.key.to_string()),
+            job.due().map(messages::local_time),
+            Some(result(job, attempt.as_ref())),
+            Some(attempts(job)),
             attempt.as_ref().map(|attempt| messages::local_time(attempt.at)),
             attempt.as_ref().map(|attempt| attempt.info.to_string()),
-            job.schedule.as_ref().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
+            job.schedule().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
     }
@@ -113,21 +111,20 @@ fn table(jobs: &[&Record], now: Timestamp) -> Table {
 }
 
 /// Returns what has become of the last `attempt` since the job was due. A later attempt does not hide a failure.
-fn result(job: &Record, attempt: Option<&LastAttempt>, now: Timestamp) -> String {
+fn result(job: JobState, attempt: Option<&LastAttempt>) -> String {
     let Some(attempt) = attempt else {
-        let is_waiting = job.queue.iter().any(|waiter| waiter.info.is_scheduled());
-        return if is_waiting { "a run waits for the key" } else { "no host has tried" }.into();
+        return if job.has_waiter() { "a run waits for the key" } else { "no host has tried" }.into();
     };
-    match job.last_failure(now).map(job_state::ending_words) {
+    match job.last_failure().map(job_state::ending_words) {
         Some(failure) if failure != attempt.words => format!("{failure}, then {}", attempt.words),
         _ => attempt.words.clone(),
     }
 }
 
 /// Returns the number of attempts, with their limit.
-fn attempts(job: &Record, now: Timestamp) -> String {
-    let count = job_state::attempts(job, now);
-    match job.schedule.as_ref().and_then(|schedule| schedule.limits.attempts) {
+fn attempts(job: JobState) -> String {
+    let count = job.attempts();
+    match job.schedule().and_then(|schedule| schedule.limits.attempts) {
         Some(limit) => format!("{count} of {limit}"),
         None => count.to_string(),
     }

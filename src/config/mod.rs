@@ -2,7 +2,6 @@
 //!
 //! All errors in them are found here, before dlock opens a store or starts a command.
 
-mod calendar;
 mod config_file;
 mod directory;
 mod duration;
@@ -30,7 +29,6 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use self::calendar::Calendar;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
@@ -43,7 +41,7 @@ pub use self::run_options::{AcquireOptions, RunPlan, info, operator, pause_durat
 pub use self::spelling::nearest;
 pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::terms::LeaseName;
-pub(crate) use self::time_zone::Zone;
+pub(crate) use self::time_zone::load_zone;
 use crate::cli;
 use crate::cli::args::{self, LogFormat};
 use crate::codes::log_warn;

@@ -2,14 +2,23 @@
 
 use std::time::Duration;
 
-use super::calendar::{Calendar, Expression, PERIODS};
 use super::duration::{parse_period, positive};
 use super::spelling::nearest;
-use super::time_zone::Zone;
-use super::{Origin, Setting, Settings, flag};
+use super::{Origin, Setting, Settings, flag, load_zone};
 use crate::cli::args;
 use crate::exit::ExitError;
+use crate::job::{Calendar, Expression};
 use crate::model::Limits;
+
+/// The words of `--once-per`, each with the expression for the start of its period.
+const PERIODS: [(&str, &str); 6] = [
+    ("minute", "* * * * *"),
+    ("hour", "0 * * * *"),
+    ("day", "0 0 * * *"),
+    ("week", "0 0 * * MON"),
+    ("month", "0 0 1 * *"),
+    ("year", "0 0 1 1 *"),
+];
 
 /// How often a job has to succeed.
 #[derive(Debug)]
@@ -48,7 +57,7 @@ impl Once {
         let expression = Expression::parse(text).map_err(ExitError::usage)?;
         let limits = limits(run)?;
         let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
-        let zone = Zone::load(flag.as_ref().or(settings.time_zone.as_ref()))?;
+        let zone = load_zone(flag.as_ref().or(settings.time_zone.as_ref()))?;
         Ok(Some(Self::Scheduled(Box::new(ScheduleOptions { calendar: Calendar::new(expression, zone), limits }))))
     }
 }

@@ -7,18 +7,12 @@ use jiff::tz::{self, TimeZone};
 use super::spelling::nearest;
 use super::{Origin, Setting, config};
 use crate::exit::ExitError;
+use crate::job::Zone;
 
 /// What to do on a machine without zone files.
 const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
 
 const CRON_TZ: &str = "CRON_TZ";
-
-/// A time zone with the name that users see.
-#[derive(Clone, Debug)]
-pub(crate) struct Zone {
-    pub(crate) name: String,
-    pub(super) rules: TimeZone,
-}
 
 /// Returns the zone that `CRON_TZ` names. Some cron daemons read the times of a crontab in it.
 pub(super) fn of_crontab() -> Option<Setting<String>> {
@@ -28,64 +22,43 @@ pub(super) fn of_crontab() -> Option<Setting<String>> {
     (!name.is_empty()).then(|| Setting { value: name.into(), from: Origin::Variable(CRON_TZ) })
 }
 
-impl Zone {
-    /// Loads the zone that a flag, the config file or `CRON_TZ` names, or else the zone of this machine.
-    ///
-    /// # Errors
-    /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
-    pub(crate) fn load(named: Option<&Setting<String>>) -> Result<Self, ExitError> {
-        let Some(Setting { value: name, from }) = named else { return Self::local() };
-        let found = if matches!(from, Origin::Variable(_)) { Self::named_or_rule(name) } else { Self::named(name) };
-        if let Some(zone) = found {
-            return Ok(zone);
-        }
-        if tz::db().is_definitively_empty() {
-            return Err(config(format!(
-                "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
-            )));
-        }
-        let known: Vec<String> = tz::db().available().map(|known| known.to_string()).collect();
-        let is_city = |known: &&str| known.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(name));
-        let all = || known.iter().map(String::as_str);
-        let hint = all().find(is_city).or_else(|| nearest(name, all())).map_or_else(
-            || "use a name such as 'Europe/Berlin' or 'UTC'".into(),
-            |known| format!("did you mean '{known}'?"),
-        );
-        let message = format!("unknown time zone '{name}' ({from}); {hint}");
-        Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
+/// Loads the zone that a flag, the config file or `CRON_TZ` names, or else the zone of this machine.
+///
+/// # Errors
+/// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
+pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitError> {
+    let Some(Setting { value: name, from }) = named else { return local() };
+    let found = if matches!(from, Origin::Variable(_)) { Zone::named_or_rule(name) } else { Zone::named(name) };
+    if let Some(zone) = found {
+        return Ok(zone);
     }
+    if tz::db().is_definitively_empty() {
+        return Err(config(format!(
+            "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
+        )));
+    }
+    let known: Vec<String> = tz::db().available().map(|known| known.to_string()).collect();
+    let is_city = |known: &&str| known.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(name));
+    let all = || known.iter().map(String::as_str);
+    let hint = all().find(is_city).or_else(|| nearest(name, all())).map_or_else(
+        || "use a name such as 'Europe/Berlin' or 'UTC'".into(),
+        |known| format!("did you mean '{known}'?"),
+    );
+    let message = format!("unknown time zone '{name}' ({from}); {hint}");
+    Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
+}
 
-    /// Returns the zone with this name, or `None` if this machine does not have it.
-    pub(super) fn named(name: &str) -> Option<Self> {
-        // UTC needs no file.
-        let is_utc = ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name));
-        let rules =
-            if is_utc { TimeZone::UTC } else { TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())? };
-        Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
+/// Returns the zone in `TZ`, or else that of `/etc/localtime`.
+fn local() -> Result<Zone, ExitError> {
+    let variable = env::var_os("TZ").map(|value| value.to_string_lossy().into_owned());
+    if let Some(zone) = variable.as_deref().and_then(Zone::named) {
+        return Ok(zone);
     }
-
-    /// Returns the zone with this name, or that of a rule as in `TZ`, such as `JST-9`.
-    pub(super) fn named_or_rule(name: &str) -> Option<Self> {
-        Self::named(name).or_else(|| Some(Self { name: name.into(), rules: TimeZone::posix(name).ok()? }))
-    }
-
-    /// Returns a zone that is always this many seconds ahead of UTC.
-    pub(super) fn fixed(name: &str, utc_offset: i32) -> Option<Self> {
-        Some(Self { name: name.into(), rules: TimeZone::fixed(tz::Offset::from_seconds(utc_offset).ok()?) })
-    }
-
-    /// Returns the zone in `TZ`, or else that of `/etc/localtime`.
-    fn local() -> Result<Self, ExitError> {
-        let variable = env::var_os("TZ").map(|value| value.to_string_lossy().into_owned());
-        if let Some(zone) = variable.as_deref().and_then(Self::named) {
-            return Ok(zone);
-        }
-        let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
-            let source = variable.map_or_else(|| "'/etc/localtime'".into(), |value| format!("TZ='{value}'"));
-            let remedy = if tz::db().is_definitively_empty() { INSTALL } else { "name a zone with '--time-zone'" };
-            return Err(config(format!("cannot load the local time zone from {source}; {remedy}")));
-        };
-        let name = rules.iana_name().map(str::to_owned).or(variable).unwrap_or_else(|| "local time".into());
-        Ok(Self { name, rules })
-    }
+    let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
+        let source = variable.map_or_else(|| "'/etc/localtime'".into(), |value| format!("TZ='{value}'"));
+        let remedy = if tz::db().is_definitively_empty() { INSTALL } else { "name a zone with '--time-zone'" };
+        return Err(config(format!("cannot load the local time zone from {source}; {remedy}")));
+    };
+    let name = rules.iana_name().map(str::to_owned).or(variable).unwrap_or_else(|| "local time".into());
+    Ok(Zone { name, rules })
 }

@@ -149,6 +149,11 @@ impl Event {
         self.kind == EventKind::Released && !self.secondary && self.ending.as_ref().is_some_and(CommandExit::is_success)
     }
 
+    /// Returns when the lease was granted, if this is its end.
+    pub(crate) fn began(&self) -> Timestamp {
+        Timestamp::from_micros(self.at.micros().saturating_sub(self.micros))
+    }
+
     pub(super) fn by(self, by: &OwnerInfo) -> Self {
         Self { by: Some(by.clone()), ..self }
     }

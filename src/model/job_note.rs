@@ -5,7 +5,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use super::schedule::MAX_SHIFT;
 use super::unknown::Unknown;
 use super::{Clock, Fence, LevelId, LevelState, Timestamp};
 
@@ -92,22 +91,5 @@ impl Record {
     /// Returns whether the mark of this name has at least this rank.
     pub(crate) fn has_reached(&self, mark: &Mark) -> bool {
         self.marks.iter().any(|other| other.name == mark.name && other.rank >= mark.rank)
-    }
-
-    /// Returns the starts that count at the store's time `now`.
-    ///
-    /// Version 0.3.0 leaves them in the record when it forgets the key.
-    pub(crate) fn valid_starts(&self, now: Timestamp) -> Option<&Starts> {
-        let starts = self.starts.as_deref()?;
-        let is_forgotten = self.forgotten.is_some_and(|forgotten| starts.fence <= forgotten.fence);
-        (!is_forgotten && !starts.time.is_far_ahead_of(now)).then_some(starts)
-    }
-
-    /// Returns [`Self::valid_starts`] unless the last start has succeeded, or a later run.
-    pub(crate) fn open_starts(&self, now: Timestamp) -> Option<&Starts> {
-        let starts = self.valid_starts(now)?;
-        let Some((success, done)) = self.valid_success(now) else { return Some(starts) };
-        // A host with another schedule may have succeeded for an earlier time.
-        (starts.fence > success.fence || starts.time.since(done.time) > MAX_SHIFT).then_some(starts)
     }
 }

@@ -67,7 +67,7 @@ pub struct Record {
     /// The end of the last scheduled run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) attempt: Option<Box<Event>>,
-    /// The starts of the job's command; see [`Record::valid_starts`].
+    /// The starts of the job's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) starts: Option<Box<Starts>>,
     /// The marks of the job, in the order of their last changes.

@@ -27,15 +27,16 @@ const FOUNDATIONS: &[&str] = &[
 /// The modules that each module may import besides itself and the foundations.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("model", &[]),
+    ("job", &["model"]),
     ("exit", &[]),
     ("output", &[]),
     ("store", &["model"]),
     ("holder", &["store", "model"]),
     ("child", &[]),
     ("cli", &["exit"]),
-    ("config", &["cli", "child", "exit", "holder", "model", "output", "store"]),
+    ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
-    ("command", &["cli", "config", "child", "exit", "holder", "keeper", "model", "output", "store"]),
+    ("command", &["cli", "config", "child", "exit", "holder", "job", "keeper", "model", "output", "store"]),
     ("compat", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
 ];
 
@@ -57,6 +58,7 @@ const FOLDERS: &[&str] = &[
     "events",
     "holder",
     "holder/wait",
+    "job",
     "keeper",
     "model",
     "os",

@@ -16,7 +16,7 @@ use super::view::messages;
 use crate::cli::args;
 use crate::clock::{self, BootInstant};
 use crate::codes::FindingId;
-use crate::config::{Origin, Setting, Settings, Zone};
+use crate::config::{self, Origin, Setting, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::Timestamp;
 use crate::output::{self, Stream, Terminal};
@@ -86,7 +86,7 @@ struct Report {
 pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let ttl = settings.ttl(None)?;
     let kill_after = settings.kill_after(None, &ttl)?;
-    settings.time_zone.as_ref().map(|name| Zone::load(Some(name))).transpose()?;
+    settings.time_zone.as_ref().map(|name| config::load_zone(Some(name))).transpose()?;
     let mut report = Report {
         store: settings.store.value.identity(),
         settings: settings_with_origin(settings, &ttl, &kill_after),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::Past;
 use super::axis::Axis;
 use super::holds::HoldHistory;
-use super::missed::Missed;
 use crate::exit::Code;
+use crate::job::Missed;
 use crate::model::{CommandExit, EventKind, Timestamp};
 
 /// The shortest wait that counts. Each request takes some time.

@@ -4,7 +4,6 @@ mod activity;
 mod axis;
 mod holds;
 mod list;
-mod missed;
 mod summary;
 mod timeline;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::Past;
 use super::activity::{Activity, past_waits};
 use super::holds::HoldHistory;
-use crate::command::overdue::GRACE;
 use crate::command::view::messages;
+use crate::job::{GRACE, JobState};
 use crate::model::Timestamp;
 
 /// The distance up to which the time of day is enough.
@@ -16,9 +16,10 @@ const NEAR: Duration = Duration::from_secs(24 * 3600);
 pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> Vec<String> {
     let record = past.record;
     let mut facts = Vec::new();
-    let is_overdue = record.is_overdue(now, GRACE);
+    let job = JobState::of(record, now);
+    let is_overdue = job.is_overdue(GRACE);
     if is_overdue {
-        facts.push(record.due(now).map_or_else(|| "overdue".into(), |due| format!("overdue since {}", time(due, now))));
+        facts.push(job.due().map_or_else(|| "overdue".into(), |due| format!("overdue since {}", time(due, now))));
     }
     if let Some(end) = record.pauses().filter_map(|pause| pause.hold_until).max() {
         facts.push(format!("paused until {}", time(end, now)));
@@ -29,7 +30,7 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> V
     runs.sort_by_key(|run| (Activity::of(run) == Activity::Running, run.until(now)));
     let last = runs.pop();
     facts.extend(last.and_then(|run| last_run(run, is_overdue)));
-    if let Some(starts) = record.valid_starts(now).filter(|starts| starts.count > 1 && last.is_some()) {
+    if let Some(starts) = job.starts().filter(|starts| starts.count > 1 && last.is_some()) {
         facts.push(format!("attempt {}", starts.count));
     }
     if let Some(first) = missed.filter(|_| !is_overdue) {

@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use super::activity::{self, Activity};
 use super::axis::Axis;
-use super::missed::Missed;
 use super::{Past, summary};
 use crate::command::view::messages;
+use crate::job::{JobState, Missed};
 use crate::model::Timestamp;
 use crate::output::{self, Terminal, width};
 
@@ -57,7 +57,7 @@ pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Term
     let style = Style::of(terminal);
     let now = time.end;
     let keys: Vec<String> = pasts.iter().map(|past| output::escape(past.record.key.as_str())).collect();
-    let missed: Vec<Option<Missed>> = pasts.iter().map(|past| Missed::of(past.record, now)).collect();
+    let missed: Vec<Option<Missed>> = pasts.iter().map(|past| Missed::of(JobState::of(past.record, now))).collect();
     let facts_of = |(past, missed): (&Past, &Option<Missed>)| {
         summary::facts(past, missed.as_ref().and_then(|missed| missed.first_from(time.start)), now)
     };

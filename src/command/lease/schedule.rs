@@ -12,12 +12,11 @@ use crate::codes::{log_error, log_info, log_warn};
 use crate::command::view::job_state::ending_words;
 use crate::command::view::json::millis;
 use crate::command::view::messages;
-use crate::config::{AcquireOptions, Calendar, RunPlan, ScheduleOptions};
+use crate::config::{AcquireOptions, RunPlan, ScheduleOptions};
 use crate::exit::{Code, ExitError};
 use crate::holder::{self, Lease};
-use crate::model::{
-    Fence, Holder, JobNote, Limits, MAX_AHEAD, MAX_SHIFT, Occurrence, Record, Schedule, Starts, Timestamp,
-};
+use crate::job::{Calendar, JobState, MAX_AHEAD, MAX_SHIFT};
+use crate::model::{Fence, Holder, JobNote, Limits, Occurrence, Record, Schedule, Starts, Timestamp};
 use crate::store::{Store, StoreError};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
@@ -116,12 +115,12 @@ impl ScheduledJob {
         let store_time = if record.is_some() { store.now() } else { store.ask_clock()? };
         let clocks = Clocks { host: host_time(), store: store_time };
         let record = record.unwrap_or_else(|| Record::new(options.key.clone()));
-        if record.is_beyond_limits(clocks.store) {
-            self.lost_time = record.due(clocks.store);
+        if JobState::of(&record, clocks.store).is_beyond_limits() {
+            self.lost_time = JobState::of(&record, clocks.store).due();
         }
         self.earlier_limits.get_or_insert(record.schedule.as_ref().map_or(self.limits, |stored| stored.limits));
         let own = self.calendar.occurrence_at(clocks.host);
-        self.occurrence = own.filter(|own| !own.time.is_far_ahead_of(clocks.store));
+        self.occurrence = own.filter(|own| own.time.since(clocks.store) <= MAX_AHEAD);
         // The alarm has to know the job even if the only host that tries it has a wrong clock.
         let present = if self.occurrence.is_some() { clocks.host } else { clocks.store };
         let latest = self.occurrence.or_else(|| self.calendar.occurrence_at(clocks.store));
@@ -157,7 +156,7 @@ impl ScheduledJob {
         occurrence: Occurrence,
         now: Timestamp,
     ) -> Option<Verdict> {
-        let (success, done) = marks.record.valid_success(now)?;
+        let (success, done) = JobState::of(marks.record, now).success().map(|it| (it.end, it.occurrence))?;
         let counted = self.calendar.counts_for(done.time);
         if counted < occurrence.time {
             return None;
@@ -185,7 +184,8 @@ impl ScheduledJob {
         let carries_over = self.limits.attempts.is_some();
         let turn = Turn { marks, host: &options.info.host, since: occurrence.time, carries_over };
         // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
-        let is_open = stage != Stage::Holding && record.running_attempt().is_some_and(Holder::has_first_level);
+        let is_open =
+            stage != Stage::Holding && JobState::of(record, now).running_attempt().is_some_and(Holder::has_first_level);
         if let Some(limit) = self.exhausted(options, record, occurrence, now).or_else(|| self.too_late(options)) {
             turn.ask();
             return if is_open { Verdict::Due } else { limit };
@@ -230,7 +230,9 @@ impl ScheduledJob {
             format!("'{key}' has had an attempt for a later time than {time}")
         } else if starts.count >= limit {
             let attempts = messages::count(starts.count.into(), "attempt");
-            let failure = record.last_failure(now).map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
+            let failure = JobState::of(record, now)
+                .last_failure()
+                .map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
             let remedy = match self.too_late(options) {
                 Some(_) => "to make up for it, leave out '--attempts' and '--start-within'",
                 None => "to allow more, raise '--attempts' or use 'dlock forget'",
@@ -256,14 +258,14 @@ impl ScheduledJob {
 
     /// Returns the starts, unless they were for an earlier time than `occurrence`.
     fn present_starts<'a>(&self, record: &'a Record, occurrence: Occurrence, now: Timestamp) -> Option<&'a Starts> {
-        record.valid_starts(now).filter(|starts| self.calendar.counts_for(starts.time) >= occurrence.time)
+        JobState::of(record, now).starts().filter(|starts| self.calendar.counts_for(starts.time) >= occurrence.time)
     }
 
     /// Returns the start that follows those in the record.
     fn next_start(&self, record: &Record, occurrence: Occurrence, now: Timestamp) -> Start {
         let programs = self.warnings.programs();
-        let was_overdue = record.open_starts(now).is_some_and(|starts| starts.was_overdue)
-            || self.lost_time.is_some() && self.lost_time == record.due(now);
+        let was_overdue = JobState::of(record, now).open_starts().is_some_and(|starts| starts.was_overdue)
+            || self.lost_time.is_some() && self.lost_time == JobState::of(record, now).due();
         if let Some(starts) = self.present_starts(record, occurrence, now) {
             let starts = Starts { count: starts.count.saturating_add(1), programs, was_overdue, ..starts.clone() };
             return Start { starts, passes_over: None };
@@ -271,8 +273,8 @@ impl ScheduledJob {
         let oldest = self.stored.as_ref().map(|schedule| self.calendar.counts_for(schedule.due));
         let times = std::iter::successors(oldest, |time| self.calendar.next_after(*time));
         let passed_over = times.take_while(|time| *time < occurrence.time).take(MAX_PASSED_OVER).count() as u64;
-        let counted = record.open_starts(now).map_or(0, |starts| starts.passed_over);
-        let missed = record.valid_starts(now).map_or(0, |starts| starts.missed);
+        let counted = JobState::of(record, now).open_starts().map_or(0, |starts| starts.passed_over);
+        let missed = JobState::of(record, now).starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
             time: occurrence.time,
             count: 1,
@@ -324,7 +326,7 @@ impl ScheduledJob {
     fn due(&self, record: &Record, latest: Occurrence, clocks: Clocks) -> Timestamp {
         let is_closed = self.limits.start_within().is_some_and(|window| clocks.host.since(latest.time) > window);
         let first_possible = if is_closed { latest.next } else { latest.time };
-        let known = record.due(clocks.store).and_then(|known| {
+        let known = JobState::of(record, clocks.store).due().and_then(|known| {
             if known <= clocks.host.max(clocks.store) {
                 return Some(known);
             }
@@ -332,11 +334,11 @@ impl ScheduledJob {
             let distance = known.since(latest.time);
             (distance <= MAX_SHIFT && distance < latest.next.since(known)).then_some(latest.time)
         });
-        let success = record.valid_success(clocks.store);
+        let success = JobState::of(record, clocks.store).success().map(|it| (it.end, it.occurrence));
         let not_before = success.and_then(|(_, done)| self.calendar.next_after(self.calendar.counts_for(done.time)));
         let not_before = not_before.unwrap_or_default();
         // A schedule that only moves a time does not excuse a failure for it.
-        if let Some(failed) = known.filter(|_| record.open_starts(clocks.store).is_some())
+        if let Some(failed) = known.filter(|_| JobState::of(record, clocks.store).open_starts().is_some())
             && self.calendar.counts_for(failed) >= not_before
         {
             return failed;
@@ -347,8 +349,8 @@ impl ScheduledJob {
     /// Returns the schedule to store. It is the stored one unless something has changed, so that most attempts write nothing.
     fn schedule(&self, record: &Record, due: Timestamp, host: &str, now: Timestamp) -> Schedule {
         let is_current = |stored: &&Schedule| {
-            (stored.due, stored.limits, record.due(now)) == (due, self.limits, Some(due))
-                && !stored.at.is_far_ahead_of(now)
+            (stored.due, stored.limits, JobState::of(record, now).due()) == (due, self.limits, Some(due))
+                && stored.at.since(now) <= MAX_AHEAD
                 && self.calendar.equals(stored)
         };
         record.schedule.as_deref().filter(is_current).cloned().unwrap_or_else(|| Schedule {

@@ -3,6 +3,7 @@
 //! All marks have the fence of an attempt as their rank.
 
 use super::job_marks::Marks;
+use crate::job::JobState;
 use crate::model::{CommandExit, Event, Timestamp};
 
 /// The mark of the last attempt during or after which another host has asked for the key in vain.
@@ -26,7 +27,9 @@ pub(super) struct Turn<'a> {
 impl<'a> Turn<'a> {
     /// Notes that the host would have run the job, unless the last attempt is its own.
     pub(super) fn ask(self) {
-        let running = self.marks.record.running_attempt().map(|holder| (holder.fence, &holder.info));
+        let running = JobState::of(self.marks.record, self.marks.store.now())
+            .running_attempt()
+            .map(|holder| (holder.fence, &holder.info));
         let failed = || self.last_failure().map(|end| (end.fence, &end.info));
         if let Some((fence, info)) = running.or_else(failed)
             && info.host != self.host
@@ -49,7 +52,9 @@ impl<'a> Turn<'a> {
     }
 
     fn last_failure(self) -> Option<&'a Event> {
-        self.marks.record.last_failure(self.marks.store.now()).filter(|end| self.carries_over || self.is_present(end))
+        JobState::of(self.marks.record, self.marks.store.now())
+            .last_failure()
+            .filter(|end| self.carries_over || self.is_present(end))
     }
 
     fn has_failed(self) -> bool {

@@ -1,7 +1,8 @@
 //! Describes jobs with a schedule, for `dlock status` and `dlock overdue`.
 
 use super::messages;
-use crate::model::{Attempt, CommandExit, Event, EventKind, OwnerInfo, Record, Timestamp};
+use crate::job::{Attempt, JobState};
+use crate::model::{CommandExit, Event, EventKind, OwnerInfo, Record, Timestamp};
 use crate::output::{Column, Table};
 
 /// The columns of the table of `dlock status`, which has a row for each job.
@@ -27,9 +28,9 @@ pub(in crate::command) struct LastAttempt<'a> {
 
 impl<'a> LastAttempt<'a> {
     /// Returns the last attempt, or `None` if no run has got the key or was refused.
-    pub(in crate::command) fn of(record: &'a Record, now: Timestamp) -> Option<Self> {
+    pub(in crate::command) fn of(job: JobState<'a>) -> Option<Self> {
         let new = |at, info, result, words: String| Self { at, info, result, words, ending: None };
-        Some(match record.last_attempt(now)? {
+        Some(match job.last_attempt()? {
             Attempt::Running(holder) => new(holder.granted_at, &holder.info, "running", "still running".into()),
             Attempt::Refused(run) => new(run.at, &run.info, "refused", messages::refusal(run)),
             Attempt::Ended(end) => Self::ended(end),
@@ -38,35 +39,19 @@ impl<'a> LastAttempt<'a> {
 
     /// Returns the attempt that has ended with this event.
     pub(super) fn ended(end: &'a Event) -> Self {
-        let began = Timestamp::from_micros(end.at.micros().saturating_sub(end.micros));
         let (result, words) = match (&end.kind, &end.ending) {
             (EventKind::Expired, _) => ("expired", "expired: its dlock died or lost the store".into()),
             (EventKind::Released, Some(ending)) if ending.is_success() => ("succeeded", "exit 0".into()),
             (EventKind::Released, Some(ending)) => ("failed", failure(ending)),
             _ => ("unlocked", "unlocked".into()),
         };
-        Self { at: began, info: &end.info, result, words, ending: end.ending.as_ref() }
+        Self { at: end.began(), info: &end.info, result, words, ending: end.ending.as_ref() }
     }
 }
 
 /// Returns how an attempt has ended, say `exit 3`.
 pub(in crate::command) fn ending_words(end: &Event) -> String {
     LastAttempt::ended(end).words
-}
-
-/// Returns whether a host has tried to run the job since it was due.
-pub(in crate::command) fn is_tried(record: &Record, now: Timestamp) -> bool {
-    let was_due = |time: Timestamp| record.due(now).is_none_or(|due| due <= time);
-    match record.last_attempt(now) {
-        Some(Attempt::Running(_)) => true,
-        Some(Attempt::Refused(run)) if run.reason != "done" && was_due(run.at) => true,
-        _ => record.last_failure(now).is_some() || record.open_starts(now).is_some(),
-    }
-}
-
-/// Returns how often the command has started for the last time that had a start, unless it has succeeded.
-pub(in crate::command) fn attempts(record: &Record, now: Timestamp) -> u32 {
-    record.open_starts(now).map_or(0, |starts| starts.count)
 }
 
 /// Returns how a command has failed.
@@ -84,9 +69,10 @@ pub(in crate::command) fn table(records: &[Record], now: Timestamp) -> Option<Ta
     let mut table = None;
     for record in records {
         let Some(schedule) = &record.schedule else { continue };
-        let success = record.valid_success(now).map(|(success, _)| success.at);
-        let [success, next] =
-            [success, record.due(now)].map(|time| time.map_or_else(|| "-".into(), messages::local_time));
+        let job = JobState::of(record, now);
+        let cell = |time: Option<Timestamp>| time.map_or_else(|| "-".into(), messages::local_time);
+        let success = cell(job.success().map(|success| success.end.at));
+        let next = cell(job.due());
         let row = [record.key.to_string(), success, next, schedule.expression.clone(), schedule.zone.clone()];
         table.get_or_insert_with(|| Table::new(&COLUMNS)).push(row);
     }

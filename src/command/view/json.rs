@@ -4,8 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::job_state::{self, LastAttempt};
+use super::job_state::LastAttempt;
 use super::messages::system_time;
+use crate::job::{JobState, Success};
 use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter};
 
 /// The version of the JSON format. Names in it never change.
@@ -33,20 +34,21 @@ pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
 /// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
 pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Option<Value> {
     let schedule = record.schedule.as_ref()?;
-    let success = record.valid_success(now).map(|(success, done)| {
-        let mut object = json!({ "scheduled": time(done.time), "at": time(success.at) });
-        add(&mut object, &info(&success.info));
+    let job = JobState::of(record, now);
+    let success = job.success().map(|Success { end, occurrence }| {
+        let mut object = json!({ "scheduled": time(occurrence.time), "at": time(end.at) });
+        add(&mut object, &info(&end.info));
         object
     });
     Some(json!({
         "expression": schedule.expression,
         "time_zone": schedule.zone,
-        "next": record.due(now).map(time),
+        "next": job.due().map(time),
         "last_success": success,
-        "last_attempt": LastAttempt::of(record, now).as_ref().map(attempt_json),
-        "last_failure": record.last_failure(now).map(|end| attempt_json(&LastAttempt::ended(end))),
-        "tried": job_state::is_tried(record, now),
-        "attempts": job_state::attempts(record, now),
+        "last_attempt": LastAttempt::of(job).as_ref().map(attempt_json),
+        "last_failure": job.last_failure().map(|end| attempt_json(&LastAttempt::ended(end))),
+        "tried": job.is_tried(),
+        "attempts": job.attempts(),
         "max_attempts": schedule.limits.attempts,
         "start_within_ms": schedule.limits.start_within_ms,
     }))

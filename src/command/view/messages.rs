@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::codes::{MessageCode, log_error};
 use crate::config::{Origin, Settings};
 use crate::holder::wait::TakenKey;
+use crate::job::JobState;
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
@@ -212,14 +213,15 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
 
 /// Reports a success that does not count, because its scheduled time is far ahead of the store's time `now`.
 pub(in crate::command) fn report_ignored_success(record: &Record, now: Timestamp) {
-    if let Some((success, done)) = record.scheduled_success().filter(|_| record.valid_success(now).is_none()) {
-        let (key, [time, now]) = (&record.key, [done.time, now].map(local_time));
-        log_error!(
-            ClockOff,
-            "ignoring the success of '{key}' for {time}, because the clock of the store shows {now}; check the clock of {}",
-            success.info.host
-        );
-    }
+    let Some(success) = JobState::of(record, now).ignored_success() else { return };
+    log_error!(
+        ClockOff,
+        "ignoring the success of '{}' for {}, because the clock of the store shows {}; check the clock of {}",
+        record.key,
+        local_time(success.occurrence.time),
+        local_time(now),
+        success.end.info.host
+    );
 }
 
 /// Returns the start of a sentence that says that these keys are held.

@@ -1,0 +1,196 @@
+//! The state of a job with a schedule: when it is due, how its last attempt has ended, and whether it is overdue.
+//!
+//! The run of a job computes all times and stores them. So this needs neither the expression nor the zone.
+
+use std::time::Duration;
+
+use super::MAX_SHIFT;
+use crate::model::{Event, Holder, Occurrence, Record, RefusedRun, Schedule, Starts, Timestamp};
+
+/// How long after its scheduled time a job may take to succeed, unless the user gives another time.
+pub(crate) const GRACE: Duration = Duration::from_secs(3600);
+
+/// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
+pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
+
+/// The job of a key at one moment.
+#[derive(Clone, Copy)]
+pub(crate) struct JobState<'a> {
+    pub(super) record: &'a Record,
+    /// The time of the store.
+    pub(super) now: Timestamp,
+}
+
+/// A success of a scheduled run.
+#[derive(Clone, Copy)]
+pub(crate) struct Success<'a> {
+    /// The release of the run.
+    pub(crate) end: &'a Event,
+    /// The scheduled time that the run was for.
+    pub(crate) occurrence: Occurrence,
+}
+
+/// The last attempt to run a job for its schedule.
+pub(crate) enum Attempt<'a> {
+    /// The run holds the key.
+    Running(&'a Holder),
+    /// The run has ended with this event.
+    Ended(&'a Event),
+    /// The run did not get the key, or was left out.
+    Refused(&'a RefusedRun),
+}
+
+impl<'a> JobState<'a> {
+    /// Returns the state at the store's time `now`.
+    pub(crate) const fn of(record: &'a Record, now: Timestamp) -> Self {
+        Self { record, now }
+    }
+
+    pub(crate) fn schedule(self) -> Option<&'a Schedule> {
+        self.record.schedule.as_deref()
+    }
+
+    /// Returns whether a time is so far ahead of the store's clock that it comes from a wrong clock.
+    pub(crate) fn is_far_ahead(self, time: Timestamp) -> bool {
+        time.since(self.now) > MAX_AHEAD
+    }
+
+    /// Returns the last success of a scheduled run, unless it comes from a wrong clock.
+    pub(crate) fn success(self) -> Option<Success<'a>> {
+        self.stored_success().filter(|success| !self.is_far_ahead(success.occurrence.time))
+    }
+
+    /// Returns the last success of a scheduled run if it comes from a wrong clock, and so does not count.
+    pub(crate) fn ignored_success(self) -> Option<Success<'a>> {
+        self.stored_success().filter(|success| self.is_far_ahead(success.occurrence.time))
+    }
+
+    fn stored_success(self) -> Option<Success<'a>> {
+        let end = self.record.scheduled_success.as_deref()?;
+        Some(Success { end, occurrence: end.ending.as_ref()?.occurrence()? })
+    }
+
+    /// Returns the starts of the command, unless they are forgotten or come from a wrong clock.
+    pub(crate) fn starts(self) -> Option<&'a Starts> {
+        let starts = self.record.starts.as_deref()?;
+        // Version 0.3.0 leaves them in the record when it forgets the key.
+        let is_forgotten = self.record.forgotten.is_some_and(|forgotten| starts.fence <= forgotten.fence);
+        if is_forgotten || self.is_far_ahead(starts.time) {
+            return None;
+        }
+        Some(starts)
+    }
+
+    /// Returns [`Self::starts`] unless the last start has succeeded, or a later run.
+    pub(crate) fn open_starts(self) -> Option<&'a Starts> {
+        let starts = self.starts()?;
+        let Some(success) = self.success() else { return Some(starts) };
+        // A host with another schedule may have succeeded for an earlier time.
+        let is_open = starts.fence > success.end.fence || starts.time.since(success.occurrence.time) > MAX_SHIFT;
+        is_open.then_some(starts)
+    }
+
+    /// Returns how often the command has started for the last time that had a start, unless it has succeeded.
+    pub(crate) fn attempts(self) -> u32 {
+        self.open_starts().map_or(0, |starts| starts.count)
+    }
+
+    /// Returns the oldest scheduled time without a success.
+    ///
+    /// Returns `None` if the key has no schedule, or if all that is known of it comes from a clock that was far ahead.
+    pub(crate) fn due(self) -> Option<Timestamp> {
+        let schedule = self.schedule()?;
+        let is_valid = !self.is_far_ahead(schedule.at);
+        if let Some(Success { end, occurrence: done }) = self.success() {
+            // A host with another time or zone has stored its schedule while the run went on.
+            let is_shifted =
+                end.at > schedule.at && schedule.due < done.next && schedule.due.since(done.time) <= MAX_SHIFT;
+            if done.time >= schedule.due || is_shifted || !is_valid {
+                return Some(done.next);
+            }
+        }
+        (is_valid || schedule.due <= self.now).then_some(schedule.due)
+    }
+
+    /// Returns whether the key has a schedule whose oldest time without a success has passed by more than `grace`.
+    ///
+    /// A time that can get no success any more needs no grace. A job is also overdue if that time is unknown, so that a wrong
+    /// clock cannot silence the alarm.
+    pub(crate) fn is_overdue(self, grace: Duration) -> bool {
+        let Some(due) = self.due() else { return self.schedule().is_some() };
+        if self.open_starts().is_some_and(|starts| starts.was_overdue) {
+            return true;
+        }
+        let is_late = self.now.since(due) > grace;
+        match self.running_attempt() {
+            Some(holder) => is_late && !self.is_timely_first_attempt(holder),
+            None => is_late || self.is_beyond_limits(),
+        }
+    }
+
+    /// Returns whether the limits of the schedule allow no further start for the oldest time without a success.
+    pub(crate) fn is_beyond_limits(self) -> bool {
+        let (Some(schedule), Some(due)) = (self.schedule(), self.due()) else { return false };
+        if due > self.now {
+            return false;
+        }
+        let starts = self.open_starts().filter(|starts| due.since(starts.time) <= MAX_SHIFT);
+        let count = starts.map_or(0, |starts| starts.count);
+        schedule.limits.are_used_up(count) || schedule.limits.is_closed(due, self.now)
+    }
+
+    /// Returns whether a holder is the first attempt since the job was due, and is within its `--max-run`.
+    fn is_timely_first_attempt(self, holder: &Holder) -> bool {
+        let Some(starts) = self.starts().filter(|starts| starts.fence == holder.fence) else { return false };
+        let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
+        starts.count == 1 && starts.passed_over == 0 && self.now.since(holder.granted_at) <= max_run
+    }
+
+    /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.
+    pub(crate) fn running_attempt(self) -> Option<&'a Holder> {
+        self.record.holders.iter().find(|holder| holder.info.is_scheduled() && !holder.is_cooling())
+    }
+
+    /// Returns whether a scheduled run waits for the key.
+    pub(crate) fn has_waiter(self) -> bool {
+        self.record.queue.iter().any(|waiter| waiter.info.is_scheduled())
+    }
+
+    /// Returns the end of the last scheduled run, unless that has succeeded.
+    pub(crate) fn last_failure(self) -> Option<&'a Event> {
+        let succeeded = self.success().map(|success| success.end.fence);
+        self.last_end().filter(|end| !end.is_success() && Some(end.fence) > succeeded)
+    }
+
+    /// Returns the last attempt of a scheduled run.
+    pub(crate) fn last_attempt(self) -> Option<Attempt<'a>> {
+        if let Some(holder) = self.running_attempt() {
+            return Some(Attempt::Running(holder));
+        }
+        let ended = self.last_end();
+        // A run says more than the refusals that it has caused.
+        let effects: &[&str] =
+            if self.last_failure().is_some() { &["cooling", "attempts", "late", "turn", "done"] } else { &["cooling"] };
+        let is_later = |run: &RefusedRun| !effects.contains(&&*run.reason) && ended.is_none_or(|end| run.at > end.at);
+        match self.record.refused_runs().iter().rfind(|run| run.info.is_scheduled() && is_later(run)) {
+            Some(run) => Some(Attempt::Refused(run)),
+            None => ended.map(Attempt::Ended),
+        }
+    }
+
+    /// Returns the end of the last scheduled run. Older versions note an expiry only in the events.
+    fn last_end(self) -> Option<&'a Event> {
+        let ends = self.record.events.iter().filter(|event| event.ends_attempt());
+        ends.chain(self.record.attempt.as_deref()).max_by_key(|event| event.fence)
+    }
+
+    /// Returns whether a host has tried to run the job since it was due.
+    pub(crate) fn is_tried(self) -> bool {
+        let was_due = |time: Timestamp| self.due().is_none_or(|due| due <= time);
+        match self.last_attempt() {
+            Some(Attempt::Running(_)) => true,
+            Some(Attempt::Refused(run)) if run.reason != "done" && was_due(run.at) => true,
+            _ => self.last_failure().is_some() || self.open_starts().is_some(),
+        }
+    }
+}
