@@ -22,7 +22,8 @@ pub(super) fn run(run: args::Run, global: &args::Global) -> Result<ExitStatus, E
 /// Acquires the keys, runs the command and releases the keys.
 fn run_with_key(run: args::Run, global: &args::Global, report: &mut RunReport) -> Result<ExitStatus, ExitError> {
     let settings = Settings::from_args(global)?;
-    let mut job = Job::read(&run, &settings)?;
+    let rule = config::job_rule(&run, &settings)?.map(|rule| (rule, super::lease::emptied_file::find()));
+    let done_code = run.done_exit_code;
     let option = if run.schedule.is_some() { "--schedule" } else { "--once-per" };
     let pool = KeyPool::read(&run)?;
     let has_pool = pool.is_some();
@@ -32,6 +33,7 @@ fn run_with_key(run: args::Run, global: &args::Global, report: &mut RunReport) -
     }
     let replaces = run.replace;
     let mut plan = RunPlan::from_args(run, &settings)?;
+    let mut job = rule.map(|(rule, emptied_file)| Job::new(rule, &plan, emptied_file, done_code));
     plan.terms.info.set_scheduled(job.as_ref().is_some_and(Job::is_scheduled));
     if replaces {
         replace::demand(&mut plan.terms)?;

@@ -33,7 +33,7 @@ pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
 pub use self::guard::GuardPlan;
-pub(crate) use self::once::{Once, ScheduleOptions};
+pub(crate) use self::once::job_rule;
 pub use self::origin::{Origin, Setting};
 pub use self::overlooked::overlooked;
 use self::pinned_store::Files;

@@ -7,7 +7,7 @@ use super::spelling::nearest;
 use super::{Origin, Setting, Settings, flag, load_zone};
 use crate::cli::args;
 use crate::exit::ExitError;
-use crate::job::{Calendar, Expression};
+use crate::job::{Calendar, Expression, Rule, Timetable};
 use crate::model::Limits;
 
 /// The words of `--once-per`, each with the expression for the start of its period.
@@ -20,46 +20,28 @@ const PERIODS: [(&str, &str); 6] = [
     ("year", "0 0 1 1 *"),
 ];
 
-/// How often a job has to succeed.
-#[derive(Debug)]
-pub(crate) enum Once {
-    /// Once within this time after the end of its last success.
-    Within(Duration),
-    /// Once for each time of a schedule.
-    Scheduled(Box<ScheduleOptions>),
-}
-
-/// When a job is due, and when its command may start.
-#[derive(Debug)]
-pub(crate) struct ScheduleOptions {
-    pub(crate) calendar: Calendar,
-    pub(crate) limits: Limits,
-}
-
-impl Once {
-    /// Parses the options of a run. Returns `None` if the run is never left out.
-    ///
-    /// # Errors
-    /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
-    pub(crate) fn read(run: &args::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
-        let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
-            let companions =
-                [("--time-zone", &run.time_zone), ("--attempts", &run.attempts), ("--start-within", &run.start_within)];
-            if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
-                let message = format!("'{option}' needs '--schedule', or '--once-per' with a word such as 'day'");
-                return Err(ExitError::usage(message));
-            }
-            if run.done_exit_code.is_some() && run.once_per.is_none() {
-                return Err(ExitError::usage("'--done-exit-code' needs '--schedule' or '--once-per'"));
-            }
-            return Ok(period(run)?.map(Self::Within));
-        };
-        let expression = Expression::parse(text).map_err(ExitError::usage)?;
-        let limits = limits(run)?;
-        let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
-        let zone = load_zone(flag.as_ref().or(settings.time_zone.as_ref()))?;
-        Ok(Some(Self::Scheduled(Box::new(ScheduleOptions { calendar: Calendar::new(expression, zone), limits }))))
-    }
+/// Parses the options of a run. Returns `None` if the run is never left out.
+///
+/// # Errors
+/// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
+pub(crate) fn job_rule(run: &args::Run, settings: &Settings) -> Result<Option<Rule>, ExitError> {
+    let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
+        let companions =
+            [("--time-zone", &run.time_zone), ("--attempts", &run.attempts), ("--start-within", &run.start_within)];
+        if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
+            let message = format!("'{option}' needs '--schedule', or '--once-per' with a word such as 'day'");
+            return Err(ExitError::usage(message));
+        }
+        if run.done_exit_code.is_some() && run.once_per.is_none() {
+            return Err(ExitError::usage("'--done-exit-code' needs '--schedule' or '--once-per'"));
+        }
+        return Ok(period(run)?.map(Rule::Within));
+    };
+    let expression = Expression::parse(text).map_err(ExitError::usage)?;
+    let limits = limits(run)?;
+    let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
+    let zone = load_zone(flag.as_ref().or(settings.time_zone.as_ref()))?;
+    Ok(Some(Rule::Scheduled(Box::new(Timetable { calendar: Calendar::new(expression, zone), limits }))))
 }
 
 /// Parses `--attempts` and `--start-within`.

@@ -1,20 +1,34 @@
 //! The rules of a job, which has to succeed once for each time of a schedule, or once within a period.
 //!
-//! Nothing here reads a clock, uses a store or prints. [`JobState`] tells from a record and the time how a job stands.
+//! Nothing here reads a clock, uses a store or prints. There are two questions:
+//!
+//! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
+//! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 
 mod calendar;
+mod check;
+mod decision;
 mod expression;
 mod missed;
+mod period;
+pub(crate) mod programs;
+mod registration;
+mod scheduled;
 mod state;
+mod turn;
+mod warnings;
 mod zone;
 
 use std::time::Duration;
 
 pub(crate) use self::calendar::Calendar;
+pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, Rule, Stage, Timetable};
+pub(crate) use self::decision::{Cause, Decision, Late, Problem, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
 pub(crate) use self::missed::Missed;
-pub(crate) use self::state::{Attempt, GRACE, JobState, MAX_AHEAD, Success};
+pub(crate) use self::scheduled::MAX_PASSED_OVER;
+pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;
 
 /// How far a change of the schedule or the zone may move a scheduled time. Further apart, two times are two runs.
-pub(crate) const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
+const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);

@@ -11,7 +11,7 @@ use crate::model::{Event, Holder, Occurrence, Record, RefusedRun, Schedule, Star
 pub(crate) const GRACE: Duration = Duration::from_secs(3600);
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
-pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
+pub(super) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 
 /// The job of a key at one moment.
 #[derive(Clone, Copy)]
@@ -51,7 +51,7 @@ impl<'a> JobState<'a> {
     }
 
     /// Returns whether a time is so far ahead of the store's clock that it comes from a wrong clock.
-    pub(crate) fn is_far_ahead(self, time: Timestamp) -> bool {
+    pub(super) fn is_far_ahead(self, time: Timestamp) -> bool {
         time.since(self.now) > MAX_AHEAD
     }
 
@@ -82,7 +82,7 @@ impl<'a> JobState<'a> {
     }
 
     /// Returns [`Self::starts`] unless the last start has succeeded, or a later run.
-    pub(crate) fn open_starts(self) -> Option<&'a Starts> {
+    pub(super) fn open_starts(self) -> Option<&'a Starts> {
         let starts = self.starts()?;
         let Some(success) = self.success() else { return Some(starts) };
         // A host with another schedule may have succeeded for an earlier time.
@@ -129,7 +129,7 @@ impl<'a> JobState<'a> {
     }
 
     /// Returns whether the limits of the schedule allow no further start for the oldest time without a success.
-    pub(crate) fn is_beyond_limits(self) -> bool {
+    pub(super) fn is_beyond_limits(self) -> bool {
         let (Some(schedule), Some(due)) = (self.schedule(), self.due()) else { return false };
         if due > self.now {
             return false;

@@ -11,7 +11,6 @@ use nix::sys::signal::Signal;
 use super::job::Job;
 use super::obstacle;
 use super::report::{self, Reason, RunReport};
-use super::schedule::Stage;
 use super::{acquire, confirm, enclosing_run};
 use crate::codes::{log_info, log_warn};
 use crate::command::retry;
@@ -21,6 +20,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
+use crate::job::Stage;
 use crate::model::{AcquireRequest, BuildState, Key, Obstacle, Record, Refusal, Waiter};
 use crate::store::{Store, StoreError};
 

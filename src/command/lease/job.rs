@@ -1,67 +1,77 @@
-//! Leaves out a run whose job is done, or may not start: `--once-per` and `--schedule`.
+//! Carries out what [`crate::job`] decides for a run with `--once-per` or `--schedule`: it reads, writes and prints.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::job_marks::Marks;
-use super::job_warnings::Warnings;
-use super::report::{Reason, RunReport};
-use super::schedule::{ScheduledJob, Stage};
-use super::verdict::Verdict;
+use super::job_messages::{JobMessages, LeftOut};
+use super::report::RunReport;
 use super::{acquire, confirm};
-use crate::cli::args;
-use crate::codes::{MessageCode, log_info};
-use crate::command::view::messages;
-use crate::config::{AcquireOptions, Once, RunPlan, Settings};
+use crate::codes::log_info;
+use crate::config::{AcquireOptions, RunPlan};
 use crate::exit::{ExitError, ExitStatus};
-use crate::holder::{self, Lease};
-use crate::model::{CommandExit, Occurrence, Record};
+use crate::holder::{self, Lease, REQUEST_TIMEOUT};
+use crate::job::{Cause, Check, Clocks, EmptiedFile, Line, Memory, Rule, Stage, Start, Verdict, programs};
+use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
 
-/// The job of a key, which has to succeed once in a period or for each scheduled time.
+/// How long a run may take to take back an attempt whose command does not start.
+const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The job of a run, and what the last check has found.
 pub(in crate::command) struct Job {
-    rule: Rule,
-    /// The exit code of a run that is left out, if it differs from that of a busy key.
+    key: Key,
+    line: Line,
+    /// The exit code of a run whose job is done, if it differs from that of a busy key.
     done_code: Option<u8>,
-    /// Whether the store has answered a check.
+    /// Whether a check has been carried out.
     is_checked: bool,
+    memory: Memory,
+    /// The scheduled time that the run is for.
+    occurrence: Option<Occurrence>,
+    /// The attempt that the holder is about to record.
+    start: Option<Box<Start>>,
 }
 
-enum Rule {
-    Within(Duration, Warnings),
-    Scheduled(Box<ScheduledJob>),
+/// The result of a check that has been carried out.
+enum Checked {
+    Due,
+    LeftOut(Box<LeftOut>),
+    Failed(ExitError),
+}
+
+fn host_time() -> Timestamp {
+    Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 impl Job {
-    /// Parses the options of a run. Returns `None` if the run is never left out.
-    pub(in crate::command) fn read(run: &args::Run, settings: &Settings) -> Result<Option<Self>, ExitError> {
-        let Some(once) = Once::read(run, settings)? else { return Ok(None) };
-        let warnings = Warnings::new(&run.command);
-        let rule = match once {
-            Once::Within(period) => Rule::Within(period, warnings),
-            Once::Scheduled(options) => Rule::Scheduled(Box::new(ScheduledJob::new(*options, warnings))),
+    pub(in crate::command) fn new(
+        rule: Rule,
+        plan: &RunPlan,
+        emptied_file: Option<EmptiedFile>,
+        done_code: Option<u8>,
+    ) -> Self {
+        let line = Line {
+            rule,
+            info: plan.terms.info.clone(),
+            max_run: plan.policy.max_run,
+            programs: programs::checksum(&plan.program.name, &plan.program.args),
+            emptied_file,
         };
-        Ok(Some(Self { rule, done_code: run.done_exit_code, is_checked: false }))
+        let key = plan.terms.key.clone();
+        Self { key, line, done_code, is_checked: false, memory: Memory::default(), occurrence: None, start: None }
     }
 
-    /// Returns whether the job has a schedule.
     pub(in crate::command) const fn is_scheduled(&self) -> bool {
-        matches!(self.rule, Rule::Scheduled(_))
+        matches!(self.line.rule, Rule::Scheduled(_))
     }
 
     /// Returns the scheduled time that the run is for, as the last check has found it, and its text for the command.
     pub(in crate::command) fn occurrence(&self) -> Option<(Occurrence, String)> {
-        match &self.rule {
-            Rule::Within(..) => None,
-            Rule::Scheduled(job) => job.occurrence(),
-        }
+        self.occurrence.map(|occurrence| (occurrence, self.messages().format(occurrence.time)))
     }
 
-    /// Returns the number of the attempt that the holder is about to start, if the job has a schedule.
+    /// Returns the number of the attempt that the holder is about to start, from 1.
     pub(in crate::command) fn attempt(&self) -> Option<u32> {
-        match &self.rule {
-            Rule::Within(..) => None,
-            Rule::Scheduled(job) => job.attempt(),
-        }
+        self.start.as_ref().map(|start| start.starts.count)
     }
 
     /// Records the attempt of the holder. Returns the exit status if its command must not start after all.
@@ -75,23 +85,28 @@ impl Job {
         report: &mut RunReport,
         objection: impl FnOnce(&mut RunReport) -> Option<ExitStatus>,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        let Rule::Scheduled(job) = &mut self.rule else { return Ok(None) };
-        if !job.record_start(plan, lease)? {
+        let Some(start) = &self.start else { return Ok(None) };
+        let note = start_note(lease, start, start.starts.count);
+        let key = self.key.clone();
+        let request = move |store: &dyn Store, within| store.note_job(&key, &note, within);
+        if !holder::send_briefly(lease.store(), lease.ttl(), plan.terms.limits.store, request)? {
             return Ok(Some(confirm::report_loss(lease.key(), report)));
         }
+        self.messages().report_missed_times(start);
         if let Some(status) = objection(report) {
-            job.take_back_start(store, lease);
+            take_back(lease, start);
             return Ok(Some(status));
         }
-        let Some(verdict) = job.too_late(&plan.terms) else { return Ok(None) };
-        job.take_back_start(store, lease);
-        self.conclude(verdict, &plan.terms, store, report)
+        let Some((_, late)) = start.deadline.filter(|(deadline, _)| host_time() > *deadline) else { return Ok(None) };
+        take_back(lease, start);
+        let left_out = self.messages().left_out(Cause::Late(late));
+        self.conclude(Checked::LeftOut(Box::new(left_out)), &plan.terms, store, report)
     }
 
     /// Marks the exit of the command as one on which later runs depend.
     pub(super) fn mark(&self, exit: &mut CommandExit) {
         exit.once_per = true;
-        if let Some((occurrence, _)) = self.occurrence() {
+        if let Some(occurrence) = self.occurrence {
             exit.set_occurrence(occurrence);
         }
     }
@@ -107,8 +122,8 @@ impl Job {
         stage: Stage,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        match record.and_then(|record| self.verdict(options, store, record, stage)) {
-            Ok(verdict) => self.conclude(verdict, options, store, report),
+        match record.and_then(|record| self.carry_out(store, record, stage)) {
+            Ok(checked) => self.conclude(checked, options, store, report),
             Err(error) => {
                 log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", options.key);
                 Ok(None)
@@ -145,73 +160,96 @@ impl Job {
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        let read = || self.verdict(options, store, store.inspect_head(&options.key)?, Stage::Holding);
-        let verdict = holder::retry_on(store, options.limits.store, read)?;
-        self.conclude(verdict, options, store, report)
+        let read = || self.carry_out(store, store.inspect_head(&options.key)?, Stage::Holding);
+        let checked = holder::retry_on(store, options.limits.store, read)?;
+        self.conclude(checked, options, store, report)
     }
 
-    fn verdict(
-        &mut self,
-        options: &AcquireOptions,
-        store: &dyn Store,
-        record: Option<Record>,
-        stage: Stage,
-    ) -> Result<Verdict, StoreError> {
-        let verdict = match &mut self.rule {
-            Rule::Within(period, warnings) => {
-                let record = record.unwrap_or_else(|| Record::new(options.key.clone()));
-                let verdict = verdict_within(*period, &record, store);
-                if let Verdict::Done { success, .. } = &verdict {
-                    warnings.report_emptied_file(Marks { record: &record, store }, &options.info, success);
-                }
-                verdict
-            }
-            Rule::Scheduled(job) => job.verdict(options, record, store, stage)?,
-        };
+    /// Decides by this record, and carries out the writes and the warnings.
+    fn carry_out(&mut self, store: &dyn Store, record: Option<Record>, stage: Stage) -> Result<Checked, StoreError> {
+        // A store may tell its time only together with a record.
+        let store_time = if record.is_none() && self.is_scheduled() { store.ask_clock()? } else { store.now() };
+        let clocks = Clocks { host: host_time(), store: store_time, grain: store.clock_grain() };
+        let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
+        let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
+        let decision = check.decide();
+        self.memory = decision.memory;
+        self.occurrence = decision.occurrence;
+        if let Some(schedule) = &decision.writes.schedule {
+            store.set_schedule(&self.key, schedule)?;
+        }
         self.is_checked = true;
-        Ok(verdict)
+        let messages = self.messages();
+        for warning in decision.warnings {
+            // In doubt, the user rather gets a warning twice.
+            if warning.once.is_none_or(|mark| self.raise(store, mark) != Some(false)) {
+                messages.warn(warning.problem, check);
+            }
+        }
+        if let Some(mark) = decision.writes.ask {
+            self.raise(store, mark);
+        }
+        let passes = decision.writes.pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
+        Ok(match if passes { Verdict::LeftOut(Cause::Turn) } else { decision.verdict } {
+            Verdict::Due => Checked::Due,
+            Verdict::Start(start) => {
+                self.start = Some(start);
+                Checked::Due
+            }
+            Verdict::LeftOut(cause) => Checked::LeftOut(Box::new(messages.left_out(cause))),
+            Verdict::WrongClock => Checked::Failed(messages.wrong_clock(clocks)),
+        })
     }
 
-    /// Reports a verdict, and returns the exit status if the run ends.
+    /// Raises a mark. Returns whether this run is the first to do so, or `None` if the store does not tell.
+    fn raise(&self, store: &dyn Store, mark: Mark) -> Option<bool> {
+        let raised = store.note_job(&self.key, &JobNote::Mark(mark), REQUEST_TIMEOUT);
+        if let Err(error) = &raised {
+            log_info!(NotNotified, "cannot leave a note for the next run of '{}': {error}", self.key);
+        }
+        raised.ok()
+    }
+
+    /// Reports the result of a check, and returns the exit status if the run ends.
     fn conclude(
         &self,
-        verdict: Verdict,
+        checked: Checked,
         options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<Option<ExitStatus>, ExitError> {
-        report.set_scheduled(self.occurrence().map(|(occurrence, _)| occurrence.time));
-        match verdict {
-            Verdict::Due => Ok(None),
-            Verdict::Done { success, message } => {
-                Reason::Done.log(MessageCode::Done, &message);
-                acquire::note_refusal(options, store, "done", Some(&success.info));
-                report.set_left_out(Reason::Done, message);
-                Ok(Some(ExitStatus::Code(self.done_code.unwrap_or(options.conflict))))
+        report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
+        let LeftOut { code, reason, message, by, is_noted } = match checked {
+            Checked::Due => return Ok(None),
+            Checked::LeftOut(left_out) => *left_out,
+            Checked::Failed(error) => {
+                acquire::note_refusal(options, store, "clock", None);
+                return Err(error);
             }
-            Verdict::LeftOut { reason, message } => {
-                reason.log(MessageCode::Busy, &message);
-                if !matches!(&self.rule, Rule::Scheduled(job) if job.would_hide_cause(reason)) {
-                    acquire::note_refusal(options, store, reason.name(), None);
-                }
-                report.set_left_out(reason, message);
-                Ok(Some(ExitStatus::Code(options.conflict)))
-            }
-            Verdict::Failed(error) => Err(error),
+        };
+        reason.log(code, &message);
+        if is_noted {
+            acquire::note_refusal(options, store, reason.name(), by.as_ref());
         }
+        report.set_left_out(reason, message);
+        let done_code = self.done_code.filter(|_| reason == super::report::Reason::Done);
+        Ok(Some(ExitStatus::Code(done_code.unwrap_or(options.conflict))))
+    }
+
+    const fn messages(&self) -> JobMessages<'_> {
+        JobMessages { key: &self.key, rule: &self.line.rule, occurrence: self.occurrence }
     }
 }
 
-/// Decides whether a run of the key has succeeded within `period`.
-fn verdict_within(period: Duration, record: &Record, store: &dyn Store) -> Verdict {
-    let Some(success) = record.last_success() else { return Verdict::Due };
-    let now = store.now();
-    let ago = now.since(success.at);
-    // Clocks of whole seconds may disagree by one. Another clock was wrong if the success lies far in the future.
-    if ago >= period + store.clock_grain() * 2 || success.at.since(now) >= period {
-        return Verdict::Due;
+/// Returns the note that the holder of `lease` has started the command for the `count`th time.
+fn start_note(lease: &Lease, start: &Start, count: u32) -> JobNote {
+    JobNote::Start { level: lease.level(), starts: Starts { count, fence: lease.fence(), ..start.starts.clone() } }
+}
+
+/// Takes a recorded attempt back, because its command does not start. If that fails, the attempt stays used.
+fn take_back(lease: &Lease, start: &Start) {
+    let note = start_note(lease, start, start.starts.count - 1);
+    if let Err(error) = lease.store().note_job(lease.key(), &note, TAKE_BACK_TIMEOUT) {
+        log_info!(NotNotified, "cannot take back the attempt of '{}': {error}", lease.key());
     }
-    let (key, ago, left) = (&record.key, messages::span(ago), messages::span(period.saturating_sub(ago)));
-    let message = format!("'{key}' has succeeded {ago} ago, for {}; the next run is due in {left}", success.info);
-    Verdict::Done { success: Box::new(success.clone()), message }
 }

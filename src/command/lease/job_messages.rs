@@ -1,0 +1,160 @@
+//! Puts the verdicts and the warnings of a job into words.
+
+use super::report::Reason;
+use crate::codes::{MessageCode, log_error, log_warn};
+use crate::command::view::job_state::ending_words;
+use crate::command::view::messages;
+use crate::exit::{Code, ExitError};
+use crate::job::{Calendar, Cause, Check, Clocks, Late, MAX_PASSED_OVER, Problem, Rule, Start};
+use crate::model::{Key, Occurrence, OwnerInfo, Timestamp};
+
+/// The account of a run that is left out.
+pub(super) struct LeftOut {
+    pub(super) code: MessageCode,
+    pub(super) reason: Reason,
+    pub(super) message: String,
+    /// The run that has done the job.
+    pub(super) by: Option<OwnerInfo>,
+    /// Whether the store gets a note of this refusal.
+    pub(super) is_noted: bool,
+}
+
+/// The messages about one job.
+pub(super) struct JobMessages<'a> {
+    pub(super) key: &'a Key,
+    pub(super) rule: &'a Rule,
+    /// The scheduled time that the run is for.
+    pub(super) occurrence: Option<Occurrence>,
+}
+
+impl JobMessages<'_> {
+    /// Returns why the run is left out.
+    pub(super) fn left_out(&self, cause: Cause) -> LeftOut {
+        let (code, reason, by) = match cause {
+            Cause::Done { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.end.info)),
+            Cause::DoneWithin { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.info)),
+            Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, Reason::Attempts, None),
+            Cause::Late(_) => (MessageCode::Busy, Reason::Late, None),
+            Cause::Turn => (MessageCode::Busy, Reason::Turn, None),
+        };
+        let is_noted = !matches!(cause, Cause::Late(Late { is_explained: true, .. }));
+        LeftOut { code, reason, message: self.describe(cause), by: by.cloned(), is_noted }
+    }
+
+    fn describe(&self, cause: Cause) -> String {
+        let key = self.key;
+        let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map(time).unwrap_or_default());
+        match cause {
+            Cause::Done { success, next } => format!(
+                "'{key}' has succeeded for {}, on {}; the next run is due at {}",
+                self.format(success.occurrence.time),
+                success.end.info,
+                self.format(next)
+            ),
+            Cause::DoneWithin { success, ago, left } => format!(
+                "'{key}' has succeeded {} ago, for {}; the next run is due in {}",
+                messages::span(ago),
+                success.info,
+                messages::span(left)
+            ),
+            Cause::Exhausted { count, failure, is_late } => {
+                let attempts = messages::count(count.into(), "attempt");
+                let time = own(|occurrence| occurrence.time);
+                let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
+                let remedy = if is_late {
+                    "to make up for it, leave out '--attempts' and '--start-within'"
+                } else {
+                    "to allow more, raise '--attempts' or use 'dlock forget'"
+                };
+                format!(
+                    "'{key}' has had {attempts} for {time} without a success{}; {remedy}",
+                    failure.unwrap_or_default()
+                )
+            }
+            Cause::LaterAttempt => {
+                format!("'{key}' has had an attempt for a later time than {}", own(|occurrence| occurrence.time))
+            }
+            Cause::Late(late) => format!(
+                "'{key}' had to start within {} after {}; the next run is due at {}",
+                messages::span(late.window),
+                own(|occurrence| occurrence.time),
+                own(|occurrence| occurrence.next)
+            ),
+            Cause::Turn => {
+                format!("'{key}' has failed on this host while another one asked for it; that one goes next")
+            }
+        }
+    }
+
+    /// Returns the error of a host whose clock is far ahead.
+    pub(super) fn wrong_clock(&self, clocks: Clocks) -> ExitError {
+        let message = format!("cannot run '{}' by its schedule: {}", self.key, self.compare(clocks));
+        ExitError::new(Code::Config, message)
+    }
+
+    /// Prints a warning. Most are printed even with `-q`, because the job may never run.
+    pub(super) fn warn(&self, problem: Problem, check: Check) {
+        let key = self.key;
+        match problem {
+            Problem::OtherSchedule(other) => log_error!(
+                OtherSchedule,
+                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; use the same on all hosts",
+                self.calendar().map(Calendar::expression).unwrap_or_default(),
+                self.calendar().map(Calendar::zone).unwrap_or_default(),
+                other.expression,
+                other.zone,
+                other.host
+            ),
+            Problem::IgnoredSuccess => messages::report_ignored_success(check.record, check.clocks.store),
+            Problem::ClockOff => {
+                log_warn!(ClockOff, "'{key}' may run at the wrong time: {}", self.compare(check.clocks));
+            }
+            Problem::OtherCommand(success) => log_error!(
+                Done,
+                "'{key}' has succeeded for {} with another command ({} on {}), so this one is left out; give each job a \
+                 key of its own",
+                self.format(success.occurrence.time),
+                success.end.info.program.as_deref().unwrap_or_default(),
+                success.end.info.host
+            ),
+            Problem::EmptiedFile => log_error!(
+                Done,
+                "'{key}' is left out as done, but the shell has emptied the file for its output; redirect inside the \
+                 lock: -c 'COMMAND >FILE'"
+            ),
+        }
+    }
+
+    /// Reports the scheduled times without a success that an attempt is the first to pass over.
+    pub(super) fn report_missed_times(&self, start: &Start) {
+        let Some(oldest) = start.passes_over else { return };
+        let count = start.starts.passed_over;
+        let at_least = if count == MAX_PASSED_OVER as u64 { "at least " } else { "" };
+        log_error!(
+            Retry,
+            "'{}' has missed {at_least}{}: it has had no success since it was due at {}",
+            self.key,
+            messages::count(count, "scheduled time"),
+            self.format(oldest)
+        );
+    }
+
+    /// Returns both times and what to do about their difference.
+    fn compare(&self, clocks: Clocks) -> String {
+        let host = self.format(clocks.host);
+        let store = self.format(clocks.store);
+        format!("the clock of this host shows {host}, and that of the store {store}; correct the wrong one")
+    }
+
+    /// Formats a time in the zone of the schedule.
+    pub(super) fn format(&self, time: Timestamp) -> String {
+        self.calendar().map_or_else(|| messages::local_time(time), |calendar| calendar.format(time))
+    }
+
+    fn calendar(&self) -> Option<&Calendar> {
+        match self.rule {
+            Rule::Within(_) => None,
+            Rule::Scheduled(timetable) => Some(&timetable.calendar),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! All that decides whether a run starts the command of a job.
+
+use std::time::Duration;
+
+use super::{Calendar, Decision, JobState, period, scheduled};
+use crate::model::{Limits, Mark, OwnerInfo, Record, Timestamp};
+
+/// How often a job has to succeed.
+#[derive(Clone, Debug)]
+pub(crate) enum Rule {
+    /// Once within this time after the end of its last success.
+    Within(Duration),
+    /// Once for each time of a schedule.
+    Scheduled(Box<Timetable>),
+}
+
+/// When a job is due, and when its command may start.
+#[derive(Clone, Debug)]
+pub(crate) struct Timetable {
+    pub(crate) calendar: Calendar,
+    pub(crate) limits: Limits,
+}
+
+/// The command line of a run, as far as it matters for its job.
+pub(crate) struct Line {
+    pub(crate) rule: Rule,
+    /// The host and the program of the run.
+    pub(crate) info: OwnerInfo,
+    pub(crate) max_run: Option<Duration>,
+    /// The checksum of the programs in the command.
+    pub(crate) programs: Option<u16>,
+    pub(crate) emptied_file: Option<EmptiedFile>,
+}
+
+/// A file for stdout that the shell has just emptied.
+#[derive(Clone, Copy)]
+pub(crate) struct EmptiedFile {
+    /// Whether stderr goes there, too.
+    pub(crate) has_stderr: bool,
+}
+
+/// What a run has done about the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// It has not requested the key yet. The check only saves a wait.
+    Early,
+    /// It has not got the key. The check may find a better reason than that.
+    Refused,
+    /// It holds the key, so no other run can start meanwhile. This check decides.
+    Holding,
+}
+
+/// The time of this host and that of the store, at the same moment.
+#[derive(Clone, Copy)]
+pub(crate) struct Clocks {
+    pub(crate) host: Timestamp,
+    pub(crate) store: Timestamp,
+    /// The resolution of the store's clock.
+    pub(crate) grain: Duration,
+}
+
+/// What a run has found in the record before it stored its own schedule there.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Memory {
+    /// The limits of the other hosts. They differ from those of the run if a user allows more by hand.
+    pub(super) limits: Option<Limits>,
+    /// The oldest time without a success, if it was beyond the stored limits.
+    pub(super) lost_time: Option<Timestamp>,
+}
+
+/// One look of a run at the record of its job.
+#[derive(Clone, Copy)]
+pub(crate) struct Check<'a> {
+    pub(crate) line: &'a Line,
+    pub(crate) record: &'a Record,
+    pub(crate) clocks: Clocks,
+    pub(crate) stage: Stage,
+    /// Whether no earlier check of this run has been carried out.
+    pub(crate) is_first: bool,
+    /// The memory of the last [`Decision`] of this run, or else the default.
+    pub(crate) memory: Memory,
+}
+
+impl<'a> Check<'a> {
+    /// Returns whether the run goes on, and what it has to write and to print.
+    pub(crate) fn decide(self) -> Decision<'a> {
+        match &self.line.rule {
+            Rule::Within(length) => period::decide(self, *length),
+            Rule::Scheduled(timetable) => scheduled::decide(self, timetable),
+        }
+    }
+
+    pub(super) const fn job(self) -> JobState<'a> {
+        JobState::of(self.record, self.clocks.store)
+    }
+
+    /// Returns a mark that the run can raise, or `None` if the record has it at this rank already.
+    pub(super) fn new_mark(self, name: &str, rank: u64) -> Option<Mark> {
+        let mark = Mark { name: name.into(), rank };
+        if self.record.has_reached(&mark) { None } else { Some(mark) }
+    }
+}

@@ -1,0 +1,107 @@
+//! The result of a check: the verdict, the writes and the warnings. The caller carries them out.
+
+use std::time::Duration;
+
+use super::{Memory, Success};
+use crate::model::{Event, Mark, Occurrence, Schedule, Starts, Timestamp};
+
+/// The result of a [`Check`](super::Check).
+pub(crate) struct Decision<'a> {
+    pub(crate) verdict: Verdict<'a>,
+    /// The scheduled time that the run is for.
+    pub(crate) occurrence: Option<Occurrence>,
+    pub(crate) writes: Writes,
+    pub(crate) warnings: Vec<Warning<'a>>,
+    /// What the next check of this run needs.
+    pub(crate) memory: Memory,
+}
+
+/// Whether a run goes on.
+pub(crate) enum Verdict<'a> {
+    /// The run goes on to its next step.
+    Due,
+    /// The holder records this attempt, and then starts the command.
+    Start(Box<Start>),
+    LeftOut(Cause<'a>),
+    /// The scheduled time is far ahead of the store's clock. A success for it would cancel future runs.
+    WrongClock,
+}
+
+/// Why a run is left out.
+#[derive(Clone, Copy)]
+pub(crate) enum Cause<'a> {
+    /// The job has succeeded for the scheduled time, and is due again at `next`.
+    Done {
+        success: Success<'a>,
+        next: Timestamp,
+    },
+    /// The job has succeeded within its period, of which this much is `left`.
+    DoneWithin {
+        success: &'a Event,
+        ago: Duration,
+        left: Duration,
+    },
+    /// The job has had all its attempts. `is_late` is whether its window has closed, too.
+    Exhausted {
+        count: u32,
+        failure: Option<&'a Event>,
+        is_late: bool,
+    },
+    /// The job has had an attempt for a later time. Only the attempts for the latest time are known.
+    LaterAttempt,
+    Late(Late),
+    /// The job has failed on this host, and another host gets the next attempt.
+    Turn,
+}
+
+/// A window that has closed.
+#[derive(Clone, Copy)]
+pub(crate) struct Late {
+    pub(crate) window: Duration,
+    /// Whether the record tells why a run did not get the key in time. A note of this refusal could replace that reason.
+    pub(crate) is_explained: bool,
+}
+
+/// An attempt that the holder is about to record.
+pub(crate) struct Start {
+    /// The starts with this one. Its fence is still missing.
+    pub(crate) starts: Starts,
+    /// The oldest time without a success, if this is the first run to pass over it.
+    pub(crate) passes_over: Option<Timestamp>,
+    /// The last moment at which the command may start, by the clock of this host, and the cause after that.
+    pub(crate) deadline: Option<(Timestamp, Late)>,
+}
+
+/// What a run writes to the record, in this order.
+#[derive(Default)]
+pub(crate) struct Writes {
+    pub(crate) schedule: Option<Schedule>,
+    /// The mark by which the host asks for its turn.
+    pub(crate) ask: Option<Mark>,
+    /// The mark by which the host lets an attempt pass. If this run raises it, [`Cause::Turn`] replaces the verdict.
+    ///
+    /// Without the mark, the host would pass again and again, although the other host may be gone.
+    pub(crate) pass: Option<Mark>,
+}
+
+/// A problem that a run reports.
+pub(crate) struct Warning<'a> {
+    pub(crate) problem: Problem<'a>,
+    /// If there is a mark, only the run that raises it reports the problem.
+    pub(crate) once: Option<Mark>,
+}
+
+/// What may keep a job from running as the user expects.
+#[derive(Clone, Copy)]
+pub(crate) enum Problem<'a> {
+    /// The last run has stored another schedule.
+    OtherSchedule(&'a Schedule),
+    /// The stored success comes from a wrong clock.
+    IgnoredSuccess,
+    /// The clocks of the host and of the store differ.
+    ClockOff,
+    /// Another command has had the success that leaves this one out.
+    OtherCommand(Success<'a>),
+    /// The shell has emptied the file with the output of the success.
+    EmptiedFile,
+}

@@ -1,0 +1,100 @@
+//! Tells commands apart by the names of their programs and scripts. Two jobs that share a key differ in these.
+
+use std::ffi::{OsStr, OsString};
+
+/// The programs that only run the script which follows them, without the numbers of their versions.
+const INTERPRETERS: [&str; 10] = ["sh", "bash", "dash", "ash", "zsh", "python", "perl", "ruby", "node", "php"];
+
+const SCRIPT_ENDINGS: [&str; 6] = [".py", ".pl", ".rb", ".js", ".mjs", ".php"];
+
+/// The programs that run the command which follows their options.
+const WRAPPERS: [&str; 10] = ["chronic", "env", "exec", "ionice", "nice", "nohup", "stdbuf", "sudo", "time", "timeout"];
+
+/// The words in a script that the shell handles itself.
+const NO_PROGRAMS: [&str; 9] = ["cd", "echo", "exit", "export", "false", "printf", "read", "set", "true"];
+
+/// Returns a checksum of the programs that a command runs, or `None` if it has none.
+pub(crate) fn checksum(program: &OsStr, arguments: &[OsString]) -> Option<u16> {
+    let mut words = vec![program.to_string_lossy()];
+    words.extend(arguments.iter().map(|word| word.to_string_lossy()));
+    let words: Vec<&str> = words.iter().map(|word| &**word).collect();
+    let names = programs(&words).join(" ");
+    if names.is_empty() {
+        return None;
+    }
+    // A script may have a secret where a name is expected. So few bits do not give it away.
+    let [high, low, ..] = crc32fast::hash(names.as_bytes()).to_be_bytes();
+    Some(u16::from_be_bytes([high, low]))
+}
+
+/// Returns the names of the programs and scripts that a command runs. Other arguments may change from run to run.
+fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
+    let file_name = |path: &'a str| path.rsplit('/').next().unwrap_or(path);
+    let is_interpreter = |path| INTERPRETERS.contains(&file_name(path).trim_end_matches(|c: char| !c.is_alphabetic()));
+    let is_no_program =
+        |word: &&str| word.contains('=') || word.starts_with(|c: char| "-<>".contains(c) || c.is_ascii_digit());
+    let is_script = |word: &&str| SCRIPT_ENDINGS.iter().any(|ending| word.ends_with(ending));
+    let [program, ref arguments @ ..] = *words else { return Vec::new() };
+    let (options, operands) = arguments.split_at(arguments.iter().take_while(|word| word.starts_with('-')).count());
+    let has_option = |letter| options.iter().any(|word| !word.starts_with("--") && word.ends_with(letter));
+    match (file_name(program), operands.first()) {
+        (name, _) if WRAPPERS.contains(&name) => {
+            programs(&arguments[arguments.iter().copied().take_while(is_no_program).count()..])
+        }
+        (name, Some(script)) if name.ends_with("sh") && has_option('c') => {
+            let words_of = |command: &'a str| command.split_whitespace().skip_while(is_no_program).collect::<Vec<_>>();
+            commands(script)
+                .flat_map(|command| programs(&words_of(command)))
+                .filter(|name| !NO_PROGRAMS.contains(name))
+                .collect()
+        }
+        (name, Some(script)) if is_interpreter(program) && (options.is_empty() || name.ends_with("sh")) => {
+            vec![file_name(script)]
+        }
+        (name, Some(module)) if name.starts_with("python") && has_option('m') => vec![module],
+        // Only its ending tells a script from the value of an option.
+        (name, _) if is_interpreter(program) => {
+            let operand = operands.iter().copied().find(|word| !is_no_program(word));
+            vec![operand.filter(is_script).map_or(name, file_name)]
+        }
+        (name, _) => vec![name],
+    }
+}
+
+/// Splits a shell script into its commands.
+fn commands(script: &str) -> impl Iterator<Item = &str> {
+    let mut quote = None;
+    script.split(move |character| {
+        match (quote, character) {
+            (None, '\'' | '"') => quote = Some(character),
+            (Some(open), _) if open == character => quote = None,
+            _ => {}
+        }
+        quote.is_none() && ";&|\n".contains(character)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::programs;
+
+    #[test]
+    fn a_command_is_known_by_its_programs_and_scripts() {
+        for (command, names) in [
+            (&["/usr/bin/report", "--date", "2027-01-01"][..], &["report"][..]),
+            (&["/bin/sh", "-c", "LANG=C report --all >/srv/report.txt 2>&1"], &["report"]),
+            (&["sh", "-c", "cd /srv && python3.12 bin/import.py | gzip"], &["import.py", "gzip"]),
+            (&["bash", "vacuum.sh", "orders"], &["vacuum.sh"]),
+            (&["nice", "-n", "10", "timeout", "1h", "env", "A=1", "vacuum", "orders"], &["vacuum"]),
+            (&["bash", "-lc", "exec psql -c 'vacuum; analyze' &>log"], &["psql"]),
+            (&["sh", "-e", "vacuum.sh"], &["vacuum.sh"]),
+            (&["python3", "-m", "jobs"], &["jobs"]),
+            (&["python3", "-u", "bin/a.py", "2027-01-01"], &["a.py"]),
+            (&["php", "-d", "memory_limit=1G", "cron.php"], &["cron.php"]),
+            (&["python3", "-u", "job", "bundle-1.js"], &["python3"]),
+            (&["perl", "-e", "print 1"], &["perl"]),
+        ] {
+            assert_eq!(programs(command), names);
+        }
+    }
+}

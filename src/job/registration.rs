@@ -1,0 +1,63 @@
+//! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
+
+use super::{Check, JobState, MAX_SHIFT, Timetable};
+use crate::model::{Occurrence, Schedule, Timestamp};
+
+/// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
+///
+/// `latest` is the latest scheduled time at `present`.
+pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Schedule {
+    let Timetable { calendar, limits } = timetable;
+    let job = check.job();
+    let due = due(job, timetable, latest, present);
+    if let Some(stored) = job.schedule()
+        && stored.due == due
+        && job.due() == Some(due)
+        && stored.limits == *limits
+        && !job.is_far_ahead(stored.at)
+        && calendar.equals(stored)
+    {
+        return stored.clone();
+    }
+    Schedule {
+        expression: calendar.expression().into(),
+        zone: calendar.zone().into(),
+        utc_offset: calendar.utc_offset(job.now),
+        due,
+        at: job.now,
+        host: check.line.info.host.clone(),
+        limits: *limits,
+        unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
+    }
+}
+
+/// Returns the oldest time without a success.
+///
+/// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
+fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
+    let Timetable { calendar, limits } = timetable;
+    let known = known_due(job, latest, present);
+    let after_success =
+        job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence.time)));
+    let not_before = after_success.unwrap_or_default();
+    // A schedule that only moves a time does not excuse a failure for it.
+    if let Some(failed) = known
+        && job.open_starts().is_some()
+        && calendar.counts_for(failed) >= not_before
+    {
+        return failed;
+    }
+    let first_possible = if limits.is_closed(latest.time, present) { latest.next } else { latest.time };
+    known.map_or(first_possible, |known| known.min(first_possible)).max(not_before)
+}
+
+/// Returns the time at which the job was due according to the record, unless that is still to come.
+fn known_due(job: JobState, latest: Occurrence, present: Timestamp) -> Option<Timestamp> {
+    let known = job.due()?;
+    if known <= present.max(job.now) {
+        return Some(known);
+    }
+    // That may be a time of an earlier schedule, which this one has moved into the past.
+    let distance = known.since(latest.time);
+    (distance <= MAX_SHIFT && distance < latest.next.since(known)).then_some(latest.time)
+}

@@ -1,0 +1,186 @@
+//! The rule of `--schedule`: whether a run starts the command for the latest scheduled time.
+
+use std::iter;
+
+use super::turn::Turn;
+use super::{Cause, Check, Decision, Late, Memory, Stage, Start, Timetable, Verdict, Writes, registration, warnings};
+use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
+
+/// How many scheduled times without a success a run counts at most. It does that while it holds the key.
+pub(crate) const MAX_PASSED_OVER: usize = 10_000;
+
+/// Decides about a run with a schedule.
+pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision<'a> {
+    let job = check.job();
+    let calendar = &timetable.calendar;
+    let memory = remember(check, timetable);
+    let own = calendar.occurrence_at(check.clocks.host).filter(|own| !job.is_far_ahead(own.time));
+    // The alarm has to know the job even if the only host that tries it has a wrong clock.
+    let present = if own.is_some() { check.clocks.host } else { check.clocks.store };
+    let latest = own.or_else(|| calendar.occurrence_at(present));
+    let schedule = latest.map(|latest| registration::schedule(check, timetable, latest, present));
+    let mut decision = Decision {
+        verdict: Verdict::WrongClock,
+        occurrence: own,
+        writes: Writes::default(),
+        warnings: Vec::new(),
+        memory,
+    };
+    if check.is_first {
+        decision.warnings.extend(warnings::other_schedule(check, calendar, latest));
+        decision.warnings.extend(warnings::ignored_success(check));
+        decision.warnings.extend(own.and(warnings::clock_off(check)));
+    }
+    if let (Some(occurrence), Some(schedule)) = (own, &schedule) {
+        let run = ScheduledRun { check: Check { memory, ..check }, timetable, occurrence, due: schedule.due };
+        decision.verdict = run.verdict(&mut decision.writes);
+    }
+    if let Verdict::LeftOut(Cause::Done { success, .. }) = decision.verdict {
+        decision.warnings.extend(warnings::other_command(check, success));
+        decision.warnings.extend(warnings::emptied_file(check, success.end));
+    }
+    // The first write also tells the store to keep the record, which an older version may have changed.
+    decision.writes.schedule = schedule.filter(|schedule| check.is_first || job.schedule() != Some(schedule));
+    decision
+}
+
+/// Returns the memory of the run with what this record shows.
+fn remember(check: Check, timetable: &Timetable) -> Memory {
+    let job = check.job();
+    let stored_limits = job.schedule().map_or(timetable.limits, |stored| stored.limits);
+    Memory {
+        limits: check.memory.limits.or(Some(stored_limits)),
+        lost_time: if job.is_beyond_limits() { job.due() } else { check.memory.lost_time },
+    }
+}
+
+/// A run for one scheduled time.
+struct ScheduledRun<'a> {
+    check: Check<'a>,
+    timetable: &'a Timetable,
+    occurrence: Occurrence,
+    /// The oldest time without a success.
+    due: Timestamp,
+}
+
+impl<'a> ScheduledRun<'a> {
+    /// Returns the verdict, and adds the marks of the turn to `writes`.
+    fn verdict(&self, writes: &mut Writes) -> Verdict<'a> {
+        if let Some(done) = self.done() {
+            return Verdict::LeftOut(done);
+        }
+        let Check { record, stage, .. } = self.check;
+        let carries_over = self.timetable.limits.attempts.is_some();
+        let turn = Turn { check: self.check, since: self.occurrence.time, carries_over };
+        // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
+        if stage != Stage::Holding && self.check.job().running_attempt().is_some_and(Holder::has_first_level) {
+            writes.ask = turn.ask();
+            return Verdict::Due;
+        }
+        if let Some(limit) = self.exhausted().or_else(|| self.late()) {
+            writes.ask = turn.ask();
+            return Verdict::LeftOut(limit);
+        }
+        if stage == Stage::Refused {
+            writes.ask = turn.ask();
+            return Verdict::Due;
+        }
+        // Another host can only use the turn if it gets the key.
+        if (stage == Stage::Holding || record.is_free()) && self.others_may_start() {
+            writes.pass = turn.pass();
+        }
+        if stage == Stage::Holding { Verdict::Start(Box::new(self.start())) } else { Verdict::Due }
+    }
+
+    /// Returns the cause if a success counts for this time.
+    fn done(&self) -> Option<Cause<'a>> {
+        let calendar = &self.timetable.calendar;
+        let success = self.check.job().success()?;
+        let counted = calendar.counts_for(success.occurrence.time);
+        if counted < self.occurrence.time {
+            return None;
+        }
+        Some(Cause::Done { success, next: calendar.next_after(counted).unwrap_or(success.occurrence.next) })
+    }
+
+    /// Returns the cause if `--attempts` allows no further start.
+    fn exhausted(&self) -> Option<Cause<'a>> {
+        let limit = self.timetable.limits.attempts?;
+        let starts = self.present_starts()?;
+        if self.timetable.calendar.counts_for(starts.time) >= self.occurrence.next {
+            return Some(Cause::LaterAttempt);
+        }
+        if starts.count < limit {
+            return None;
+        }
+        let failure = self.check.job().last_failure();
+        Some(Cause::Exhausted { count: starts.count, failure, is_late: self.late().is_some() })
+    }
+
+    /// Returns the cause if `--start-within` allows no start any more.
+    fn late(&self) -> Option<Cause<'a>> {
+        let (deadline, late) = self.deadline()?;
+        (self.check.clocks.host > deadline).then_some(Cause::Late(late))
+    }
+
+    /// Returns the end of the window of `--start-within`, and the cause after it.
+    fn deadline(&self) -> Option<(Timestamp, Late)> {
+        let window = self.timetable.limits.start_within()?;
+        let mut refused = self.check.record.refused_runs().iter().filter(|run| run.at >= self.occurrence.time);
+        let is_explained = refused.any(|run| run.info.is_scheduled() && run.is_setback());
+        Some((self.occurrence.time.after(window), Late { window, is_explained }))
+    }
+
+    /// Returns whether the limits of the other hosts allow another start.
+    fn others_may_start(&self) -> bool {
+        let limits = self.check.memory.limits.unwrap_or(self.timetable.limits);
+        let count = self.present_starts().map_or(0, |starts| starts.count);
+        !limits.are_used_up(count) && !limits.is_closed(self.occurrence.time, self.check.clocks.host)
+    }
+
+    /// Returns the starts, unless they were for an earlier time.
+    fn present_starts(&self) -> Option<&'a Starts> {
+        let starts = self.check.job().starts()?;
+        (self.timetable.calendar.counts_for(starts.time) >= self.occurrence.time).then_some(starts)
+    }
+
+    /// Returns the attempt that follows those in the record.
+    fn start(&self) -> Start {
+        let Check { line, memory, .. } = self.check;
+        let job = self.check.job();
+        let mut start = match self.present_starts() {
+            Some(starts) => Start { starts: starts.clone(), passes_over: None, deadline: None },
+            None => self.before_first_start(),
+        };
+        let is_lost = memory.lost_time.is_some() && memory.lost_time == job.due();
+        start.starts.was_overdue = is_lost || job.open_starts().is_some_and(|starts| starts.was_overdue);
+        start.starts.count = start.starts.count.saturating_add(1);
+        start.starts.programs = line.programs;
+        start.starts.max_run_ms = line.max_run.map(|limit| limit.as_millis().try_into().unwrap_or(u64::MAX));
+        start.deadline = self.deadline();
+        start
+    }
+
+    /// Returns the starts for a time that has had none, with the times that the job has missed before it.
+    fn before_first_start(&self) -> Start {
+        let calendar = &self.timetable.calendar;
+        let job = self.check.job();
+        let oldest = calendar.counts_for(self.due);
+        let times = iter::successors(Some(oldest), |time| calendar.next_after(*time));
+        let passed_over = times.take_while(|time| *time < self.occurrence.time).take(MAX_PASSED_OVER).count() as u64;
+        let counted = job.open_starts().map_or(0, |starts| starts.passed_over);
+        let missed = job.starts().map_or(0, |starts| starts.missed);
+        let starts = Starts {
+            time: self.occurrence.time,
+            count: 0,
+            fence: Fence::default(),
+            max_run_ms: None,
+            programs: None,
+            passed_over,
+            missed: missed.saturating_add(passed_over.saturating_sub(counted)),
+            was_overdue: false,
+            unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
+        };
+        Start { starts, passes_over: (passed_over > 0).then_some(oldest), deadline: None }
+    }
+}

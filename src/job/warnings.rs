@@ -1,0 +1,69 @@
+//! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is left out.
+
+use super::state::MAX_AHEAD;
+use super::{Calendar, Check, Problem, Success, Warning};
+use crate::model::{Event, Occurrence};
+
+/// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
+fn once<'a>(check: Check, problem: Problem<'a>, name: &str, rank: u64) -> Option<Warning<'a>> {
+    Some(Warning { problem, once: Some(check.new_mark(name, rank)?) })
+}
+
+const fn always(problem: Problem) -> Warning {
+    Warning { problem, once: None }
+}
+
+/// Returns a warning if the stored schedule has other times. There is one for each `latest` time.
+pub(super) fn other_schedule<'a>(
+    check: Check<'a>,
+    calendar: &Calendar,
+    latest: Option<Occurrence>,
+) -> Option<Warning<'a>> {
+    let stored = check.job().schedule().filter(|stored| !calendar.equals(stored))?;
+    let problem = Problem::OtherSchedule(stored);
+    let Some(latest) = latest else { return Some(always(problem)) };
+    let name = format!("schedule {} {}", calendar.expression(), calendar.zone());
+    once(check, problem, &name, latest.time.micros())
+}
+
+/// Returns a warning if the stored success comes from a wrong clock.
+pub(super) fn ignored_success(check: Check) -> Option<Warning> {
+    check.job().ignored_success().map(|_| always(Problem::IgnoredSuccess))
+}
+
+/// Returns a warning if the clock of the host or that of the store is wrong.
+pub(super) fn clock_off(check: Check) -> Option<Warning> {
+    let clocks = check.clocks;
+    let difference = clocks.host.since(clocks.store).max(clocks.store.since(clocks.host));
+    (difference > MAX_AHEAD).then_some(always(Problem::ClockOff))
+}
+
+/// Returns a warning if another command than that of this run has had the `success`.
+pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Option<Warning<'a>> {
+    let own_program = check.line.info.program.as_deref();
+    let program = success.end.info.program.as_deref();
+    let starts = check.record.starts.as_ref().filter(|starts| starts.fence == success.end.fence);
+    let is_other = match (starts.and_then(|starts| starts.programs), check.line.programs) {
+        (Some(other), Some(own)) => other != own,
+        // Version 0.3.0 has run the job. It does not note what a shell runs.
+        _ if starts.is_none() && [program, own_program].contains(&Some("sh")) => false,
+        _ => program != own_program,
+    };
+    // Users record a time as done with this program.
+    if !is_other || program == Some("true") {
+        return None;
+    }
+    once(check, Problem::OtherCommand(success), "other program", success.end.fence.0)
+}
+
+/// Returns a warning if the shell has emptied the file with the output of the `success`.
+pub(super) fn emptied_file<'a>(check: Check<'a>, success: &Event) -> Option<Warning<'a>> {
+    let file = check.line.emptied_file?;
+    if file.has_stderr {
+        // The next run erases the warning.
+        return Some(always(Problem::EmptiedFile));
+    }
+    // The output is on the host of the success, so another host must not use up its warning.
+    let name = if success.info.host == check.line.info.host { "emptied output" } else { "emptied file" };
+    once(check, Problem::EmptiedFile, name, success.fence.0)
+}
