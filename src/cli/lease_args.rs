@@ -17,6 +17,7 @@ const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
     args = flock::command_options(),
     arg = flock::exclusive_option()
 )]
+#[expect(clippy::struct_field_names, reason = "the fields have the names of the options")]
 pub(crate) struct Run {
     /// The name of the lock, 1 to 200 bytes
     pub(crate) key: OsString,

@@ -4,69 +4,53 @@
 
 use std::sync::Arc;
 
-use super::lease::acquire;
-use super::lease::report::RunReport;
-use super::lease::run_command::{Admission, PreparedRun};
-use crate::child::Environment;
+use super::run::{Plan, Run, RunReport, Stop, Supervision};
 use crate::cli::args;
 use crate::codes::log_error;
-use crate::config::{EnclosingLeases, GuardPlan};
+use crate::config::GuardPlan;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::model::{Fence, FenceCheck};
+use crate::model::{Fence, FenceCheck, Key};
 use crate::store::{self, Store};
 
 /// Locks a resource and runs a command, unless its fencing token is stale.
 pub(super) fn guard(guard: args::Guard, global: &args::Global) -> Result<ExitStatus, ExitError> {
-    let plan = GuardPlan::from_args(guard, global)?;
-    let enclosing = EnclosingLeases::read()?;
-    let mut prepared = PreparedRun::prepare(&plan.run, None)?;
-    let guards = store::open_guards(&plan.directory)?;
-    let store: Arc<dyn Store> = Arc::clone(&guards) as _;
-    let key = &plan.run.terms.key;
+    perform(GuardPlan::from_args(guard, global)?).or_else(Stop::into_result)
+}
+
+fn perform(GuardPlan { run: options, fence, directory, settings }: GuardPlan) -> Result<ExitStatus, Stop> {
+    let key = &options.terms.key.clone();
+    let plan = Plan::plain(options, settings)?;
+    let supervision = Supervision::start(&plan)?;
+    let guards = store::open_guards(&directory)?;
     // Reject a stale token at once, without waiting for the resource.
-    let highest = store.inspect(key)?.map_or(Fence::default(), |record| record.passed);
-    if plan.fence < highest {
-        return Ok(report_stale(&plan, highest, &*store));
+    let highest = guards.inspect(key)?.map_or(Fence::default(), |record| record.passed);
+    if fence < highest {
+        return Err(report_stale(key, fence, highest, &*guards));
     }
     let mut report = RunReport::default();
-    let leases = match prepared.acquire(&plan.run, None, &plan.settings, &enclosing, &store, &mut report)? {
-        Admission::Leases(leases) => leases,
-        Admission::GaveUp(status) => return Ok(status),
-    };
+    let mut run = Run::new(plan, supervision, Arc::clone(&guards) as _, &mut report);
+    run.step(Run::acquire)?;
     // The token is checked while the resource is locked, so no newer one is accepted before the command ends.
-    match guards.pass(key, leases[key].level(), plan.fence) {
-        Ok(FenceCheck::Open) => {
-            let mut env: Environment = vec![("DLOCK_FENCE".into(), Some(plan.fence.to_string().into()))];
-            env.extend(enclosing.with(
-                store.identity(),
-                &[(key, leases[key].id())],
-                plan.run.terms.info.process.as_deref(),
-            ));
-            prepared.run(&plan.run, None, leases, env, &mut report)
-        }
-        Ok(FenceCheck::Stale(highest)) => {
-            acquire::release_all(leases, &|_| None, false);
-            Ok(report_stale(&plan, highest, &*store))
-        }
-        Ok(FenceCheck::NotYours) => {
+    run.step(|run| match guards.pass(key, run.leases[key].level(), fence)? {
+        FenceCheck::Open => Ok(()),
+        FenceCheck::Stale(highest) => Err(report_stale(key, fence, highest, &*guards)),
+        FenceCheck::NotYours => {
             log_error!(Lost, "lost '{key}' before the command was started: its file was deleted");
-            Ok(Code::Lost.into())
+            Err(Stop::Status(Code::Lost.into()))
         }
-        Err(error) => {
-            acquire::release_all(leases, &|_| None, true);
-            Err(error.into())
-        }
-    }
+    })?;
+    let environment = vec![("DLOCK_FENCE".into(), Some(fence.to_string().into()))];
+    run.step(|run| run.start_with(environment))?;
+    Ok(run.finish())
 }
 
 /// Reports that the fencing token is stale.
-fn report_stale(plan: &GuardPlan, highest: Fence, store: &dyn Store) -> ExitStatus {
-    let (key, fence) = (&plan.run.terms.key, plan.fence);
+fn report_stale(key: &Key, fence: Fence, highest: Fence, store: &dyn Store) -> Stop {
     log_error!(
         StaleFence,
         "fencing token {fence} is stale: '{key}' has already accepted {highest} in {}, so the lock was lost; \
          not running the command",
         store.describe()
     );
-    Code::Lost.into()
+    Stop::Status(Code::Lost.into())
 }

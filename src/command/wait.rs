@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::lease::report::Reason;
+use super::lease::reason::Reason;
 use super::lease::{enclosing_run, wait_progress};
 use super::store_id;
 use super::view::follow::{Update, follow};

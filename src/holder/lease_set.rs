@@ -41,13 +41,6 @@ impl LeaseSet {
         Self { store, leases: Vec::new(), kept: 0, deadlines, lost: None, pause_watch: None, is_paused: false }
     }
 
-    /// Creates a set with one lease.
-    pub(crate) fn of(lease: Lease) -> Self {
-        let mut set = Self::new(Arc::clone(&lease.store));
-        set.add(lease);
-        set
-    }
-
     /// Returns the store of the leases.
     #[must_use]
     pub const fn store(&self) -> &Arc<dyn Store> {

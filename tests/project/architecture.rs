@@ -51,6 +51,7 @@ const FOLDERS: &[&str] = &[
     "command/generate",
     "command/history",
     "command/lease",
+    "command/run",
     "command/view",
     "compat",
     "compat/cli",

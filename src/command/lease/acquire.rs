@@ -5,7 +5,7 @@ use std::time::Duration;
 use nix::unistd::getppid;
 
 use super::enclosing_run;
-use super::report::Reason;
+use super::reason::Reason;
 use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::command::view::messages;
 use crate::config::{AcquireOptions, EnclosingLeases, Settings};
@@ -135,7 +135,7 @@ pub(in crate::command) fn report_busy(
 }
 
 /// Notes in the store that these holders have kept the key from this run.
-pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder]) {
+pub(in crate::command) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder]) {
     let pause = holders.iter().find(|holder| holder.pause.is_some());
     let reason = match pause.or(holders.first()) {
         Some(holder) if holder.pause.is_some() => "paused",
@@ -147,7 +147,12 @@ pub(super) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[
 }
 
 /// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
-pub(super) fn note_refusal(options: &AcquireOptions, store: &dyn Store, reason: &str, by: Option<&OwnerInfo>) {
+pub(in crate::command) fn note_refusal(
+    options: &AcquireOptions,
+    store: &dyn Store,
+    reason: &str,
+    by: Option<&OwnerInfo>,
+) {
     if time_limit::shorten(NOTE_TIMEOUT).is_zero() {
         return;
     }
@@ -240,7 +245,7 @@ pub(in crate::command) fn release_all(
 }
 
 /// Releases all leases like [`release_all`], for a caller that goes on to use their store.
-pub(super) fn release_each(
+pub(in crate::command) fn release_each(
     leases: &mut LeaseSet,
     ending: &dyn Fn(&Key) -> Option<CommandExit>,
     error_reported: bool,

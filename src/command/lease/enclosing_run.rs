@@ -55,7 +55,7 @@ pub(in crate::command) fn outlasts_this_process(holders: &[Holder]) -> bool {
 }
 
 /// Returns how to get a key that only an enclosing run holds, as the end of a message.
-pub(super) fn way_out(holders: &[Holder]) -> Option<&'static str> {
+pub(in crate::command) fn way_out(holders: &[Holder]) -> Option<&'static str> {
     holding_run(holders).filter(|run| !run.may_end_first()).map(|_| {
         "; that run waits for this command, which has lost DLOCK_HELD: pass it on to enter the lock again, say with \
          'sudo --preserve-env=DLOCK_HELD'"

@@ -1,7 +1,7 @@
 //! Reports a request that is left out whether or not the key is free.
 
 use super::acquire;
-use super::report::Reason;
+use super::reason::Reason;
 use crate::codes::MessageCode;
 use crate::config::AcquireOptions;
 use crate::exit::{ExitError, ExitStatus};

@@ -74,7 +74,7 @@ pub(in crate::command) fn restrict(
 }
 
 /// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.
-pub(super) fn withdraw(options: &mut AcquireOptions) {
+pub(in crate::command) fn withdraw(options: &mut AcquireOptions) {
     options.info.change_terms(|terms| terms.replace = false);
 }
 

@@ -43,7 +43,6 @@ released_structs! {
 
     /// The options of a request for a lock.
     #[derive(Default)]
-    #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
     AcquireArgs {
         nonblock: bool,
         wait: Option<String>,
@@ -196,6 +195,7 @@ macro_rules! released_verbs {
     ($($verb:ident($options:ident),)*) => {
         /// The subcommands, which the help calls verbs.
         #[derive(Debug)]
+        #[expect(clippy::large_enum_variant, reason = "the variants are released")]
         pub enum Subcommand {
             $($verb($options),)*
         }

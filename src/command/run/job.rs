@@ -3,9 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use super::job_messages::{JobMessages, LeftOut};
-use super::report::RunReport;
-use super::{acquire, confirm};
+use super::{RunReport, Stop, confirm};
+use crate::child::Environment;
 use crate::codes::log_info;
+use crate::command::lease::acquire;
+use crate::command::lease::reason::Reason;
 use crate::config::{AcquireOptions, RunPlan};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
@@ -17,16 +19,18 @@ use crate::store::{Inspected, Store, StoreError};
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The job of a run, and what the last check has found.
-pub(in crate::command) struct Job {
+pub(super) struct Job {
+    /// The option that makes the run a job.
+    pub(super) option: &'static str,
     key: Key,
     line: Line,
     /// The exit code of a run whose job is done, if it differs from that of a busy key.
     done_code: Option<u8>,
     /// Whether a check has been carried out.
-    is_checked: bool,
+    pub(super) is_checked: bool,
     memory: Memory,
     /// The scheduled time that the run is for.
-    occurrence: Option<Occurrence>,
+    pub(super) occurrence: Option<Occurrence>,
     /// The attempt that the holder is about to record.
     start: Option<Box<Start>>,
 }
@@ -35,7 +39,7 @@ pub(in crate::command) struct Job {
 enum Checked {
     Due,
     LeftOut(Box<LeftOut>),
-    Failed(ExitError),
+    WrongClock(ExitError),
 }
 
 fn host_time() -> Timestamp {
@@ -43,7 +47,8 @@ fn host_time() -> Timestamp {
 }
 
 impl Job {
-    pub(in crate::command) fn new(
+    pub(super) fn new(
+        option: &'static str,
         rule: Rule,
         plan: &RunPlan,
         emptied_file: Option<EmptiedFile>,
@@ -57,118 +62,55 @@ impl Job {
             emptied_file,
         };
         let key = plan.terms.key.clone();
-        Self { key, line, done_code, is_checked: false, memory: Memory::default(), occurrence: None, start: None }
-    }
-
-    pub(in crate::command) const fn is_scheduled(&self) -> bool {
-        matches!(self.line.rule, Rule::Scheduled(_))
-    }
-
-    /// Returns the scheduled time that the run is for, as the last check has found it, and its text for the command.
-    pub(in crate::command) fn occurrence(&self) -> Option<(Occurrence, String)> {
-        self.occurrence.map(|occurrence| (occurrence, self.messages().format(occurrence.time)))
-    }
-
-    /// Returns the number of the attempt that the holder is about to start, from 1.
-    pub(in crate::command) fn attempt(&self) -> Option<u32> {
-        self.start.as_ref().map(|start| start.starts.count)
-    }
-
-    /// Records the attempt of the holder. Returns the exit status if its command must not start after all.
-    ///
-    /// `objection` returns such a status for reasons of the run, which may arise while the store is asked.
-    pub(super) fn begin_attempt(
-        &mut self,
-        plan: &RunPlan,
-        store: &dyn Store,
-        lease: &Lease,
-        report: &mut RunReport,
-        objection: impl FnOnce(&mut RunReport) -> Option<ExitStatus>,
-    ) -> Result<Option<ExitStatus>, ExitError> {
-        let Some(start) = &self.start else { return Ok(None) };
-        let note = start_note(lease, start, start.starts.count);
-        let key = self.key.clone();
-        let request = move |store: &dyn Store, within| store.note_job(&key, &note, within);
-        if !holder::send_briefly(lease.store(), lease.ttl(), plan.terms.limits.store, request)? {
-            return Ok(Some(confirm::report_loss(lease.key(), report)));
-        }
-        self.messages().report_missed_times(start);
-        if let Some(status) = objection(report) {
-            take_back(lease, start);
-            return Ok(Some(status));
-        }
-        let Some((_, late)) = start.deadline.filter(|(deadline, _)| host_time() > *deadline) else { return Ok(None) };
-        take_back(lease, start);
-        let left_out = self.messages().left_out(Cause::Late(late));
-        self.conclude(Checked::LeftOut(Box::new(left_out)), &plan.terms, store, report)
-    }
-
-    /// Marks the exit of the command as one on which later runs depend.
-    pub(super) fn mark(&self, exit: &mut CommandExit) {
-        exit.once_per = true;
-        if let Some(occurrence) = self.occurrence {
-            exit.set_occurrence(occurrence);
+        Self {
+            option,
+            key,
+            line,
+            done_code,
+            is_checked: false,
+            memory: Memory::default(),
+            occurrence: None,
+            start: None,
         }
     }
 
-    /// Returns the exit status if the run is left out, for a caller that does not hold the key.
+    /// Ends the run if the job leaves it out, for a caller that does not hold the key.
     ///
     /// This only saves a wait, or gives a better reason. So a problem of the store is left to the next step.
-    pub(super) fn check_early(
+    pub(super) fn check_without_key(
         &mut self,
-        options: &AcquireOptions,
-        store: &dyn Store,
         record: Inspected,
         stage: Stage,
+        options: &AcquireOptions,
+        store: &dyn Store,
         report: &mut RunReport,
-    ) -> Result<Option<ExitStatus>, ExitError> {
+    ) -> Result<(), Stop> {
         match record.and_then(|record| self.carry_out(store, record, stage)) {
             Ok(checked) => self.conclude(checked, options, store, report),
             Err(error) => {
-                log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", options.key);
-                Ok(None)
+                log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", self.key);
+                Ok(())
             }
         }
     }
 
-    /// Returns the exit status if the run is left out for its job, for a caller that has not got the key.
-    ///
-    /// The job may have succeeded during the wait, although the key is still taken. The wait may have read the `record`.
-    pub(super) fn check_when_busy(
-        &mut self,
-        options: &AcquireOptions,
-        store: &dyn Store,
-        record: Option<Box<Record>>,
-        report: &mut RunReport,
-    ) -> Result<Option<ExitStatus>, ExitError> {
-        let has_waited = options.limits.wait != Some(Duration::ZERO);
-        // The attempt that has kept a scheduled run out may have begun after the first check.
-        if self.is_checked && !has_waited && !self.is_scheduled() {
-            return Ok(None);
-        }
-        let record = match record {
-            Some(record) => Ok(Some(*record)),
-            None => store.inspect_head(&options.key),
-        };
-        self.check_early(options, store, record, Stage::Refused, report)
-    }
-
-    /// Returns the exit status if the run is left out, for the holder of the key. No other run can start meanwhile.
-    pub(in crate::command) fn check(
+    /// Ends the run if the job leaves it out, for the holder of the key.
+    pub(super) fn check_as_holder(
         &mut self,
         options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
-    ) -> Result<Option<ExitStatus>, ExitError> {
-        let read = || self.carry_out(store, store.inspect_head(&options.key)?, Stage::Holding);
-        let checked = holder::retry_on(store, options.limits.store, read)?;
+    ) -> Result<(), Stop> {
+        let check = || self.carry_out(store, store.inspect_head(&options.key)?, Stage::Holding);
+        let checked = holder::retry_on(store, options.limits.store, check)?;
         self.conclude(checked, options, store, report)
     }
 
     /// Decides by this record, and carries out the writes and the warnings.
     fn carry_out(&mut self, store: &dyn Store, record: Option<Record>, stage: Stage) -> Result<Checked, StoreError> {
         // A store may tell its time only together with a record.
-        let store_time = if record.is_none() && self.is_scheduled() { store.ask_clock()? } else { store.now() };
+        let is_scheduled = matches!(self.line.rule, Rule::Scheduled(_));
+        let store_time = if record.is_none() && is_scheduled { store.ask_clock()? } else { store.now() };
         let clocks = Clocks { host: host_time(), store: store_time, grain: store.clock_grain() };
         let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
         let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
@@ -197,7 +139,7 @@ impl Job {
                 Checked::Due
             }
             Verdict::LeftOut(cause) => Checked::LeftOut(Box::new(messages.left_out(cause))),
-            Verdict::WrongClock => Checked::Failed(messages.wrong_clock(clocks)),
+            Verdict::WrongClock => Checked::WrongClock(messages.wrong_clock(clocks)),
         })
     }
 
@@ -210,30 +152,88 @@ impl Job {
         raised.ok()
     }
 
-    /// Reports the result of a check, and returns the exit status if the run ends.
+    /// Reports the result of a check, and ends the run unless its job is due.
     fn conclude(
         &self,
         checked: Checked,
         options: &AcquireOptions,
         store: &dyn Store,
         report: &mut RunReport,
-    ) -> Result<Option<ExitStatus>, ExitError> {
+    ) -> Result<(), Stop> {
         report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
-        let LeftOut { code, reason, message, by, is_noted } = match checked {
-            Checked::Due => return Ok(None),
-            Checked::LeftOut(left_out) => *left_out,
-            Checked::Failed(error) => {
+        match checked {
+            Checked::Due => Ok(()),
+            Checked::LeftOut(left_out) => Err(self.leave_out(*left_out, options, store, report)),
+            Checked::WrongClock(error) => {
                 acquire::note_refusal(options, store, "clock", None);
-                return Err(error);
+                Err(error.into())
             }
-        };
+        }
+    }
+
+    /// Tells the user, the store and the report why the run is left out.
+    fn leave_out(
+        &self,
+        left_out: LeftOut,
+        options: &AcquireOptions,
+        store: &dyn Store,
+        report: &mut RunReport,
+    ) -> Stop {
+        let LeftOut { code, reason, message, by, is_noted } = left_out;
         reason.log(code, &message);
         if is_noted {
             acquire::note_refusal(options, store, reason.name(), by.as_ref());
         }
         report.set_left_out(reason, message);
-        let done_code = self.done_code.filter(|_| reason == super::report::Reason::Done);
-        Ok(Some(ExitStatus::Code(done_code.unwrap_or(options.conflict))))
+        let done_code = if reason == Reason::Done { self.done_code } else { None };
+        Stop::Status(ExitStatus::Code(done_code.unwrap_or(options.conflict)))
+    }
+
+    /// Returns the variables that tell the command which attempt it is.
+    pub(super) fn environment(&self) -> Environment {
+        let (Some(occurrence), Some(start)) = (self.occurrence, &self.start) else { return Vec::new() };
+        vec![
+            ("DLOCK_SCHEDULED".into(), Some(self.messages().format(occurrence.time).into())),
+            ("DLOCK_ATTEMPT".into(), Some(start.starts.count.to_string().into())),
+        ]
+    }
+
+    /// Records the attempt of the holder of `lease`, if the job has a schedule.
+    ///
+    /// Takes it back if `check` then ends the run, or if the window has closed meanwhile.
+    pub(super) fn record_attempt(
+        &self,
+        lease: &Lease,
+        options: &AcquireOptions,
+        report: &mut RunReport,
+        check: impl FnOnce(&mut RunReport) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let Some(start) = &self.start else { return Ok(()) };
+        let note = start_note(lease, start, start.starts.count);
+        let key = self.key.clone();
+        let request = move |store: &dyn Store, within| store.note_job(&key, &note, within);
+        if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)? {
+            return Err(confirm::report_loss(&self.key, report));
+        }
+        self.messages().report_missed_times(start);
+        check(report).inspect_err(|_| take_back(lease, start))?;
+        if let Some((deadline, late)) = start.deadline
+            && host_time() > deadline
+        {
+            take_back(lease, start);
+            let left_out = self.messages().left_out(Cause::Late(late));
+            return Err(self.leave_out(left_out, options, &**lease.store(), report));
+        }
+        Ok(())
+    }
+
+    /// Marks the exit of the command as one on which later runs depend.
+    pub(super) fn mark(&self, mut exit: CommandExit) -> CommandExit {
+        exit.once_per = true;
+        if let Some(occurrence) = self.occurrence {
+            exit.set_occurrence(occurrence);
+        }
+        exit
     }
 
     const fn messages(&self) -> JobMessages<'_> {

@@ -1,23 +1,19 @@
 //! Writes the JSON report of `dlock run --report`, whatever the outcome of the run is.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
-use std::io::{self, Write as _};
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::panic::{self, AssertUnwindSafe};
-use std::path::{Path, PathBuf};
-use std::process;
+use std::path::Path;
 use std::time::SystemTime;
+use std::{io, process};
 
-use nix::errno::Errno;
-use nix::libc::{O_NOCTTY, O_NONBLOCK};
-use nix::unistd::{AccessFlags, access, geteuid};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
 
+use super::Stop;
+use super::report_file::Destination;
 use crate::clock::BootInstant;
-use crate::codes::{MessageCode, log_error};
+use crate::codes::log_error;
+use crate::command::lease::reason::Reason;
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::config::{self, RunPlan};
 use crate::event::Status;
@@ -27,12 +23,9 @@ use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, Timestamp};
 use crate::output;
 use crate::sys;
 
-/// The maximum number of symbolic links to follow, as in the kernel.
-const MAX_LINKS: usize = 40;
-
 /// The outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::command) enum Outcome {
+pub(super) enum Outcome {
     /// The command ran to its end, with any exit code.
     Ran,
     /// The key could not be acquired.
@@ -51,52 +44,6 @@ pub(in crate::command) enum Outcome {
     Refused,
     /// Another error occurred.
     Error,
-}
-
-/// Why a run with the outcome [`Outcome::Busy`] was left out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::command) enum Reason {
-    /// The job has succeeded already.
-    Done,
-    /// The job has had all attempts for its scheduled time.
-    Attempts,
-    /// The window of `--start-within` has closed.
-    Late,
-    /// The job has failed on this host, and another one gets the next attempt.
-    Turn,
-    /// The key was still taken when the time of `-n` or `-w` was over.
-    Timeout,
-    /// The key was still paused at that time.
-    Paused,
-    /// A build with a higher number waits for the key, or has got it.
-    Superseded,
-    /// A user has removed the run from the queue.
-    Removed,
-}
-
-impl Reason {
-    /// Returns why a run does not get a key with these holders.
-    pub(in crate::command) fn of(holders: &[Holder]) -> Self {
-        if holders.iter().any(|holder| holder.pause.is_some()) { Self::Paused } else { Self::Timeout }
-    }
-
-    /// Prints a warning, which has this reason in the JSON log.
-    pub(in crate::command) fn log(self, code: MessageCode, message: &str) {
-        log::warn!(code = code, reason = self.name(); "{message}");
-    }
-
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Superseded => "superseded",
-            Self::Removed => "removed",
-            Self::Done => "done",
-            Self::Attempts => "attempts",
-            Self::Late => "late",
-            Self::Turn => "turn",
-            Self::Timeout => "timeout",
-            Self::Paused => "paused",
-        }
-    }
 }
 
 /// The data for the report, collected while the run proceeds.
@@ -118,7 +65,7 @@ pub(in crate::command) struct RunReport {
 }
 
 /// Calls `work` to run a command under `key`, and writes a report to `file` if there is one.
-pub(in crate::command) fn with_report(
+pub(super) fn with_report(
     file: Option<&OsStr>,
     key: &OsStr,
     work: impl FnOnce(&mut RunReport) -> Result<ExitStatus, ExitError>,
@@ -130,7 +77,8 @@ pub(in crate::command) fn with_report(
         |error: &io::Error| format!("cannot write the report '{}': {}", file.display(), sys::words(error));
     let destination =
         Destination::find(file.as_os_str()).map_err(|error| ExitError::new(Code::CannotCreate, write_error(&error)))?;
-    let (started, dlock) = (SystemTime::now(), process::id());
+    let started = SystemTime::now();
+    let dlock = process::id();
     let result = panic::catch_unwind(AssertUnwindSafe(|| work(&mut run)));
     // After a panic, the guardian process returns through this function, too. Only dlock itself writes the report.
     if process::id() == dlock {
@@ -149,7 +97,7 @@ pub(in crate::command) fn with_report(
 
 impl RunReport {
     /// Records the owner of the leases, and the keys of `--also`.
-    pub(in crate::command) fn set_plan(&mut self, plan: &RunPlan) {
+    pub(super) fn set_plan(&mut self, plan: &RunPlan) {
         self.info = Some(plan.terms.info.clone());
         self.also = plan.also.iter().map(|key| FurtherKey { key: key.clone(), lease: None, fence: None }).collect();
     }
@@ -160,44 +108,49 @@ impl RunReport {
     }
 
     /// Records the store and the start of the wait.
-    pub(in crate::command) fn set_store(&mut self, store: &str) {
+    pub(super) fn set_store(&mut self, store: &str) {
         self.store = Some(store.to_owned());
         self.asked = Some(BootInstant::now());
     }
 
     /// Records the leases of all keys. The first key of the command line is `key`.
-    pub(in crate::command) fn set_leases(&mut self, key: &Key, leases: &LeaseSet) {
-        let lease = |key| (leases[key].id(), leases[key].fence());
-        let (id, fence) = lease(key);
-        self.granted = Some((BootInstant::now(), id, fence));
+    pub(super) fn set_leases(&mut self, key: &Key, leases: &LeaseSet) {
+        self.granted = Some((BootInstant::now(), leases[key].id(), leases[key].fence()));
         for further in &mut self.also {
-            (further.lease, further.fence) = Some(lease(&further.key)).unzip();
+            further.lease = Some(leases[&further.key].id());
+            further.fence = Some(leases[&further.key].fence());
         }
     }
 
     /// Records the holders of a busy key. `now` is the time of the store.
-    pub(in crate::command) fn set_holders(&mut self, holders: &[Holder], now: Timestamp) {
+    pub(super) fn set_holders(&mut self, holders: &[Holder], now: Timestamp) {
         self.holders = Some(holders.iter().map(|holder| hold_json(holder, now)).collect());
     }
 
     /// Records how the command ended, if that is known.
-    pub(in crate::command) fn set_command_status(&mut self, status: Option<Status>) {
+    pub(super) fn set_command_status(&mut self, status: Option<Status>) {
         self.command = status;
     }
 
     /// Records the outcome and the message that the user saw. The last call counts.
-    pub(in crate::command) fn set_outcome(&mut self, outcome: Outcome, message: impl Into<Option<String>>) {
+    pub(super) fn set_outcome(&mut self, outcome: Outcome, message: impl Into<Option<String>>) {
         self.end = Some((outcome, message.into()));
     }
 
+    /// Records that a signal has arrived before the command started, and returns the end of the run.
+    pub(super) fn end_by(&mut self, signal: Signal) -> Stop {
+        self.set_outcome(Outcome::Signal, None);
+        Stop::Status(ExitStatus::Signal(signal as i32))
+    }
+
     /// Records that the command was left out, and the message that the user saw.
-    pub(in crate::command) fn set_left_out(&mut self, reason: Reason, message: String) {
+    pub(super) fn set_left_out(&mut self, reason: Reason, message: String) {
         self.set_outcome(Outcome::Busy, message);
         self.reason = Some(reason);
     }
 
     /// Records the scheduled time that the run is for.
-    pub(in crate::command) fn set_scheduled(&mut self, time: Option<Timestamp>) {
+    pub(super) fn set_scheduled(&mut self, time: Option<Timestamp>) {
         self.scheduled = time;
     }
 
@@ -292,106 +245,4 @@ impl Outcome {
             Self::Error => "error",
         }
     }
-}
-
-/// The destination of a report.
-enum Destination {
-    /// A regular file, which is created or replaced.
-    Replace(PathBuf),
-    /// An existing pipe or device.
-    Existing(PathBuf),
-    /// An inherited descriptor, such as `/dev/stderr`.
-    Descriptor(File),
-}
-
-impl Destination {
-    /// Follows symbolic links and checks that the destination is writable.
-    fn find(file: &OsStr) -> io::Result<Self> {
-        let mut path = PathBuf::from(file);
-        for _ in 0..MAX_LINKS {
-            let errno = if path.as_os_str().is_empty() { Errno::ENOENT } else { Errno::EISDIR };
-            let name = path.file_name().ok_or(errno)?.to_owned();
-            let folder = match path.parent() {
-                Some(folder) if !folder.as_os_str().is_empty() => folder.canonicalize()?,
-                _ => Path::new(".").canonicalize()?,
-            };
-            path = folder.join(&name);
-            if folder.starts_with("/proc") && folder.ends_with("fd") {
-                return open_descriptor(&folder, &name).map(Self::Descriptor);
-            }
-            match fs::symlink_metadata(&path) {
-                Ok(metadata) if metadata.is_symlink() => {
-                    check_link_owner(&metadata, &folder)?;
-                    path = folder.join(fs::read_link(&path)?);
-                }
-                Ok(metadata) if metadata.is_dir() => return Err(Errno::EISDIR.into()),
-                Ok(metadata) if metadata.file_type().is_socket() => return Err(Errno::ENXIO.into()),
-                Ok(metadata) if !metadata.is_file() => {
-                    access(&path, AccessFlags::W_OK)?;
-                    return Ok(Self::Existing(path));
-                }
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                // The temporary file proves that the report can be created later.
-                _ => return temporary_file(&path).map(|_| Self::Replace(path)),
-            }
-        }
-        Err(Errno::ELOOP.into())
-    }
-
-    fn write(&self, text: &str) -> io::Result<()> {
-        match self {
-            Self::Replace(path) => {
-                let mut file = temporary_file(path)?;
-                // The new report keeps the permissions of the previous one.
-                if let Ok(last) = fs::metadata(path) {
-                    file.as_file().set_permissions(last.permissions())?;
-                }
-                file.as_file_mut().write_all(text.as_bytes())?;
-                file.persist(path).map(drop).map_err(|error| error.error)
-            }
-            Self::Existing(path) => append_options().open(path)?.write_all(text.as_bytes()),
-            Self::Descriptor(file) => (&*file).write_all(text.as_bytes()),
-        }
-    }
-}
-
-/// Checks that a symbolic link may be followed.
-///
-/// In a folder where all users may create links, the link must belong to this user or to the owner of the folder. The
-/// kernel has the same rule (`fs.protected_symlinks`), but it does not apply here, because dlock reads the links
-/// itself.
-fn check_link_owner(link: &Metadata, folder: &Path) -> io::Result<()> {
-    let destination = fs::metadata(folder)?;
-    let is_shared = destination.mode() & 0o1002 == 0o1002;
-    if is_shared && ![geteuid().as_raw(), destination.uid()].contains(&link.uid()) {
-        return Err(Errno::EACCES.into());
-    }
-    Ok(())
-}
-
-/// Creates a temporary file in the same folder, which is deleted when it is dropped.
-fn temporary_file(path: &Path) -> io::Result<NamedTempFile> {
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    // The process's umask applies, as for any new file.
-    let make = |path: &Path| File::options().write(true).create_new(true).mode(0o666).open(path);
-    tempfile::Builder::new().prefix(".dlock-report-").make_in(folder, make)
-}
-
-/// Opens an inherited descriptor before the run, because stdout is another file at its end.
-fn open_descriptor(folder: &Path, name: &OsStr) -> io::Result<File> {
-    let ours = folder == Path::new(&format!("/proc/{}/fd", process::id()));
-    match name.to_str().filter(|_| ours) {
-        Some("1") => io::stdout().as_fd().try_clone_to_owned().map(File::from),
-        Some("2") => io::stderr().as_fd().try_clone_to_owned().map(File::from),
-        _ => append_options().open(folder.join(name)),
-    }
-}
-
-/// Returns options that append to an existing file.
-///
-/// Opening a pipe without a reader fails, and a terminal does not become the controlling terminal.
-fn append_options() -> fs::OpenOptions {
-    let mut options = File::options();
-    options.append(true).custom_flags(O_NONBLOCK | O_NOCTTY);
-    options
 }

@@ -12,7 +12,7 @@ use crate::job::EmptiedFile;
 const JUST_NOW: i64 = 60;
 
 /// Examines stdout. This has to happen before dlock prints anything.
-pub(in crate::command) fn find() -> Option<EmptiedFile> {
+pub(super) fn find() -> Option<EmptiedFile> {
     let file = fstat(io::stdout()).ok()?;
     let flags = OFlag::from_bits_retain(fcntl(io::stdout(), FcntlArg::F_GETFL).ok()?);
     let is_empty_file = file.st_mode & libc::S_IFMT == libc::S_IFREG && file.st_size == 0 && file.st_nlink > 0;

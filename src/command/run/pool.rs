@@ -3,11 +3,12 @@
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
-use super::acquire_all::{Acquisition, Admission, Waited};
-use super::report::Reason;
-use super::{acquire, enclosing_run, wait_progress};
+use super::Stop;
+use super::all_keys::{Acquisition, Waited};
 use crate::cli::args;
 use crate::codes::MessageCode;
+use crate::command::lease::reason::Reason;
+use crate::command::lease::{acquire, enclosing_run, wait_progress};
 use crate::command::open_store;
 use crate::command::view::messages;
 use crate::config;
@@ -19,7 +20,7 @@ use crate::store::OpenMode;
 use crate::url_scheme::Scheme;
 
 /// Keys of which a run needs any one.
-pub(in crate::command) struct KeyPool {
+pub(super) struct KeyPool {
     /// The keys in the order of the command line.
     keys: Vec<Key>,
     /// Carries the key that was acquired to the guardian, which is forked before that.
@@ -28,7 +29,7 @@ pub(in crate::command) struct KeyPool {
 
 impl KeyPool {
     /// Parses the keys of a run. Returns `None` without `--or`.
-    pub(in crate::command) fn read(run: &args::Run) -> Result<Option<Self>, ExitError> {
+    pub(super) fn read(run: &args::Run) -> Result<Option<Self>, ExitError> {
         if run.or.is_empty() {
             return Ok(None);
         }
@@ -50,9 +51,9 @@ impl KeyPool {
         self.keys.get(usize::from_ne_bytes(index)).cloned()
     }
 
-    /// Waits for one of the keys.
-    pub(super) fn acquire(&self, run: &mut Acquisition) -> Result<Admission, ExitError> {
-        let (settings, store) = (run.settings, run.store);
+    /// Waits for one of the keys, and returns it. Adds its lease to the empty set `leases`.
+    pub(super) fn acquire(&self, run: &mut Acquisition, leases: &mut LeaseSet) -> Result<Key, Stop> {
+        let Acquisition { settings, store, .. } = *run;
         let options: Vec<_> = self.keys.iter().map(|key| run.options_for(key)).collect();
         let requests = options.iter().map(|options| Ok((options.key.clone(), run.request(options)?)));
         let requests = requests.collect::<Result<_, ExitError>>()?;
@@ -64,27 +65,26 @@ impl KeyPool {
         let claim = PoolClaim::new(Arc::clone(store), reopen, requests, run.limit);
         let start_wait =
             |taken: &[TakenKey], _| way_out(taken).is_none().then(|| wait_progress::show(settings, &self.keys, None));
-        let ended = wait::wait(claim, *run.limit, &mut LeaseSet::new(Arc::clone(store)), run.events, &start_wait)?;
+        let ended = wait::wait(claim, *run.limit, leases, run.events, &start_wait)?;
         let answer = ended.conclude(run.limit)?;
         let position = |key: &Key| self.keys.iter().position(|other| other == key).unwrap_or_default();
-        Ok(match run.accept(answer, |key| options[position(key)].clone())? {
+        match run.accept(answer, |key| options[position(key)].clone())? {
             Waited::Lease(lease) => {
                 let key = lease.key().clone();
                 // Without it, a message of the guardian names the first key.
                 let _ = self.choice.0.send(&position(&key).to_ne_bytes());
-                let leases = LeaseSet::of(lease);
+                leases.add(lease);
                 run.report.set_key(&key);
-                run.report.set_leases(&key, &leases);
-                Admission::Leases(leases)
+                Ok(key)
             }
-            Waited::Busy(taken) => Admission::GaveUp(self.give_up(run, &taken)),
-            Waited::GaveUp(status) => Admission::GaveUp(status),
-        })
+            Waited::Busy(taken) => Err(Stop::Status(self.give_up(run, &taken))),
+        }
     }
 
     /// Reports who holds the keys, and returns the exit status.
     fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey]) -> ExitStatus {
-        let (options, store) = (&run.plan.terms, &**run.store);
+        let options = &run.plan.terms;
+        let store = &**run.store;
         let end = match (way_out(taken), options.limits.wait) {
             (Some(way_out), _) => way_out.into(),
             (None, Some(wait)) if !wait.is_zero() => format!("; gave up after {}", messages::span(wait)),

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
+use super::Stop;
 use super::report::{Outcome, RunReport};
-use super::{acquire, obstacle};
 use crate::codes::log_error;
+use crate::command::lease::{acquire, obstacle};
 use crate::command::retry;
 use crate::config::{RunPlan, Settings};
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{Code, ExitError};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
 use crate::model::{AcquireRequest, AcquireResult, Key, Request, Terms};
 use crate::store::{Store, StoreError};
@@ -35,37 +36,37 @@ pub(super) fn min_hold(plan: &RunPlan, settings: &Settings, leases: &LeaseSet) -
     Ok(None)
 }
 
-/// Lets a tentative build number count. Returns the exit status if the command must not start.
-pub(in crate::command) fn build_number(
+/// Lets a tentative build number count. Ends the run if the store refuses that.
+pub(super) fn build_number(
     plan: &RunPlan,
     settings: &Settings,
     leases: &LeaseSet,
     report: &mut RunReport,
-) -> Result<Option<ExitStatus>, ExitError> {
-    let Some(number) = tentative_number(plan) else { return Ok(None) };
+) -> Result<(), Stop> {
+    let Some(number) = tentative_number(plan) else { return Ok(()) };
     let store = &**leases.store();
     let key = &plan.terms.key;
     let mut entry = AcquireRequest { min_hold: Duration::ZERO, ..entry(plan, store, &leases[key])? };
     entry.info.change_terms(|terms| terms.sequence = Some(number));
     if enter_and_leave(settings, store, key, &entry)? {
-        return Ok(None);
+        return Ok(());
     }
     // With `--slots`, a newer build may have started beside this one.
     let record = retry(settings, store, || store.inspect_head(key))?;
     if let Some(newer) = record.and_then(|record| record.obstacle(&Request::of(&entry))) {
         let (status, reason, message) = obstacle::report(&newer, &plan.terms, "--sequence", store)?;
         report.set_left_out(reason, message);
-        return Ok(Some(status));
+        return Err(Stop::Status(status));
     }
-    Ok(Some(report_loss(key, report)))
+    Err(report_loss(key, report))
 }
 
-/// Reports that the store has refused the last write before the start, and returns the exit status.
-pub(super) fn report_loss(key: &Key, report: &mut RunReport) -> ExitStatus {
+/// Reports that the store has refused the last write before the start.
+pub(super) fn report_loss(key: &Key, report: &mut RunReport) -> Stop {
     let message = format!("'{key}' was lost or unlocked before the command started");
     log_error!(Lost, "{message}");
     report.set_outcome(Outcome::Lost, message);
-    Code::Lost.into()
+    Stop::Status(Code::Lost.into())
 }
 
 /// Returns the request for a re-entry without terms.

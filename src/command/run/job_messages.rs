@@ -1,7 +1,7 @@
 //! Puts the verdicts and the warnings of a job into words.
 
-use super::report::Reason;
 use crate::codes::{MessageCode, log_error, log_warn};
+use crate::command::lease::reason::Reason;
 use crate::command::view::job_state::ending_words;
 use crate::command::view::messages;
 use crate::exit::{Code, ExitError};

@@ -1,0 +1,91 @@
+//! The third step of a run: waits for all its keys, or for one of its pool, unless its job leaves it out.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use super::all_keys::{Acquisition, Busy};
+use super::{Plan, Run, Stop, Supervision};
+use crate::command::lease::reason::Reason;
+use crate::command::lease::{acquire, replace};
+use crate::holder::wait::{self, Answer};
+use crate::job::Stage;
+
+impl Run<'_> {
+    /// Adds the leases of the run to its set.
+    pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
+        self.check_job_early()?;
+        acquire::check_mode(&self.plan.options.terms, &*self.store)?;
+        if self.plan.options.terms.info.replaces() {
+            self.restrict_replacement()?;
+        }
+        let Plan { options, settings, enclosing, pool, .. } = &self.plan;
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        let mut acquisition =
+            Acquisition { plan: options, settings, enclosing, store: &self.store, limit, events, report: self.report };
+        if let Some(pool) = pool {
+            // From now on, this is a run of the key that it has got.
+            self.plan.options.terms.key = pool.acquire(&mut acquisition, &mut self.leases)?;
+        } else if let Some(busy) = acquisition.acquire_all(&mut self.leases)? {
+            let limit = self.supervision.limit;
+            return Err(limit.in_spare_time(|| self.give_up(busy)));
+        }
+        self.report.set_leases(&self.plan.options.terms.key, &self.leases);
+        Ok(())
+    }
+
+    /// Ends a run that its job leaves out anyway. This read is the first part of the wait.
+    fn check_job_early(&mut self) -> Result<(), Stop> {
+        let Some(job) = &mut self.plan.job else { return Ok(()) };
+        let terms = &self.plan.options.terms;
+        let key = terms.key.clone();
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        match wait::look(&self.store, limit, events, move |store| store.inspect_head(&key))? {
+            Answer::Found(record) => job.check_without_key(Ok(record), Stage::Early, terms, &*self.store, self.report),
+            Answer::Signal(signal) => Err(self.report.end_by(signal)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Lets a run with `--replace` spare the holders that it must not stop.
+    fn restrict_replacement(&mut self) -> Result<(), Stop> {
+        let Plan { options, enclosing, job, .. } = &mut self.plan;
+        let keys: Vec<_> = options.keys().into_iter().cloned().collect();
+        if keys.iter().any(|key| enclosing.lease(self.store.identity(), key).is_some()) {
+            replace::withdraw(&mut options.terms);
+            return Ok(());
+        }
+        let time = job.as_ref().and_then(|job| job.occurrence).map(|occurrence| occurrence.time);
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        match replace::restrict(&mut options.terms, keys, time, &self.store, limit, events)? {
+            ControlFlow::Continue(()) => Ok(()),
+            ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
+        }
+    }
+
+    /// Reports that a key is still taken, or that the job does not need it any more.
+    fn give_up(&mut self, Busy { options, mut taken }: Busy) -> Stop {
+        let store = &*self.store;
+        let main = &self.plan.options.terms;
+        let has_waited = main.limits.wait != Some(Duration::ZERO);
+        // The job may have succeeded during the wait. Or an attempt has begun since the first check, and the host wants its turn.
+        if let Some(job) = &mut self.plan.job
+            && (has_waited || !job.is_checked || main.info.is_scheduled())
+        {
+            let record = match taken.record.take() {
+                Some(record) if record.key == main.key => Ok(Some(*record)),
+                _ => store.inspect_head(&main.key),
+            };
+            if let Err(stop) = job.check_without_key(record, Stage::Refused, main, store, self.report) {
+                return stop;
+            }
+        }
+        let (status, message) = acquire::report_busy(&options, &self.plan.settings, store, &taken);
+        if options.key != main.key && main.info.is_scheduled() {
+            // The alarm looks for the last attempt at the key of the job.
+            acquire::note_busy(main, store, &taken.holders);
+        }
+        self.report.set_holders(&taken.holders, taken.now);
+        self.report.set_left_out(Reason::of(&taken.holders), message);
+        Stop::Status(status)
+    }
+}

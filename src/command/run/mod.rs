@@ -1,0 +1,98 @@
+//! `dlock run`: holds one or several keys while a command runs.
+//!
+//! [`perform`] lists the steps, and each has a file of its name. `dlock guard` uses some of them, too.
+
+mod acquire;
+mod admit;
+mod all_keys;
+mod confirm;
+mod emptied_file;
+mod finish;
+mod job;
+mod job_messages;
+mod open;
+mod plan;
+mod pool;
+mod report;
+mod report_file;
+mod start;
+mod start_error;
+
+use std::mem;
+use std::sync::Arc;
+
+pub(super) use self::open::Supervision;
+pub(super) use self::plan::Plan;
+pub(super) use self::report::RunReport;
+use super::lease::acquire::release_all;
+use crate::cli::args;
+use crate::exit::{ExitError, ExitStatus};
+use crate::holder::LeaseSet;
+use crate::store::{Store, StoreError};
+
+/// Runs a command under a key. Writes a report if the user wants one.
+pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let file = args.report.clone();
+    let key = args.key.clone();
+    report::with_report(file.as_deref(), &key, |report| perform(args, global, report).or_else(Stop::into_result))
+}
+
+/// Takes the steps of a run.
+fn perform(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<ExitStatus, Stop> {
+    let plan = Plan::read(args, global, report)?;
+    let mut run = Run::open(plan, report)?;
+    run.step(Run::acquire)?;
+    run.step(Run::admit)?;
+    run.step(Run::start)?;
+    Ok(run.finish())
+}
+
+/// A run with an open store.
+pub(super) struct Run<'a> {
+    plan: Plan,
+    pub(super) leases: LeaseSet,
+    store: Arc<dyn Store>,
+    supervision: Supervision,
+    report: &'a mut RunReport,
+}
+
+impl Run<'_> {
+    /// Takes a step before the command runs. If the run ends there, this releases its keys.
+    pub(super) fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
+        let result = step(self);
+        if let Err(stop) = &result {
+            let leases = mem::replace(&mut self.leases, LeaseSet::new(Arc::clone(&self.store)));
+            release_all(leases, &|_| None, matches!(stop, Stop::Error(_)));
+        }
+        result
+    }
+}
+
+/// Why a run ends without its command.
+pub(super) enum Stop {
+    /// dlock has reported the reason, and exits with this status.
+    Status(ExitStatus),
+    Error(ExitError),
+}
+
+impl Stop {
+    /// Returns the result of the subcommand.
+    pub(super) fn into_result(self) -> Result<ExitStatus, ExitError> {
+        match self {
+            Self::Status(status) => Ok(status),
+            Self::Error(error) => Err(error),
+        }
+    }
+}
+
+impl From<ExitError> for Stop {
+    fn from(error: ExitError) -> Self {
+        Self::Error(error)
+    }
+}
+
+impl From<StoreError> for Stop {
+    fn from(error: StoreError) -> Self {
+        Self::Error(error.into())
+    }
+}

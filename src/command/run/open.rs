@@ -1,0 +1,86 @@
+//! The second step of a run: starts the guardian, and opens the store.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::pool::KeyPool;
+use super::{Plan, Run, RunReport, Stop};
+use crate::child::Guardian;
+use crate::clock::BootInstant;
+use crate::codes::log_error;
+use crate::command::store_id;
+use crate::event_loop::EventLoop;
+use crate::exit::ExitError;
+use crate::holder::LeaseSet;
+use crate::holder::wait::WaitLimit;
+use crate::os::forced_exit;
+use crate::signal::{self, PendingSignal};
+use crate::store::{OpenMode, Store};
+use crate::sys::{self, SignalState};
+
+/// A guardian that waits for its command, the loop for signals and other events, and the time for the wait.
+pub(in crate::command) struct Supervision {
+    pub(super) guardian: Guardian,
+    pub(super) signals: PendingSignal,
+    pub(super) events: EventLoop,
+    pub(super) limit: WaitLimit,
+}
+
+impl<'a> Run<'a> {
+    /// Starts the guardian and opens the store, unless a signal arrives first.
+    pub(super) fn open(plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
+        let mut supervision = Supervision::start(&plan)?;
+        let key = &plan.options.terms.key;
+        let only_key = (plan.options.also.is_empty() && plan.pool.is_none()).then_some(key);
+        let Supervision { limit, events, .. } = &mut supervision;
+        let store = match store_id::open_to_wait(&plan.settings, OpenMode::Lock, only_key, limit, events)? {
+            ControlFlow::Continue(store) => store,
+            ControlFlow::Break(signal) => return Err(report.end_by(signal)),
+        };
+        report.set_store(store.identity());
+        if let Some(job) = &plan.job
+            && plan.enclosing.lease(store.identity(), key).is_some()
+        {
+            let problem = format!("'{}' has no effect inside another run of '{key}'", job.option);
+            return Err(ExitError::usage(format!("{problem}; use it for the outer run")).into());
+        }
+        Ok(Self::new(plan, supervision, store, report))
+    }
+
+    pub(in crate::command) fn new(
+        plan: Plan,
+        supervision: Supervision,
+        store: Arc<dyn Store>,
+        report: &'a mut RunReport,
+    ) -> Self {
+        Self { plan, leases: LeaseSet::new(Arc::clone(&store)), store, supervision, report }
+    }
+}
+
+impl Supervision {
+    /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
+    pub(in crate::command) fn start(Plan { options, pool, .. }: &Plan) -> Result<Self, ExitError> {
+        let signal_state =
+            SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
+        let on_dlock_killed = |all_stopped| {
+            let key = pool.as_ref().and_then(KeyPool::chosen).unwrap_or_else(|| options.terms.key.clone());
+            let end =
+                if all_stopped { "the command and its child processes were stopped" } else { "the command goes on" };
+            log_error!(Killed, "'{key}': dlock was killed; {end}");
+        };
+        // Signals stay blocked until the guardian blocks them itself and dlock can forward them.
+        let started = signal::with_signals_blocked(|| {
+            let forked = Guardian::fork(&options.program, options.policy, signal_state, &on_dlock_killed)?;
+            let Some(guardian) = forked else {
+                // This is the guardian, and its work is done. dlock waits for its end.
+                sys::end_fork();
+            };
+            let mut events = EventLoop::new()?;
+            guardian.reap_orphans(&mut events);
+            forced_exit::arm();
+            let limit = WaitLimit::new(options.terms.limits, BootInstant::now());
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit })
+        });
+        started.map_err(|error| ExitError::os("cannot start the guardian", &error))
+    }
+}

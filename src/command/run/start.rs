@@ -1,0 +1,98 @@
+//! The fifth step of a run: records the attempt of a job, and lets the guardian start the command.
+
+use std::mem;
+
+use super::{Plan, Run, RunReport, Stop, Supervision};
+use crate::child::Environment;
+use crate::clock::BootInstant;
+use crate::codes::MessageCode;
+use crate::command::lease::reason::Reason;
+use crate::command::view::messages;
+use crate::config::AcquireOptions;
+use crate::event::Event;
+use crate::exit::{ExitError, ExitStatus};
+use crate::model::Mode;
+use crate::os::forced_exit;
+
+impl Run<'_> {
+    /// Starts the command with the variables of `dlock run`.
+    pub(super) fn start(&mut self) -> Result<(), Stop> {
+        let environment = self.environment();
+        self.start_with(environment)
+    }
+
+    /// Starts the command with these changes to its environment, and the variables for nested runs.
+    pub(in crate::command) fn start_with(&mut self, mut environment: Environment) -> Result<(), Stop> {
+        environment.extend(self.environment_for_reentry());
+        let terms = &self.plan.options.terms;
+        let check = |report: &mut RunReport| self.supervision.check_signal_and_time(terms, report);
+        check(self.report)?;
+        if let Some(job) = &self.plan.job {
+            job.record_attempt(&self.leases[&terms.key], terms, self.report, check)?;
+        }
+        forced_exit::disarm();
+        let Supervision { guardian, events, .. } = &mut self.supervision;
+        let signs_of_life = self.leases.signs_of_life()?;
+        self.leases.keep_later(self.plan.options.policy.kill_after, events);
+        // With several keys, the first leases may have been renewed since.
+        events.extract(|event| {
+            self.leases.apply(event);
+            matches!(event, Event::Renewed(..))
+        });
+        // The start comes last, so that no command runs if a step before it fails.
+        let started = guardian.start(environment, &signs_of_life, self.leases.deadlines());
+        // When dlock exits, its guardian stops anything that it has started.
+        started.map_err(|error| ExitError::os("cannot start the command", &error).into())
+    }
+
+    /// Returns the variables that tell the command about its lease, its job and its store.
+    fn environment(&self) -> Environment {
+        let Plan { options, settings, job, .. } = &self.plan;
+        let terms = &options.terms;
+        let lease = &self.leases[&terms.key];
+        let mut environment: Environment = vec![
+            ("DLOCK_KEY".into(), Some(terms.key.as_str().into())),
+            ("DLOCK_LEASE".into(), Some(lease.id().secret().into())),
+            ("DLOCK_FENCE".into(), Some(lease.fence().to_string().into())),
+        ];
+        if let Some(job) = job {
+            environment.extend(job.environment());
+        }
+        if let Mode::Slots(_) = terms.mode {
+            environment.push(("DLOCK_SLOT".into(), lease.slot().map(|slot| slot.to_string().into())));
+        }
+        environment.extend(settings.for_command());
+        environment
+    }
+
+    /// Returns the variables by which nested runs enter the leases of this run, and those of the runs around it.
+    fn environment_for_reentry(&mut self) -> Environment {
+        let mut enclosing = mem::take(&mut self.plan.enclosing);
+        for lease in self.leases.iter() {
+            if lease.is_step() || !enclosing.levels(lease.id()).is_empty() {
+                enclosing.add_level(lease.id(), lease.level());
+            }
+        }
+        let held: Vec<_> = self.leases.iter().map(|lease| (lease.key(), lease.id())).collect();
+        let process = self.plan.options.terms.info.process.as_deref();
+        enclosing.with(self.store.identity(), &held, process).into_iter().collect()
+    }
+}
+
+impl Supervision {
+    /// Ends the run if a signal has arrived, or if the requests after the wait have outlasted `-w`.
+    fn check_signal_and_time(&self, terms: &AcquireOptions, report: &mut RunReport) -> Result<(), Stop> {
+        if let Some(signal) = self.signals.signal() {
+            return Err(report.end_by(signal));
+        }
+        if let Some(wait) = terms.limits.wait
+            && self.limit.is_missed(BootInstant::now())
+        {
+            let message = format!("'{}' was acquired too late; gave up after {}", terms.key, messages::span(wait));
+            Reason::Timeout.log(MessageCode::Busy, &message);
+            report.set_left_out(Reason::Timeout, message);
+            return Err(Stop::Status(ExitStatus::Code(terms.conflict)));
+        }
+        Ok(())
+    }
+}
