@@ -35,6 +35,10 @@ pub(super) struct Work {
     foreground: Vec<WatchedProcess>,
     /// Whether the shell has had a trap. Without one, it starts no command beside a foreground command.
     has_had_traps: bool,
+    /// The commands further down for which a shell with a trap has waited, directly or through others, and that have not ended.
+    ///
+    /// A signal may end the processes between them and that shell, or start its trap beside them.
+    nested: Vec<WatchedProcess>,
     orphans: Orphans,
     /// Orphans that may be jobs of `&` which have not got their marks yet.
     unsettled: Vec<WatchedProcess>,
@@ -60,6 +64,7 @@ impl Work {
             commands: Vec::new(),
             foreground: Vec::new(),
             has_had_traps: false,
+            nested: Vec::new(),
             orphans: Orphans::of(process),
             unsettled: Vec::new(),
             ends: Vec::new(),
@@ -74,7 +79,7 @@ impl Work {
         if self.phase == Phase::Running {
             processes.push(self.process);
         }
-        for process in self.foreground.iter().chain(&self.commands).chain(&self.unsettled) {
+        for process in self.foreground.iter().chain(&self.commands).chain(&self.nested).chain(&self.unsettled) {
             if !processes.contains(process) {
                 processes.push(*process);
             }
@@ -120,32 +125,65 @@ impl Work {
             Ending::EndOfScript => self.commands.clear(),
             Ending::Exit | Ending::Unknown => self.commands.retain(|command| !self.orphans.is_daemon(*command)),
         }
+        self.nested.retain(|command| self.commands.contains(command));
     }
 
-    /// Returns the foreground commands that still run although the process has gone on to start `releaser`.
+    /// Returns the commands that still run although the process, or one of its commands, has gone on to start `releaser`.
     pub(super) fn abandoned_before(&self, releaser: Pid) -> Vec<WatchedProcess> {
         let lineage: Vec<_> = process::lineage_of(releaser.as_raw()).collect();
-        let children: Vec<_> = self.process.children().collect();
+        let mut callers = self.processes();
+        if self.phase != Phase::Running {
+            callers.push(self.process);
+        }
+        callers.retain(|caller| lineage.contains(&caller.pid().as_raw()));
+        if callers.is_empty() {
+            return Vec::new();
+        }
+        let mut abandoned: Vec<_> = callers.iter().flat_map(|caller| self.abandoned_by(*caller, &lineage)).collect();
+        for &command in &self.nested {
+            let is_orphan = !descends_from(command, &callers);
+            if (is_orphan || descends_from(command, &abandoned))
+                && self.needs_key(command)
+                && !abandoned.contains(&command)
+            {
+                abandoned.push(command);
+            }
+        }
+        abandoned
+    }
+
+    /// Returns the children that `caller` has left running. `lineage` is the releaser with its ancestors.
+    fn abandoned_by(&self, caller: WatchedProcess, lineage: &[i32]) -> Vec<WatchedProcess> {
+        let children: Vec<_> = caller.children().collect();
         let (older, pipeline) = match children.iter().position(|child| lineage.contains(&child.pid().as_raw())) {
             Some(own) => (&children[..own], last_pipeline(&children[..=own])),
-            None if releaser == self.process.pid() => (&children[..], Vec::new()),
+            None if lineage.first() == Some(&caller.pid().as_raw()) => (&children[..], Vec::new()),
             None => return Vec::new(),
         };
         let is_command = |child: &WatchedProcess| {
+            if caller != self.process {
+                return self.nested.contains(child) && self.needs_key(*child);
+            }
             self.has_had_traps && self.foreground.contains(child) && !self.orphans.is_background_job(*child)
                 || self.orphans.is_new_command(*child)
-                || feeds(*child, self.process)
+                || feeds(*child, caller)
         };
         // The releaser may have inherited the stdin of the shell.
-        let is_beside = |child: &WatchedProcess| !pipeline.contains(child) || feeds(*child, self.process);
+        let is_beside = |child: &WatchedProcess| !pipeline.contains(child) || feeds(*child, caller);
         older.iter().copied().filter(is_beside).filter(is_command).collect()
+    }
+
+    /// Returns whether a nested command needs the key although nothing waits for it any more.
+    fn needs_key(&self, command: WatchedProcess) -> bool {
+        !command.has_ended() && !self.orphans.is_background_job(command) && !self.orphans.is_daemon(command)
     }
 
     /// Follows only these commands from now on, because `releaser` has released the key.
     pub(super) fn narrow_to(&mut self, commands: Vec<WatchedProcess>, releaser: Pid) {
         // After `exec dlock release`, the script is over.
-        let is_over = releaser == self.process.pid();
+        let is_over = self.phase == Phase::Ended || releaser == self.process.pid();
         self.phase = if is_over { Phase::Ended } else { Phase::Released(BootInstant::now().after(TRAP_TIME)) };
+        self.nested.retain(|command| commands.contains(command));
         self.commands.clone_from(&commands);
         self.foreground = commands;
     }
@@ -172,12 +210,12 @@ impl Work {
         let began = BootInstant::now();
         let before = self.processes();
         let mut found = Vec::new();
-        let is_complete = self.phase == Phase::Running && self.find_awaited(self.process, &mut found);
+        let is_complete = self.phase == Phase::Running && self.find_awaited(self.process, false, &mut found);
         if !is_complete {
             for known in self.commands.clone() {
                 if !known.has_ended() && !found.contains(&known) {
                     found.push(known);
-                    self.find_awaited(known, &mut found);
+                    self.find_awaited(known, self.nested.contains(&known), &mut found);
                 }
             }
         }
@@ -187,6 +225,9 @@ impl Work {
         // During `wait`, a job of `&` looks like a foreground command.
         self.foreground
             .retain(|known| found.contains(known) || !known.has_ended() && !self.orphans.is_background_job(*known));
+        let mut nested = mem::take(&mut self.nested);
+        nested.retain(|known| found.contains(known) || self.needs_key(*known));
+        self.nested = nested;
         self.commands = found;
         self.unsettled.retain(|orphan| !orphan.has_ended());
         let now = self.processes();
@@ -201,28 +242,48 @@ impl Work {
     }
 
     /// Adds the descendants for which `parent` waits to `found`. Returns `false` if `/proc` does not tell of all of them.
-    fn find_awaited(&mut self, parent: WatchedProcess, found: &mut Vec<WatchedProcess>) -> bool {
+    ///
+    /// `is_below_trap` is whether a shell with a trap waits for `parent`, directly or through other commands.
+    fn find_awaited(&mut self, parent: WatchedProcess, is_below_trap: bool, found: &mut Vec<WatchedProcess>) -> bool {
         let Some(awaited) = awaited_children(parent) else { return false };
-        let is_foreground =
-            awaited.is_foreground && parent == self.process && !self.orphans.is_background_pipeline(&awaited.children);
-        if is_foreground {
-            self.has_had_traps = self.has_had_traps || has_traps(parent);
-            let has_gone_on = awaited.children.iter().all(|child| !self.foreground.contains(child));
-            if has_gone_on && !self.has_had_traps {
-                self.foreground.clear();
-            }
+        let is_foreground = awaited.is_foreground && !self.orphans.is_background_pipeline(&awaited.children);
+        let is_own = parent == self.process;
+        if is_foreground && is_own {
+            self.note_foreground(&awaited.children);
         }
+        let has_trap = is_foreground && if is_own { self.has_had_traps } else { has_traps(parent) };
+        let is_below_trap = is_below_trap || has_trap;
         let mut is_complete = true;
         for child in awaited.children {
             if found.contains(&child) {
                 continue;
             }
-            if is_foreground && !self.foreground.contains(&child) {
-                self.foreground.push(child);
+            if is_below_trap && !is_own && !self.nested.contains(&child) {
+                self.nested.push(child);
             }
             found.push(child);
-            is_complete &= self.find_awaited(child, found);
+            is_complete &= self.find_awaited(child, is_below_trap, found);
         }
         is_complete
     }
+
+    /// Notes that the process, a shell, runs these commands in the foreground.
+    fn note_foreground(&mut self, commands: &[WatchedProcess]) {
+        self.has_had_traps = self.has_had_traps || has_traps(self.process);
+        let has_gone_on = commands.iter().all(|command| !self.foreground.contains(command));
+        if has_gone_on && !self.has_had_traps {
+            self.foreground.clear();
+            self.nested.clear();
+        }
+        for command in commands {
+            if !self.foreground.contains(command) {
+                self.foreground.push(*command);
+            }
+        }
+    }
+}
+
+/// Returns whether a process is one of `ancestors`, or descends from one.
+fn descends_from(process: WatchedProcess, ancestors: &[WatchedProcess]) -> bool {
+    process::lineage_of(process.pid().as_raw()).any(|pid| ancestors.iter().any(|other| other.pid().as_raw() == pid))
 }

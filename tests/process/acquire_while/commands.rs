@@ -84,6 +84,30 @@ fn the_key_stays_taken_until_the_command_of_a_killed_script_has_ended(store: &St
     }
 }
 
+#[test(calm)]
+fn a_release_in_a_trap_waits_for_the_command_of_a_sub_script() {
+    let store = Store::new();
+    let on_exit = format!("trap '{RELEASE}' EXIT");
+    for (trap, step) in [
+        (&*on_exit, "sh work; :".to_owned()),
+        (&format!("trap 'sleep 0.3; {RELEASE}' EXIT"), "sh -c 'sh work; :'; :".to_owned()),
+        (&on_exit, "trap 'sleep 0.3' EXIT; sh work; :".to_owned()),
+        (":", format!("trap 'sleep 0.3; {RELEASE}' EXIT; sh work; :")),
+        ("trap 'sleep 0.3' EXIT", "sh work; :".to_owned()),
+    ] {
+        install_work(&store);
+        let work = fs::read_to_string(store.path("work")).expect("a file");
+        fs::write(store.path("work"), format!("trap : TERM; {work}")).expect("a file");
+        fs::write(store.path("step"), &step).expect("a file");
+        let mut script = script(&store, &format!("{ACQUIRE}; {trap}; echo ready; bash step; :"));
+        await_number(&store.path("pid"));
+        store.run(&["run", "-w", "0.3", "k", "--", "true"]).says(75, &["'k' is held by"]);
+        killpg(script.pid(), Signal::SIGTERM).expect("it runs");
+        wait_for("the end of the script", || script.has_ended());
+        assert_taken_until_the_end(&store, &format!("{trap}, {step}"));
+    }
+}
+
 /// Returns whether the kernel tells a keeper what has ended a process.
 fn tells_ending() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("/proc is there");
@@ -208,6 +232,8 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
         format!("sh work | (sleep 0.3; {RELEASE})"),
         format!("read -r -t 0.3 < <(sh work); {RELEASE}"),
         format!("sleep 0.5 & first=$!; echo | sh work & wait $first; {RELEASE}"),
+        format!("trap : EXIT; sh -c 'sleep 0.5 & first=$!; sh work & wait $first'; {RELEASE}"),
+        format!("trap : EXIT; sh -c 'sh work; :' | (sleep 0.3; {RELEASE})"),
     ] {
         install_work(&store);
         let _script = script(&store, &format!("{ACQUIRE}; exec 2>messages; echo ready; {line}; read -r"));
