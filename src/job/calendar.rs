@@ -8,7 +8,7 @@
 
 use jiff::{SignedDuration, Timestamp as Instant};
 
-use super::{Expression, MAX_SHIFT, Zone};
+use super::{Expression, Zone};
 use crate::model::{Occurrence, Schedule, Timestamp};
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
@@ -55,17 +55,6 @@ impl Calendar {
         }
         let time = second(since);
         (self.next_after(second(before))? == time && time <= now).then_some(Occurrence { time, next })
-    }
-
-    /// Returns the time for which a run counts, if it was for the `time` of this schedule or of another one.
-    ///
-    /// That is the next time of this schedule, if it is near and no earlier one is nearer. Otherwise it is `time` itself,
-    /// which covers all earlier times anyway.
-    pub(crate) fn counts_for(&self, time: Timestamp) -> Timestamp {
-        let Some(next) = self.next_after(time.moved(-1)) else { return time };
-        let distance = next.since(time);
-        let is_nearest = self.next_after(time.before(distance)).is_none_or(|other| other >= next);
-        if distance <= MAX_SHIFT && is_nearest { next } else { time }
     }
 
     /// Returns the first scheduled time after `time`.
@@ -265,22 +254,6 @@ mod tests {
             let calendar = calendar(expression, "Europe/Berlin");
             let found = calendar.occurrence_at(stamp(now.parse().expect("a time"))).expect("it occurs");
             assert_eq!([found.time, found.next].map(|time| calendar.format(time)), [latest, next], "{expression}");
-        }
-    }
-
-    #[test]
-    fn a_time_of_another_schedule_counts_for_the_nearest_one_within_twelve_hours() {
-        let at = |time: &str| stamp(format!("2027-01-{time}Z").parse().expect("a time"));
-        for (expression, time, counted) in [
-            ("0 4 * * *", "04T04:00", "04T04:00"),
-            ("0 4 * * *", "04T03:00", "04T04:00"),
-            ("0 4 * * *", "04T15:59", "04T15:59"),
-            ("0 4 * * *", "04T16:00", "05T04:00"),
-            ("0 4 * * TUE", "04T15:59", "04T15:59"),
-            ("0 * * * *", "04T03:20", "04T03:20"),
-            ("0 * * * *", "04T03:40", "04T04:00"),
-        ] {
-            assert_eq!(calendar(expression, "UTC").counts_for(at(time)), at(counted), "{expression} {time}");
         }
     }
 

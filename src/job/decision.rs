@@ -94,8 +94,8 @@ pub(crate) struct Warning<'a> {
 /// What may keep a job from running as the user expects.
 #[derive(Clone, Copy)]
 pub(crate) enum Problem<'a> {
-    /// The last run has stored another schedule.
-    OtherSchedule(&'a Schedule),
+    /// The last run has stored another schedule. `next_run` is unknown if the clock of this host is wrong.
+    OtherSchedule { stored: &'a Schedule, next_run: Option<Timestamp> },
     /// The stored success comes from a wrong clock.
     IgnoredSuccess,
     /// The clocks of the host and of the store differ.

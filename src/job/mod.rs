@@ -6,6 +6,7 @@
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 
 mod calendar;
+mod change;
 mod check;
 mod decision;
 mod expression;
@@ -19,8 +20,6 @@ mod turn;
 mod warnings;
 mod zone;
 
-use std::time::Duration;
-
 pub(crate) use self::calendar::Calendar;
 pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Start, Verdict, Warning, Writes};
@@ -29,6 +28,3 @@ pub(crate) use self::missed::Missed;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;
-
-/// How far a change of the schedule or the zone may move a scheduled time. Further apart, two times are two runs.
-const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);

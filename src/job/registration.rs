@@ -1,6 +1,6 @@
 //! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
 
-use super::{Check, JobState, MAX_SHIFT, Timetable};
+use super::{Check, JobState, Timetable};
 use crate::model::{Occurrence, Schedule, Timestamp};
 
 /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
@@ -37,13 +37,12 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
 fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
     let Timetable { calendar, limits } = timetable;
     let known = known_due(job, latest, present);
-    let after_success =
-        job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence.time)));
+    let after_success = job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence)));
     let not_before = after_success.unwrap_or_default();
-    // A schedule that only moves a time does not excuse a failure for it.
+    // A change of the schedule only excuses a failure if the success covers the new time that is nearest to it.
     if let Some(failed) = known
         && job.open_starts().is_some()
-        && calendar.counts_for(failed) >= not_before
+        && calendar.nearest(failed) >= not_before
     {
         return failed;
     }
@@ -58,6 +57,6 @@ fn known_due(job: JobState, latest: Occurrence, present: Timestamp) -> Option<Ti
         return Some(known);
     }
     // That may be a time of an earlier schedule, which this one has moved into the past.
-    let distance = known.since(latest.time);
-    (distance <= MAX_SHIFT && distance < latest.next.since(known)).then_some(latest.time)
+    let is_nearest = known.since(latest.time) < latest.next.since(known);
+    is_nearest.then_some(latest.time)
 }

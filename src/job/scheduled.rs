@@ -26,14 +26,16 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
         warnings: Vec::new(),
         memory,
     };
-    if check.is_first {
-        decision.warnings.extend(warnings::other_schedule(check, calendar, latest));
-        decision.warnings.extend(warnings::ignored_success(check));
-        decision.warnings.extend(own.and(warnings::clock_off(check)));
-    }
+    let mut next_run = None;
     if let (Some(occurrence), Some(schedule)) = (own, &schedule) {
         let run = ScheduledRun { check: Check { memory, ..check }, timetable, occurrence, due: schedule.due };
         decision.verdict = run.verdict(&mut decision.writes);
+        next_run = Some(run.next_run(&decision.verdict));
+    }
+    if check.is_first {
+        decision.warnings.extend(warnings::other_schedule(check, calendar, latest, next_run));
+        decision.warnings.extend(warnings::ignored_success(check));
+        decision.warnings.extend(own.and(warnings::clock_off(check)));
     }
     if let Verdict::LeftOut(Cause::Done { success, .. }) = decision.verdict {
         decision.warnings.extend(warnings::other_command(check, success));
@@ -96,7 +98,7 @@ impl<'a> ScheduledRun<'a> {
     fn done(&self) -> Option<Cause<'a>> {
         let calendar = &self.timetable.calendar;
         let success = self.check.job().success()?;
-        let counted = calendar.counts_for(success.occurrence.time);
+        let counted = calendar.counts_for(success.occurrence);
         if counted < self.occurrence.time {
             return None;
         }
@@ -107,7 +109,7 @@ impl<'a> ScheduledRun<'a> {
     fn exhausted(&self) -> Option<Cause<'a>> {
         let limit = self.timetable.limits.attempts?;
         let starts = self.present_starts()?;
-        if self.timetable.calendar.counts_for(starts.time) >= self.occurrence.next {
+        if self.timetable.calendar.starts_count_for(starts) >= self.occurrence.next {
             return Some(Cause::LaterAttempt);
         }
         if starts.count < limit {
@@ -140,8 +142,8 @@ impl<'a> ScheduledRun<'a> {
 
     /// Returns the starts, unless they were for an earlier time.
     fn present_starts(&self) -> Option<&'a Starts> {
-        let starts = self.check.job().starts()?;
-        (self.timetable.calendar.counts_for(starts.time) >= self.occurrence.time).then_some(starts)
+        let starts = self.check.job().open_starts()?;
+        (self.timetable.calendar.starts_count_for(starts) >= self.occurrence.time).then_some(starts)
     }
 
     /// Returns the attempt that follows those in the record.
@@ -165,13 +167,14 @@ impl<'a> ScheduledRun<'a> {
     fn before_first_start(&self) -> Start {
         let calendar = &self.timetable.calendar;
         let job = self.check.job();
-        let oldest = calendar.counts_for(self.due);
+        let oldest = calendar.counts_for(Occurrence { time: self.due, next: self.after_due() });
         let times = iter::successors(Some(oldest), |time| calendar.next_after(*time));
         let passed_over = times.take_while(|time| *time < self.occurrence.time).take(MAX_PASSED_OVER).count() as u64;
         let counted = job.open_starts().map_or(0, |starts| starts.passed_over);
         let missed = job.starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
             time: self.occurrence.time,
+            between: Some(calendar.neighbours(self.occurrence)),
             count: 0,
             fence: Fence::default(),
             max_run_ms: None,
@@ -182,5 +185,26 @@ impl<'a> ScheduledRun<'a> {
             unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
         };
         Start { starts, passes_over: (passed_over > 0).then_some(oldest), deadline: None }
+    }
+
+    /// Returns the next time after the oldest one without a success, in the schedule of that time, as far as the starts tell.
+    fn after_due(&self) -> Timestamp {
+        let starts = self.check.job().open_starts();
+        let known = starts.and_then(Starts::neighbours).map(|neighbours| neighbours.occurrence);
+        let mut times = known.into_iter().flat_map(|occurrence| [occurrence.time, occurrence.next]);
+        times.find(|time| *time > self.due).unwrap_or(self.occurrence.next)
+    }
+
+    /// Returns the scheduled time for which the command starts next, according to the `verdict`.
+    fn next_run(&self, verdict: &Verdict) -> Timestamp {
+        let Timetable { calendar, limits } = self.timetable;
+        let first = match verdict {
+            Verdict::LeftOut(Cause::Done { next, .. }) => *next,
+            _ if self.exhausted().or_else(|| self.late()).is_some() => self.occurrence.next,
+            _ => self.occurrence.time,
+        };
+        let used_up = self.present_starts().filter(|starts| limits.are_used_up(starts.count));
+        let after_starts = used_up.and_then(|starts| calendar.next_after(calendar.starts_count_for(starts)));
+        first.max(after_starts.unwrap_or_default())
     }
 }

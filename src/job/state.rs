@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::MAX_SHIFT;
+use super::change::covers;
 use crate::model::{Event, Holder, Occurrence, Record, RefusedRun, Schedule, Starts, Timestamp};
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
@@ -86,7 +86,7 @@ impl<'a> JobState<'a> {
         let starts = self.starts()?;
         let Some(success) = self.success() else { return Some(starts) };
         // A host with another schedule may have succeeded for an earlier time.
-        let is_open = starts.fence > success.end.fence || starts.time.since(success.occurrence.time) > MAX_SHIFT;
+        let is_open = starts.fence > success.end.fence || !covers(success.occurrence, starts.time, Some(starts));
         is_open.then_some(starts)
     }
 
@@ -103,8 +103,7 @@ impl<'a> JobState<'a> {
         let is_valid = !self.is_far_ahead(schedule.at);
         if let Some(Success { end, occurrence: done }) = self.success() {
             // A host with another time or zone has stored its schedule while the run went on.
-            let is_shifted =
-                end.at > schedule.at && schedule.due < done.next && schedule.due.since(done.time) <= MAX_SHIFT;
+            let is_shifted = end.at > schedule.at && covers(done, schedule.due, self.starts());
             if done.time >= schedule.due || is_shifted || !is_valid {
                 return Some(done.next);
             }
@@ -134,7 +133,7 @@ impl<'a> JobState<'a> {
         if due > self.now {
             return false;
         }
-        let starts = self.open_starts().filter(|starts| due.since(starts.time) <= MAX_SHIFT);
+        let starts = self.open_starts().filter(|starts| due <= starts.time);
         let count = starts.map_or(0, |starts| starts.count);
         schedule.limits.are_used_up(count) || schedule.limits.is_closed(due, self.now)
     }

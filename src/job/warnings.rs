@@ -2,7 +2,7 @@
 
 use super::state::MAX_AHEAD;
 use super::{Calendar, Check, Problem, Success, Warning};
-use crate::model::{Event, Occurrence};
+use crate::model::{Event, Occurrence, Timestamp};
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
 fn once<'a>(check: Check, problem: Problem<'a>, name: &str, rank: u64) -> Option<Warning<'a>> {
@@ -18,9 +18,10 @@ pub(super) fn other_schedule<'a>(
     check: Check<'a>,
     calendar: &Calendar,
     latest: Option<Occurrence>,
+    next_run: Option<Timestamp>,
 ) -> Option<Warning<'a>> {
     let stored = check.job().schedule().filter(|stored| !calendar.equals(stored))?;
-    let problem = Problem::OtherSchedule(stored);
+    let problem = Problem::OtherSchedule { stored, next_run };
     let Some(latest) = latest else { return Some(always(problem)) };
     let name = format!("schedule {} {}", calendar.expression(), calendar.zone());
     once(check, problem, &name, latest.time.micros())

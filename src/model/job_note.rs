@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{Clock, Fence, LevelId, LevelState, Timestamp};
+use super::{Clock, Fence, LevelId, LevelState, Neighbours, Timestamp};
 
 /// The maximum number of marks in a record. A job needs five, and one for each of its schedules and failed hosts.
 const MAX_MARKS: usize = 16;
@@ -16,6 +16,9 @@ const MAX_MARKS: usize = 16;
 pub struct Starts {
     /// The scheduled time of the last start.
     pub(crate) time: Timestamp,
+    /// That time in its schedule; see [`Self::neighbours`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) between: Option<Neighbours>,
     /// The number of starts for that time.
     pub(crate) count: u32,
     /// The fence of the last start.
@@ -52,6 +55,14 @@ pub enum JobNote {
     Start { level: LevelId, starts: Starts },
     /// Raises a mark of a key with a schedule or a success. Of several runs with the same mark, only one has an effect.
     Mark(Mark),
+}
+
+impl Starts {
+    /// Returns the scheduled time between its neighbours, or `None` if version 0.4.0 has stored the time.
+    pub(crate) fn neighbours(&self) -> Option<Neighbours> {
+        // That version keeps the field of an earlier time.
+        self.between.filter(|neighbours| neighbours.occurrence.time == self.time)
+    }
 }
 
 impl Record {

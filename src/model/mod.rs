@@ -56,7 +56,7 @@ pub use self::request::{
     Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{Limits, Occurrence};
+pub(crate) use self::schedule::{Limits, Neighbours, Occurrence};
 pub(crate) use self::terms::{KeeperProcesses, Request, Terms};
 pub use self::timestamp::Timestamp;
 #[doc(hidden)]

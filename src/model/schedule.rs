@@ -67,6 +67,14 @@ pub(crate) struct Occurrence {
     pub(crate) next: Timestamp,
 }
 
+/// A scheduled time between the two next to it. It tells which runs of another schedule count for that time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Neighbours {
+    pub(crate) previous: Timestamp,
+    #[serde(flatten)]
+    pub(crate) occurrence: Occurrence,
+}
+
 impl Record {
     /// Stores the schedule of the key's job. Stores keep such a record until [`Record::forget`].
     pub fn set_schedule(&mut self, schedule: &Schedule) {

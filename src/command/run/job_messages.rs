@@ -96,14 +96,15 @@ impl JobMessages<'_> {
     pub(super) fn warn(&self, problem: Problem, check: Check) {
         let key = self.key;
         match problem {
-            Problem::OtherSchedule(other) => log_error!(
+            Problem::OtherSchedule { stored, next_run } => log_error!(
                 OtherSchedule,
-                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; use the same on all hosts",
+                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; use the same on all hosts{}",
                 self.calendar().map(Calendar::expression).unwrap_or_default(),
                 self.calendar().map(Calendar::zone).unwrap_or_default(),
-                other.expression,
-                other.zone,
-                other.host
+                stored.expression,
+                stored.zone,
+                stored.host,
+                next_run.map(|time| format!("; the next run is due at {}", self.format(time))).unwrap_or_default()
             ),
             Problem::IgnoredSuccess => messages::report_ignored_success(check.record, check.clocks.store),
             Problem::ClockOff => {

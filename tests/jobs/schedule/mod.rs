@@ -1,6 +1,7 @@
 //! `--schedule`: one success for each scheduled time, and the verbs around it.
 
 mod attempts;
+mod change;
 mod forget;
 mod life;
 mod overdue;

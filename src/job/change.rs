@@ -1,0 +1,109 @@
+//! For which time a run counts after a change of the schedule or the zone.
+//!
+//! A success or an attempt covers all times up to its own. It also counts for the next time of the new schedule, if the change
+//! has only moved its time there.
+
+use std::time::Duration;
+
+use super::Calendar;
+use crate::model::{Neighbours, Occurrence, Starts, Timestamp};
+
+/// How far a change may move a time whose neighbours are unknown, because version 0.4.0 has stored it.
+const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
+
+/// Returns whether a `run` of one schedule counts for a `later` time of another one.
+fn is_moved(run: Occurrence, later: Neighbours) -> bool {
+    let Occurrence { time, next } = later.occurrence;
+    let distance = time.since(run.time);
+    let is_nearest = distance * 2 < time.since(later.previous);
+    // Otherwise the run of a Sunday would count for Monday in `MON-FRI`.
+    let is_near = distance * 2 < next.since(time);
+    // A time that its own schedule has, too, or a later one, needs a run of its own.
+    is_nearest && is_near && time < run.next
+}
+
+/// Returns whether a `run` covers or counts for a `time` of any schedule. The `starts` may know the neighbours of that time.
+pub(super) fn covers(run: Occurrence, time: Timestamp, starts: Option<&Starts>) -> bool {
+    if time <= run.time {
+        return true;
+    }
+    match starts.and_then(Starts::neighbours) {
+        Some(later) if later.occurrence.time == time => is_moved(run, later),
+        _ => time < run.next && time.since(run.time) <= MAX_SHIFT,
+    }
+}
+
+impl Calendar {
+    /// Returns the latest time that a `run` of this schedule or of another one covers or counts for.
+    pub(super) fn counts_for(&self, run: Occurrence) -> Timestamp {
+        match self.next_new_time(run.time) {
+            Some(later) if is_moved(run, later) => later.occurrence.time,
+            _ => run.time,
+        }
+    }
+
+    /// Returns the latest time that the `starts` of this schedule or of another one cover or count for.
+    pub(super) fn starts_count_for(&self, starts: &Starts) -> Timestamp {
+        if let Some(neighbours) = starts.neighbours() {
+            return self.counts_for(neighbours.occurrence);
+        }
+        let nearest = self.nearest(starts.time);
+        if nearest.since(starts.time) <= MAX_SHIFT { nearest.max(starts.time) } else { starts.time }
+    }
+
+    /// Returns the time of this schedule that is nearest to `time`. Of two such times it returns the later one.
+    pub(super) fn nearest(&self, time: Timestamp) -> Timestamp {
+        let Some(Neighbours { previous, occurrence }) = self.next_new_time(time) else { return time };
+        if occurrence.time.since(time) <= time.since(previous) { occurrence.time } else { previous }
+    }
+
+    /// Returns the first time of this schedule after `time`, or `None` if this schedule has `time` itself.
+    fn next_new_time(&self, time: Timestamp) -> Option<Neighbours> {
+        let first = self.next_after(time.moved(-1)).filter(|first| *first > time)?;
+        Some(self.neighbours(Occurrence { time: first, next: self.next_after(first)? }))
+    }
+
+    /// Returns a time of this schedule between its neighbours.
+    pub(super) fn neighbours(&self, occurrence: Occurrence) -> Neighbours {
+        let previous = self.occurrence_at(occurrence.time.moved(-1));
+        Neighbours { previous: previous.map(|previous| previous.time).unwrap_or_default(), occurrence }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Calendar, Expression, Zone};
+    use crate::model::Timestamp;
+
+    fn calendar(expression: &str) -> Calendar {
+        Calendar::new(Expression::parse(expression).expect("valid"), Zone::named("UTC").expect("it needs no file"))
+    }
+
+    /// Returns a time in March 2027, whose first day is a Monday.
+    fn at(time: &str) -> Timestamp {
+        let time: jiff::Timestamp = format!("2027-03-{time}Z").parse().expect("a time");
+        Timestamp::from_micros(time.as_microsecond().unsigned_abs())
+    }
+
+    #[test]
+    fn a_run_counts_for_the_next_new_time_only_if_that_is_its_own_time_moved() {
+        for (old, time, new, counted) in [
+            ("0 3 * * *", "04T03:00", "0 3 * * *", "04T03:00"),
+            ("0 3 * * *", "04T03:00", "0 4 * * *", "04T04:00"),
+            ("0 4 * * *", "04T04:00", "0 3 * * *", "04T04:00"),
+            ("1 15 * * *", "04T15:01", "0 3 * * *", "05T03:00"),
+            ("0 15 * * *", "04T15:00", "0 3 * * *", "04T15:00"),
+            ("0 3 1 * *", "01T03:00", "0 3 10 * *", "10T03:00"),
+            ("0 3 1 * *", "01T03:00", "0 3 20 * *", "01T03:00"),
+            ("0 6,18 * * *", "04T18:00", "0 6 * * *", "04T18:00"),
+            ("0 * * * *", "04T02:00", "0 3 * * *", "04T02:00"),
+            ("0 3 * * *", "07T03:00", "0 3 * * MON-FRI", "07T03:00"),
+            ("0 3 * * SUN", "07T03:00", "0 3 * * MON-FRI", "07T03:00"),
+            ("0 3 * * SUN", "07T03:00", "0 3 * * MON", "08T03:00"),
+            ("0 3 * * TUE", "02T03:00", "0 3 * * MON,FRI", "02T03:00"),
+        ] {
+            let run = calendar(old).occurrence_at(at(time)).expect("it occurs");
+            assert_eq!((run.time, calendar(new).counts_for(run)), (at(time), at(counted)), "'{old}' to '{new}'");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! A change of the schedule neither skips a run nor repeats one.
+
+use super::run_at;
+use crate::support::wall_clock::WallClock;
+use crate::support::{Done, Store};
+
+/// A job whose line changes, in March 2025.
+struct Job {
+    store: Store,
+    clock: WallClock,
+}
+
+impl Job {
+    fn new() -> Self {
+        let store = Store::new();
+        Self { clock: WallClock::new(&store), store }
+    }
+
+    fn at(&self, time: &str, line: &str) -> Done {
+        run_at(&self.store, &self.clock, &format!("2025-03-{time}Z"), line)
+    }
+
+    /// Tries the job with one attempt. Its command prints `ran` and exits with `code`.
+    fn run(&self, time: &str, schedule: &str, code: u8) -> Done {
+        self.at(time, &format!("run -nq -E 0 --attempts 1 k --schedule {schedule} -c echo_ran;exit_{code}"))
+    }
+
+    fn starts(&self, time: &str, schedule: &str, code: u8) -> bool {
+        self.run(time, schedule, code).stdout == "ran\n"
+    }
+}
+
+#[test]
+fn a_time_that_both_schedules_have_gets_its_run() {
+    for (old, last, new, next) in [
+        ("0_6,18_*_*_*", "04T18:00", "0_6_*_*_*", "05T06:00"),
+        ("0_*_*_*_*", "04T02:00", "0_3_*_*_*", "04T03:00"),
+        ("0_3_*_*_*", "02T03:00", "0_3_*_*_MON-FRI", "03T03:00"),
+    ] {
+        for code in [0, 1] {
+            let job = Job::new();
+            assert!(job.starts(last, old, code) && job.starts(next, new, 0), "{old} with {code}");
+        }
+    }
+}
+
+#[test]
+fn a_monthly_job_that_moves_by_days_runs_once_and_names_its_next_run() {
+    for code in [0, 1] {
+        let job = Job::new();
+        assert!(job.starts("01T03:00", "0_3_1_*_*", code));
+        let next = "use the same on all hosts; the next run is due at 2025-04-02T03:00:00+00:00";
+        job.run("20T14:00", "0_3_2_*_*", 0).says(0, &[next]);
+        assert_eq!(job.at("20T16:00", "overdue k").status.code(), Some(code.into()));
+    }
+}
+
+#[test]
+fn a_rarer_schedule_does_not_end_the_alarm_for_a_failure() {
+    let job = Job::new();
+    assert!(job.starts("04T06:00", "0_6,18_*_*_*", 0) && job.starts("04T18:00", "0_6,18_*_*_*", 1));
+    job.run("04T19:00", "0_6_*_*_*", 0).says(0, &["the next run is due at 2025-03-05T06:00"]);
+    assert_eq!(job.at("04T20:00", "overdue k").status.code(), Some(1));
+    assert!(job.run("05T06:00", "0_6_*_*_*", 0).stderr.contains("has missed 1 scheduled time"));
+    job.at("05T08:00", "overdue k").is(0, "", "");
+}
+
+#[test]
+fn a_monthly_time_that_is_moved_into_the_past_is_missed() {
+    let job = Job::new();
+    let line = |day: u8| format!("run -q k --schedule 0_3_{day}_*_* --start-within 3h -- true");
+    run_at(&job.store, &job.clock, "2025-02-20T03:00Z", &line(20)).is(0, "", "");
+    job.at("15T12:00", &line(10)).says(75, &["the next run is due at 2025-04-10T03:00"]);
+    assert_eq!(job.at("15T12:05", "overdue k").status.code(), Some(1));
+}
