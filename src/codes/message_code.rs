@@ -78,6 +78,7 @@ stable_ids! {
     // Schedules.
     OtherSchedule "other-schedule"
     Forgotten "forgotten"
+    JustFailed "just-failed"
 }
 
 impl ToValue for MessageCode {

@@ -26,10 +26,19 @@ pub(crate) struct Line {
     pub(crate) rule: Rule,
     /// The host and the program of the run.
     pub(crate) info: OwnerInfo,
+    pub(crate) patience: Patience,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,
     pub(crate) emptied_file: Option<EmptiedFile>,
+}
+
+/// What a run does about a busy key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// It gives up, as with `-n`.
+    GivesUp,
+    Waits,
 }
 
 /// A file for stdout that the shell has just emptied.

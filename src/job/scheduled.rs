@@ -1,13 +1,22 @@
 //! The rule of `--schedule`: whether a run starts the command for the latest scheduled time.
 
 use std::iter;
+use std::time::Duration;
 
 use super::turn::Turn;
-use super::{Cause, Check, Decision, Late, Memory, Stage, Start, Timetable, Verdict, Writes, registration, warnings};
+use super::{
+    Cause, Check, Decision, Late, Memory, Patience, Stage, Start, Timetable, Verdict, Writes, registration, warnings,
+};
 use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
 pub(crate) const MAX_PASSED_OVER: usize = 10_000;
+
+/// For how long after its start a failed attempt keeps out other hosts. That is less than the shortest tick of cron.
+const FAILURE_HOLD: Duration = Duration::from_secs(50);
+
+/// The end of a window, in which cron may not start dlock again.
+const LAST_TICK: Duration = Duration::from_secs(10 * 60);
 
 /// Decides about a run with a schedule.
 pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision<'a> {
@@ -87,6 +96,10 @@ impl<'a> ScheduledRun<'a> {
             writes.ask = turn.ask();
             return Verdict::Due;
         }
+        if let Some(cause) = self.just_failed() {
+            writes.ask = turn.ask();
+            return Verdict::LeftOut(cause);
+        }
         // Another host can only use the turn if it gets the key.
         if (stage == Stage::Holding || record.is_free()) && self.others_may_start() {
             writes.pass = turn.pass();
@@ -131,6 +144,26 @@ impl<'a> ScheduledRun<'a> {
         let mut refused = self.check.record.refused_runs().iter().filter(|run| run.at >= self.occurrence.time);
         let is_explained = refused.any(|run| run.info.is_scheduled() && run.is_setback());
         Some((self.occurrence.time.after(window), Late { window, is_explained }))
+    }
+
+    /// Returns the cause if a failed attempt of another host keeps this run out, as if it still ran.
+    ///
+    /// cron starts dlock on all hosts at once. If the job fails at once, too, they would use all its attempts in a second.
+    fn just_failed(&self) -> Option<Cause<'a>> {
+        let Check { line, clocks, .. } = self.check;
+        let (deadline, _) = self.deadline()?;
+        let has_later_tick = deadline.min(self.occurrence.next).since(clocks.host) > LAST_TICK;
+        if line.patience != Patience::GivesUp || self.timetable.limits.attempts.is_none() || !has_later_tick {
+            return None;
+        }
+        let failure = self.check.job().last_failure()?;
+        let is_for_this_time = self.present_starts()?.fence == failure.fence;
+        // The clock of the store may have been set back.
+        let left = FAILURE_HOLD.saturating_sub(clocks.store.distance(failure.began()));
+        if !is_for_this_time || left.is_zero() || failure.info.host == line.info.host {
+            return None;
+        }
+        Some(Cause::JustFailed { failure, left })
     }
 
     /// Returns whether the limits of the other hosts allow another start.

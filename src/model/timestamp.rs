@@ -33,6 +33,11 @@ impl Timestamp {
         Self(self.0.saturating_sub(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
     }
 
+    /// Returns the time between this timestamp and `other`, whichever is earlier.
+    pub(crate) const fn distance(self, other: Self) -> Duration {
+        Duration::from_micros(self.0.abs_diff(other.0))
+    }
+
     /// Converts the timestamp to a clock that is `ahead` microseconds ahead.
     #[must_use]
     pub const fn moved(self, ahead: i64) -> Self {

@@ -78,7 +78,7 @@ fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
 
 /// Formats a time by the local clock: as `02:00` within a day of `now`, and else as `12-31`.
 fn time(time: Timestamp, now: Timestamp) -> String {
-    let is_near = time.since(now).max(now.since(time)) < NEAR;
+    let is_near = time.distance(now) < NEAR;
     messages::local_time(time).get(if is_near { 11..16 } else { 5..10 }).unwrap_or_default().to_owned()
 }
 

@@ -12,7 +12,7 @@ pub(in crate::command) enum Reason {
     Attempts,
     /// The window of `--start-within` has closed.
     Late,
-    /// The job has failed on this host, and another one gets the next attempt.
+    /// The job has failed, and this host does not get the next attempt now.
     Turn,
     /// The key was still taken when the time of `-n` or `-w` was over.
     Timeout,

@@ -11,7 +11,7 @@ use crate::command::lease::reason::Reason;
 use crate::config::{AcquireOptions, RunPlan};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
-use crate::job::{Cause, Check, Clocks, EmptiedFile, Line, Memory, Rule, Stage, Start, Verdict, programs};
+use crate::job::{Cause, Check, Clocks, EmptiedFile, Line, Memory, Patience, Rule, Stage, Start, Verdict, programs};
 use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
 
@@ -54,9 +54,11 @@ impl Job {
         emptied_file: Option<EmptiedFile>,
         done_code: Option<u8>,
     ) -> Self {
+        let patience = if plan.terms.limits.wait == Some(Duration::ZERO) { Patience::GivesUp } else { Patience::Waits };
         let line = Line {
             rule,
             info: plan.terms.info.clone(),
+            patience,
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,

@@ -36,6 +36,7 @@ impl JobMessages<'_> {
             Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, Reason::Attempts, None),
             Cause::Late(_) => (MessageCode::Busy, Reason::Late, None),
             Cause::Turn => (MessageCode::Busy, Reason::Turn, None),
+            Cause::JustFailed { .. } => (MessageCode::JustFailed, Reason::Turn, None),
         };
         let is_noted = !matches!(cause, Cause::Late(Late { is_explained: true, .. }));
         LeftOut { code, reason, message: self.describe(cause), by: by.cloned(), is_noted }
@@ -83,6 +84,12 @@ impl JobMessages<'_> {
             Cause::Turn => {
                 format!("'{key}' has failed on this host while another one asked for it; that one goes next")
             }
+            Cause::JustFailed { failure, left } => format!(
+                "'{key}' has just failed ({} on {}); to save its attempts, other hosts are left out for {} more",
+                ending_words(failure),
+                failure.info.host,
+                messages::span(left)
+            ),
         }
     }
 

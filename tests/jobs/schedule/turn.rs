@@ -126,3 +126,39 @@ fn without_a_limit_a_failure_costs_no_attempt_for_the_next_time() {
     broken.finish().is(3, "", "");
     assert_eq!(finish(&mut on("web1", "2025-03-02T00:00Z", "echo ran")).stdout, "ran\n");
 }
+
+#[test(quick(file, redis), all(every_store), calm)]
+fn a_failure_keeps_other_hosts_out_as_if_it_still_ran(store: &Store) {
+    let hosts = Hosts::of(store);
+    let run = |host, options: &str| {
+        finish(&mut hosts.run(host, &format!("--start-within 400d {options}"), "echo $DLOCK_ATTEMPT; exit 3"))
+    };
+    run("web1", "-n --attempts 9").is(3, "1\n", "");
+    let left_out = ["\"code\":\"just-failed\"", "\"reason\":\"turn\"", "(exit 3 on web1)"];
+    let refused = run("web2", "-n --attempts 9 --done-exit-code 0 --log-format json");
+    assert!(refused.status.code() == Some(75) && left_out.iter().all(|it| refused.stderr.contains(it)), "{refused:#?}");
+    run("web1", "-n --attempts 9").says(75, &[PASSES]);
+    run("web1", "-n --attempts 9").is(3, "2\n", "");
+    run("web2", "-w 1m --attempts 9").is(3, "3\n", "");
+    run("web3", "-n").is(3, "4\n", "");
+}
+
+#[test]
+fn hosts_use_one_attempt_at_each_tick_and_all_at_the_last_one() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let tick = |schedule: &str, time: &str| {
+        let starts = |host: &&str| {
+            let mut run =
+                store.dlock(&["run", "-nq", "--attempts", "9", "--start-within", "3h", "--schedule", schedule]);
+            let time = format!("2025-03-01T{time}Z").parse().expect("a time");
+            clock.shift(run.args([&schedule.replace('*', "x"), "--", "false"]), shift_to(time));
+            finish(run.env(WallClock::HOST_NAME, host)).status.code() == Some(1)
+        };
+        ["web1", "web2", "web3"].into_iter().filter(starts).collect::<Vec<_>>().join(" ")
+    };
+    let nightly = ["03:00", "03:01", "03:10", "05:40", "05:51"].map(|time| tick("0 3 * * *", time));
+    assert_eq!(nightly, ["web1", "web2", "web3", "web1", "web2 web3"]);
+    // The next scheduled time ends the window, too.
+    assert_eq!(tick("0 * * * *", "03:51"), "web1 web2 web3");
+}
