@@ -39,6 +39,8 @@ pub(crate) enum Patience {
     /// It gives up, as with `-n`.
     GivesUp,
     Waits,
+    /// It stops the holders, and takes the place of other such runs in the queue.
+    Replaces,
 }
 
 /// A file for stdout that the shell has just emptied.

@@ -10,6 +10,8 @@ pub(crate) struct Decision<'a> {
     pub(crate) verdict: Verdict<'a>,
     /// The scheduled time that the run is for.
     pub(crate) occurrence: Option<Occurrence>,
+    /// With `--replace`, the run stops only holders for a time before this one. `None` means all holders.
+    pub(crate) spares_since: Option<Timestamp>,
     pub(crate) writes: Writes,
     pub(crate) warnings: Vec<Warning<'a>>,
     /// What the next check of this run needs.

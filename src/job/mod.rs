@@ -14,6 +14,7 @@ mod missed;
 mod period;
 pub(crate) mod programs;
 mod registration;
+mod replacement;
 mod scheduled;
 mod state;
 mod turn;
@@ -25,6 +26,7 @@ pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, Patience,
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
 pub(crate) use self::missed::Missed;
+pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;

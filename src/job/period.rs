@@ -9,6 +9,7 @@ pub(super) fn decide(check: Check, period: Duration) -> Decision {
     let mut decision = Decision {
         verdict: Verdict::Due,
         occurrence: None,
+        spares_since: None,
         writes: Writes::default(),
         warnings: Vec::new(),
         memory: check.memory,

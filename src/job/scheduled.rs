@@ -31,6 +31,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     let mut decision = Decision {
         verdict: Verdict::WrongClock,
         occurrence: own,
+        spares_since: Some(Timestamp::default()),
         writes: Writes::default(),
         warnings: Vec::new(),
         memory,
@@ -39,6 +40,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     if let (Some(occurrence), Some(schedule)) = (own, &schedule) {
         let run = ScheduledRun { check: Check { memory, ..check }, timetable, occurrence, due: schedule.due };
         decision.verdict = run.verdict(&mut decision.writes);
+        decision.spares_since = Some(run.spares_since());
         next_run = Some(run.next_run(&decision.verdict));
     }
     if check.is_first {
@@ -100,8 +102,13 @@ impl<'a> ScheduledRun<'a> {
             writes.ask = turn.ask();
             return Verdict::LeftOut(cause);
         }
-        // Another host can only use the turn if it gets the key.
-        if (stage == Stage::Holding || record.is_free()) && self.others_may_start() {
+        let may_pass = match stage {
+            // The run that this one has displaced may be the only other one.
+            Stage::Holding => self.check.line.patience != Patience::Replaces,
+            // Another host can only use the turn if it gets the key.
+            _ => record.is_free(),
+        };
+        if may_pass && self.others_may_start() {
             writes.pass = turn.pass();
         }
         if stage == Stage::Holding { Verdict::Start(Box::new(self.start())) } else { Verdict::Due }
@@ -226,6 +233,16 @@ impl<'a> ScheduledRun<'a> {
         let known = starts.and_then(Starts::neighbours).map(|neighbours| neighbours.occurrence);
         let mut times = known.into_iter().flat_map(|occurrence| [occurrence.time, occurrence.next]);
         times.find(|time| *time > self.due).unwrap_or(self.occurrence.next)
+    }
+
+    /// Returns the first time whose attempt `--replace` must not stop.
+    fn spares_since(&self) -> Timestamp {
+        // A run that cannot start would only take the job away.
+        if self.late().is_some() {
+            return Timestamp::default();
+        }
+        // An attempt for a time of an earlier schedule may count for this one.
+        self.present_starts().map_or(self.occurrence.time, |starts| starts.time.min(self.occurrence.time))
     }
 
     /// Returns the scheduled time for which the command starts next, according to the `verdict`.

@@ -27,7 +27,7 @@ impl Record {
         }
         let is_older = |holder: &&Holder| {
             asked_at.is_none_or(|own| holder.asked_at <= own)
-                && request.terms.spares_since.is_none_or(|since| holder.asked_at < since)
+                && request.terms.spares_since.is_none_or(|since| self.is_for_time_before(holder, since))
                 && request.info.may_stop(holder)
         };
         let older = self.holders.iter().filter(|holder| holder.pause.is_none() && !holder.revoked).filter(is_older);
@@ -35,6 +35,16 @@ impl Record {
             // Builds may replace each other all day. They must not push the unlocks and pauses of users out of the record.
             self.unlock_lease(now, lease, false, &by);
         }
+    }
+
+    /// Returns whether a holder has asked for the key before `time`, or has recorded an attempt for an earlier scheduled time.
+    ///
+    /// Hosts choose scheduled times by their own clocks. So the clock of the store does not tell which one a run is for.
+    pub(crate) fn is_for_time_before(&self, holder: &Holder, time: Timestamp) -> bool {
+        if !holder.info.is_scheduled() {
+            return holder.asked_at < time;
+        }
+        self.starts.as_ref().is_some_and(|starts| starts.fence == holder.fence && starts.time < time)
     }
 
     /// Returns whether a new request supersedes a waiter because both have `--replace`. Different build numbers decide by themselves.

@@ -7,10 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::history::{CommandExit, Event, EventKind};
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{OwnerInfo, Timestamp};
+use super::{Key, OwnerInfo, Timestamp};
 
 /// The name of the field that marks the owner and the exit of a scheduled run. Older versions keep it as unknown.
 const MARK: &str = "scheduled";
+
+/// The name of the field with the key of the job, in the request of a scheduled run for a further key of `--also`.
+const JOB_OF: &str = "job_of";
 
 /// The schedule of a key's job, as the last attempt has stored it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,13 +102,21 @@ impl OwnerInfo {
         self.unknown.contains_key(MARK)
     }
 
-    /// Marks the owner as a scheduled run of the key, or removes that mark.
-    pub(crate) fn set_scheduled(&mut self, is_scheduled: bool) {
-        if is_scheduled {
-            self.unknown.insert(MARK.into(), true.into());
-        } else {
-            self.unknown.remove(MARK);
+    /// Marks the owner as a scheduled run of the key.
+    pub(crate) fn set_scheduled(&mut self) {
+        self.unknown.insert(MARK.into(), true.into());
+    }
+
+    /// Turns the request of a scheduled run into one for a further key of `--also`. It is no attempt of that key's job.
+    pub(crate) fn set_job_of(&mut self, main: &Key) {
+        if self.unknown.remove(MARK).is_some() {
+            self.unknown.insert(JOB_OF.into(), main.as_str().into());
         }
+    }
+
+    /// Returns whether this is the request for a further key of a scheduled run of `main`.
+    pub(crate) fn is_job_of(&self, main: &Key) -> bool {
+        self.unknown.get(JOB_OF).is_some_and(|key| key == main.as_str())
     }
 }
 

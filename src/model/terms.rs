@@ -74,7 +74,7 @@ pub(crate) struct Terms {
     /// Whether the request goes first in the queue, and asks the holders to stop. It has `first`, too, for older versions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replace: bool,
-    /// The time from which holders may have asked for the key without being replaced.
+    /// The time from which holders are not replaced; see [`Record::is_for_time_before`](super::Record::is_for_time_before).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) spares_since: Option<Timestamp>,
     /// The levels of the runs around a nested run in the lease of an owner. It enters only while one of them is there.

@@ -12,6 +12,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::holder::wait::{self, Answer, WaitLimit};
+use crate::job;
 use crate::model::{Key, Obstacle, Record, Request, Timestamp};
 use crate::store::Store;
 
@@ -20,7 +21,8 @@ enum Reach {
     Nothing,
     /// Only the earlier waiters with `--replace`.
     Waiters,
-    All,
+    /// Also the holders, unless they are for this time or a later one.
+    Holders(Option<Timestamp>),
 }
 
 /// Adds `--replace` to the options of a request.
@@ -35,7 +37,7 @@ pub(in crate::command) fn demand(options: &mut AcquireOptions) -> Result<(), Exi
 /// Lets a request with `--replace` spare the holders that it must not stop, unless a signal arrives first.
 ///
 /// It spares all if one of its `keys` is held around this process, or if it could not get all keys anyway. With a
-/// schedule, it spares a run for its own scheduled `time`.
+/// schedule, it spares the holders for `time` and later.
 pub(in crate::command) fn restrict(
     options: &mut AcquireOptions,
     keys: Vec<Key>,
@@ -44,7 +46,8 @@ pub(in crate::command) fn restrict(
     limit: &mut WaitLimit,
     events: &mut EventLoop,
 ) -> Result<ControlFlow<Signal>, ExitError> {
-    let (main, request) = (options.key.clone(), acquire::new_request(options, &**store)?);
+    let main = options.key.clone();
+    let request = acquire::new_request(options, &**store)?;
     let reach = move |store: &dyn Store| {
         let mut records = Vec::new();
         for key in &keys {
@@ -62,10 +65,16 @@ pub(in crate::command) fn restrict(
         let terms = request.info.parse_terms();
         let is_paused = !terms.ignore_pause && has_pause_behind_holder(&records);
         let is_reserved = terms.sequence.is_some() && has_owner_of_further_key(&records, &main);
-        Ok(if is_paused || is_reserved { Reach::Waiters } else { Reach::All })
+        if is_paused || is_reserved {
+            return Ok(Reach::Waiters);
+        }
+        if keys.first() == Some(&main) {
+            return Ok(Reach::Holders(time));
+        }
+        Ok(Reach::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
     };
     match wait::look(store, limit, events, reach)? {
-        Answer::Found(Reach::All) => options.info.change_terms(|terms| terms.spares_since = time),
+        Answer::Found(Reach::Holders(since)) => options.info.change_terms(|terms| terms.spares_since = since),
         Answer::Found(Reach::Nothing) => withdraw(options),
         Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
         _ => options.info.change_terms(|terms| terms.spares_since = Some(Timestamp::default())),

@@ -54,7 +54,7 @@ impl Run<'_> {
             replace::withdraw(&mut options.terms);
             return Ok(());
         }
-        let time = job.as_ref().and_then(|job| job.occurrence).map(|occurrence| occurrence.time);
+        let time = job.as_ref().and_then(|job| job.spares_since);
         let Supervision { limit, events, .. } = &mut self.supervision;
         match replace::restrict(&mut options.terms, keys, time, &self.store, limit, events)? {
             ControlFlow::Continue(()) => Ok(()),

@@ -158,7 +158,7 @@ impl Acquisition<'_> {
             options.min_hold = Duration::ZERO;
         }
         if *key != plan.terms.key {
-            options.info.set_scheduled(false);
+            options.info.set_job_of(&plan.terms.key);
             options.info.set_build_of(&plan.terms.key);
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.

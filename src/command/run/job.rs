@@ -30,7 +30,9 @@ pub(super) struct Job {
     pub(super) is_checked: bool,
     memory: Memory,
     /// The scheduled time that the run is for.
-    pub(super) occurrence: Option<Occurrence>,
+    occurrence: Option<Occurrence>,
+    /// The first time whose holders `--replace` must not stop. Before a check, a scheduled run spares all.
+    pub(super) spares_since: Option<Timestamp>,
     /// The attempt that the holder is about to record.
     start: Option<Box<Start>>,
 }
@@ -54,7 +56,12 @@ impl Job {
         emptied_file: Option<EmptiedFile>,
         done_code: Option<u8>,
     ) -> Self {
-        let patience = if plan.terms.limits.wait == Some(Duration::ZERO) { Patience::GivesUp } else { Patience::Waits };
+        let patience = match plan.terms.limits.wait {
+            Some(Duration::ZERO) => Patience::GivesUp,
+            _ if plan.terms.info.replaces() => Patience::Replaces,
+            _ => Patience::Waits,
+        };
+        let spares_since = plan.terms.info.is_scheduled().then(Timestamp::default);
         let line = Line {
             rule,
             info: plan.terms.info.clone(),
@@ -72,6 +79,7 @@ impl Job {
             is_checked: false,
             memory: Memory::default(),
             occurrence: None,
+            spares_since,
             start: None,
         }
     }
@@ -119,6 +127,7 @@ impl Job {
         let decision = check.decide();
         self.memory = decision.memory;
         self.occurrence = decision.occurrence;
+        self.spares_since = decision.spares_since;
         if let Some(schedule) = &decision.writes.schedule {
             store.set_schedule(&self.key, schedule)?;
         }

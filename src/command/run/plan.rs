@@ -34,7 +34,9 @@ impl Plan {
         let args::Run { replace, done_exit_code, .. } = args;
         let option = if args.schedule.is_some() { "--schedule" } else { "--once-per" };
         let mut options = RunPlan::from_args(args, &settings)?;
-        options.terms.info.set_scheduled(matches!(rule, Some(Rule::Scheduled(_))));
+        if let Some(Rule::Scheduled(_)) = rule {
+            options.terms.info.set_scheduled();
+        }
         if replace {
             replace::demand(&mut options.terms)?;
         }

@@ -237,9 +237,11 @@ local function event(kind, hold, micros, ending, by, at, secondary)
     secondary = secondary or nil})
 end
 
--- Keeps the end of a scheduled run apart from the events, as in src/model/schedule.rs.
+local function is_scheduled(hold) return hold.info:find('"scheduled":', 1, true) end
+
+-- Keeps the end of a scheduled run apart from the events, as in src/model/record.rs.
 local function note_attempt(hold, text)
-  if not hold.info:find('"scheduled":', 1, true) then return end
+  if not is_scheduled(hold) then return end
   local last = changed.attempt or fields.attempt
   if not last or cjson.decode(last).fence ~= hold.fence then changed.attempt = text end
 end
@@ -741,6 +743,13 @@ local function build_in(hold)
   return build_of(hold.info)
 end
 
+-- Tells whether a run with a schedule may stop a holder, as in src/model/replace.rs.
+local function is_for_time_before(hold, time)
+  if not is_scheduled(hold) then return tonumber(hold.asked_at) < time end
+  local starts = fields.starts and cjson.decode(fields.starts)
+  return starts and tonumber(starts.fence) == tonumber(hold.fence) and tonumber(starts.time) < time
+end
+
 -- Makes room for a request with --replace, as in src/model/replace.rs.
 local function replace(ask)
   local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
@@ -754,10 +763,10 @@ local function replace(ask)
   end
   if is_kept_out(ask.terms) then return end
   local asked_at = queued and tonumber(cjson.decode(queued).asked_at) or math.huge
-  local spares_since = math.min(ask.terms.spares_since or math.huge, asked_at + 1)
+  local spares_since = ask.terms.spares_since
   for _, hold in ipairs({unpack(holds)}) do
     local other, others_main = build_in(hold)
-    local is_older = tonumber(hold.asked_at) < spares_since
+    local is_older = tonumber(hold.asked_at) <= asked_at and (not spares_since or is_for_time_before(hold, spares_since))
       and (not number or others_main == main and is_lower(other, number))
     if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end
   end

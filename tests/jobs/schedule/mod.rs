@@ -5,6 +5,7 @@ mod change;
 mod forget;
 mod life;
 mod overdue;
+mod replace;
 mod simulation;
 mod turn;
 mod warnings;
