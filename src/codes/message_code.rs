@@ -79,6 +79,7 @@ stable_ids! {
     OtherSchedule "other-schedule"
     Forgotten "forgotten"
     JustFailed "just-failed"
+    WindowClosed "window-closed"
 }
 
 impl ToValue for MessageCode {

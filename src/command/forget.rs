@@ -1,14 +1,16 @@
 //! `dlock forget`: removes the successes, the schedule, the build number and the history of a free key.
 
 use std::io::{self, IsTerminal};
+use std::ops::Range;
 
 use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::model::{Forgotten, Holder, Record};
-use crate::output;
+use crate::job::JobState;
+use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
+use crate::output::{self, Level};
 use crate::store::OpenMode;
 
 /// The exit status if the store has nothing to forget.
@@ -22,6 +24,7 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
     }
     let store = super::open(settings, OpenMode::Look)?;
     let mut is_confirmed = forget.yes;
+    let mut has_warned = false;
     // The key may change while the user answers, or be granted before the request arrives.
     loop {
         let record =
@@ -36,6 +39,10 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
             let place = messages::place(settings, &*store);
             log_warn!(NothingToShow, "'{key}' has no success, schedule or history{place}");
             return Ok(UNKNOWN);
+        }
+        if !has_warned && let Some(missed) = JobState::of(&record, store.now()).missed_window() {
+            warn_of_missed_window(&key, missed);
+            has_warned = true;
         }
         if !is_confirmed {
             let question = format!("forget the last success, the schedule and the history of '{key}'?");
@@ -54,4 +61,15 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
         log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");
         return Ok(Code::Busy.into());
     }
+}
+
+/// Tells the user, even with `-q`, that the job does not run again for a time that it has missed.
+fn warn_of_missed_window(key: &Key, missed: Range<Timestamp>) {
+    let due = messages::local_time(missed.start);
+    let next = messages::local_time(missed.end);
+    let message = format!(
+        "'{key}' has had no success since it was due at {due}, and its window has closed: 'dlock forget' ends the alarm, \
+         but the job does not run before {next}; to make up for it, run its line without '--attempts' and '--start-within'"
+    );
+    output::print_always(Level::Warn, MessageCode::WindowClosed, &message);
 }

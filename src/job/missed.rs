@@ -78,3 +78,13 @@ fn end_of_open_gap(job: JobState, calendar: &Calendar, due: Timestamp) -> Timest
     };
     if is_missed { latest.moved(1) } else { latest }
 }
+
+impl JobState<'_> {
+    /// Returns the oldest time without a success and the next scheduled time, if the window allows no start before that.
+    pub(crate) fn missed_window(self) -> Option<Range<Timestamp>> {
+        let schedule = self.schedule()?;
+        let due = self.due().filter(|due| *due <= self.now)?;
+        let latest = Calendar::of(schedule)?.occurrence_at(self.now)?;
+        schedule.limits.is_closed(latest.time, self.now).then_some(due..latest.next)
+    }
+}

@@ -1,7 +1,8 @@
 //! `dlock forget`.
 
-use super::run_job;
+use super::{run_at, run_job};
 use crate::support::Store;
+use crate::support::wall_clock::WallClock;
 
 #[test(quick(file, redis), all(every_store))]
 fn the_past_goes_and_the_fence_and_the_pauses_stay(store: &Store) {
@@ -37,4 +38,19 @@ fn a_guard_still_refuses_an_old_token() {
     store.run(&["guard", "db", "--fence", "9", "--", "true"]).is(0, "", "");
     store.run(&["forget", "db", "--yes"]).is(0, "", "");
     assert_eq!(store.run(&["guard", "db", "--fence", "8", "--", "true"]).status.code(), Some(76));
+}
+
+#[test]
+fn the_user_learns_that_a_closed_window_allows_no_further_run() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
+    let nightly = |command| format!("run k --schedule 0_3_*_*_* --attempts 1 --start-within 1h -- {command}");
+    at("01T03:00", &nightly("false")).is(1, "", "");
+    at("01T03:10", "forget k --yes").is(0, "", "");
+    at("01T03:20", &nightly("true")).is(0, "", "");
+    at("01T09:00", "forget k --yes").is(0, "", "");
+    at("01T09:10", &nightly("true")).says(75, &["had to start"]);
+    at("02T09:00", "forget -q k --yes")
+        .says(0, &["due at 2025-03-02 03:00:00+00, and its window has closed", "not run before 2025-03-03 03:00"]);
 }
