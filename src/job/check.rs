@@ -46,6 +46,8 @@ pub(crate) enum Patience {
 /// A file for stdout that the shell has just emptied.
 #[derive(Clone, Copy)]
 pub(crate) struct EmptiedFile {
+    /// When the file was created, by the clock of this host.
+    pub(crate) created: Timestamp,
     /// Whether stderr goes there, too.
     pub(crate) has_stderr: bool,
 }

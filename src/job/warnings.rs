@@ -1,7 +1,7 @@
 //! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is left out.
 
 use super::state::MAX_AHEAD;
-use super::{Calendar, Check, Problem, Success, Warning};
+use super::{Calendar, Check, Clocks, Problem, Success, Warning};
 use crate::model::{Event, Occurrence, Timestamp};
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
@@ -59,6 +59,11 @@ pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Optio
 /// Returns a warning if the shell has emptied the file with the output of the `success`.
 pub(super) fn emptied_file<'a>(check: Check<'a>, success: &Event) -> Option<Warning<'a>> {
     let file = check.line.emptied_file?;
+    let Clocks { host, store, grain } = check.clocks;
+    // A newer file, such as the temporary one of a wrapper, has never had that output.
+    if host.since(file.created) + grain * 2 < store.since(success.at) {
+        return None;
+    }
     if file.has_stderr {
         // The next run erases the warning.
         return Some(always(Problem::EmptiedFile));

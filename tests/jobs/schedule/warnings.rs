@@ -1,11 +1,18 @@
 //! What a run says even with `-q` if it is left out as done.
 
 use std::fs::{self, File};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::{job, run_job, yearly};
 use crate::support::wall_clock::WallClock;
-use crate::support::{DLOCK, Running, Store, finish};
+use crate::support::{DLOCK, Running, Store, finish, wait_for};
+
+/// Creates a file, and waits until the coarse clock of the kernel gives a change of it a later time.
+fn create_earlier(store: &Store, name: &str) {
+    let empty = || File::create(store.path(name)).and_then(|file| file.metadata()?.modified()).expect("a file");
+    let created = empty();
+    wait_for("a later time for the file", || empty() > created);
+}
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn a_second_job_on_a_key_is_reported_once(store: &Store) {
@@ -22,6 +29,7 @@ fn a_second_job_on_a_key_is_reported_once(store: &Store) {
 #[test]
 fn a_file_that_the_shell_has_emptied_is_reported_once() {
     let store = Store::new();
+    create_earlier(&store, "db.sql");
     let dump = |redirection: &str| {
         let line = format!("'{DLOCK}' run -q -E 0 '{}' dump -- echo data {redirection}", yearly());
         finish(store.dlock_of("sh", &["-c", &line]).current_dir(store.dir.path()))
@@ -42,6 +50,7 @@ fn a_file_that_the_shell_has_emptied_is_reported_once() {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn a_job_without_a_calendar_reports_an_emptied_file_once(store: &Store) {
+    create_earlier(store, "db.sql");
     let dump = || {
         let mut run = store.dlock(&["run", "-q", "-E", "0", "--once-per", "1h", "dump", "--", "echo", "data"]);
         let done = run.stdout(File::create(store.path("db.sql")).expect("a file")).output().expect("dlock starts");
@@ -53,9 +62,28 @@ fn a_job_without_a_calendar_reports_an_emptied_file_once(store: &Store) {
 }
 
 #[test]
+fn a_file_that_is_newer_than_the_success_is_not_reported() {
+    let store = Store::new();
+    let dump = |file: &str| {
+        let mut run = job(&store, "k", "-q -E 0", "echo data");
+        let done = run.stdout(File::create(store.path(file)).expect("a file")).output().expect("dlock starts");
+        String::from_utf8_lossy(&done.stderr).into_owned()
+    };
+    assert_eq!([dump("first"), dump("second")], ["", ""]);
+    let succeeded = Instant::now();
+    wait_for("a time that is clearly after the success", || succeeded.elapsed() > Duration::from_millis(50));
+    create_earlier(&store, "temporary");
+    assert_eq!(dump("temporary"), "");
+    assert!(dump("first").contains("the shell has emptied the file"));
+}
+
+#[test]
 fn another_host_does_not_use_up_the_warning_of_the_host_with_the_output() {
     let store = Store::new();
     let clock = WallClock::new(&store);
+    for host in ["web1", "web2", "web3"] {
+        create_earlier(&store, host);
+    }
     let warns = |host: &str| {
         let mut run = job(&store, "k", "-q -E 0", "echo data");
         clock.shift(&mut run, 0).env(WallClock::HOST_NAME, host);
