@@ -6,6 +6,8 @@
 //! - A time that it repeats counts at its first occurrence.
 //! - A schedule with `*` for the hour follows the clock as it is, so that it has the same times in every real hour.
 
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp as Instant};
 
 use super::{Expression, Zone};
@@ -46,15 +48,29 @@ impl Calendar {
     /// Returns `None` if `now` is before the first such time since 1970, or after the last one that can be computed.
     pub(crate) fn occurrence_at(&self, now: Timestamp) -> Option<Occurrence> {
         let next = self.next_after(now)?;
-        // The result is the first second from which the next time is the same as from now.
-        let second = |second: u64| Timestamp::from_micros(second * 1_000_000);
-        let (mut before, mut since) = (0, now.micros() / 1_000_000);
-        while since - before > 1 {
-            let middle = before.midpoint(since);
-            if self.next_after(second(middle))? == next { since = middle } else { before = middle }
+        let first_after = |moment| self.next_after(moment).filter(|time| *time <= now);
+        // Go back until there is a scheduled time. With even gaps, the first step finds the latest one.
+        let mut step = self.next_after(next).unwrap_or(next).since(next).max(Duration::from_secs(60));
+        let mut time = loop {
+            let from = now.before(step);
+            if let Some(time) = first_after(from) {
+                break time;
+            }
+            if from == Timestamp::default() {
+                return None;
+            }
+            step *= 2;
+        };
+        // Many times may follow that one, so halve the span that is left.
+        let mut end = now;
+        while let Some(later) = first_after(time) {
+            let middle = later.after(end.since(later) / 2);
+            time = first_after(middle).unwrap_or_else(|| {
+                end = middle;
+                later
+            });
         }
-        let time = second(since);
-        (self.next_after(second(before))? == time && time <= now).then_some(Occurrence { time, next })
+        Some(Occurrence { time, next })
     }
 
     /// Returns the first scheduled time after `time`.
@@ -112,7 +128,9 @@ impl Calendar {
         let is_same_zone = self.utc_offset(stored.at) == stored.utc_offset
             && (stored.zone == self.zone.name || Zone::named_or_rule(&stored.zone).is_none_or(has_same_offsets));
         let start = rules.to_datetime(since).date();
-        is_same_zone && Expression::parse(&stored.expression).is_ok_and(|other| self.expression.equals(&other, start))
+        let has_same_times =
+            || Expression::parse(&stored.expression).is_ok_and(|other| self.expression.equals(&other, start));
+        is_same_zone && (stored.expression == self.expression.text || has_same_times())
     }
 }
 

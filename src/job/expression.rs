@@ -69,8 +69,7 @@ impl Expression {
         let times = |of: &Self| (of.cron.pattern.minutes.values(), of.cron.pattern.hours.values(), of.is_every_hour);
         let next_day = |of: &Self, day: Date| of.first_from(day.into()).map(DateTime::date);
         let mut days = start.series(jiff::Span::new().days(1)).take(4 * 366);
-        self.text == other.text
-            || times(self) == times(other) && days.all(|day| next_day(self, day) == next_day(other, day))
+        times(self) == times(other) && days.all(|day| next_day(self, day) == next_day(other, day))
     }
 }
 
