@@ -3,6 +3,7 @@
 use std::iter;
 use std::time::Duration;
 
+use super::change::covers;
 use super::turn::Turn;
 use super::{
     Cause, Check, Decision, Late, Memory, Patience, Stage, Start, Timetable, Verdict, Writes, registration, warnings,
@@ -129,7 +130,9 @@ impl<'a> ScheduledRun<'a> {
     fn exhausted(&self) -> Option<Cause<'a>> {
         let limit = self.timetable.limits.attempts?;
         let starts = self.present_starts()?;
-        if self.timetable.calendar.starts_count_for(starts) >= self.occurrence.next {
+        // A host with a more frequent schedule may have gone on, and replaced the number of the attempts for this time.
+        let is_replaced = starts.passed_over > 0 && !covers(self.occurrence, starts.time, Some(starts));
+        if is_replaced || self.timetable.calendar.starts_count_for(starts) >= self.occurrence.next {
             return Some(Cause::LaterAttempt);
         }
         if starts.count < limit {
