@@ -16,6 +16,8 @@ pub(crate) mod programs;
 mod registration;
 mod replacement;
 mod scheduled;
+#[cfg(test)]
+mod simulation;
 mod state;
 mod turn;
 mod warnings;

@@ -60,6 +60,7 @@ const FOLDERS: &[&str] = &[
     "holder",
     "holder/wait",
     "job",
+    "job/simulation",
     "keeper",
     "model",
     "os",
