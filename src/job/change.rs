@@ -72,7 +72,9 @@ impl Calendar {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Calendar, Expression, Zone};
+    use serde_json::json;
+
+    use crate::job::{Calendar, Expression, Zone};
     use crate::model::Timestamp;
 
     fn calendar(expression: &str) -> Calendar {
@@ -104,6 +106,18 @@ mod tests {
         ] {
             let run = calendar(old).occurrence_at(at(time)).expect("it occurs");
             assert_eq!((run.time, calendar(new).counts_for(run)), (at(time), at(counted)), "'{old}' to '{new}'");
+        }
+    }
+
+    #[test]
+    fn an_attempt_of_version_0_4_0_counts_for_twelve_hours_whatever_neighbours_it_has_kept() {
+        let monthly = calendar("0 3 1,3 * *");
+        let earlier = monthly.neighbours(monthly.occurrence_at(at("01T03:00")).expect("it occurs"));
+        for between in [None, Some(earlier)] {
+            let stored = json!({ "time": at("03T03:00"), "between": between, "count": 1, "fence": 1, "passed_over": 0, "missed": 0 });
+            let starts = serde_json::from_value(stored).expect("these are starts");
+            assert_eq!(calendar("0 15 3 * *").starts_count_for(&starts), at("03T15:00"));
+            assert_eq!(calendar("1 15 3 * *").starts_count_for(&starts), at("03T03:00"));
         }
     }
 }
