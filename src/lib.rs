@@ -8,16 +8,19 @@
 //! |---|---|---|
 //! | `os/`: [`clock`], [`process`], [`signal`], [`stdio`], [`sys`], [`user_file`] | foundations: the operating system, with all `unsafe` code but the entry point | foundations |
 //! | `events/`: [`event`], [`event_loop`], [`joint_deadline`] | foundations: events, the loop that waits for them, and the deadline of several leases | foundations |
-//! | `codes/`: [`message_code`]; [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages, secrets, the schemes of stores, damaged input for tests | foundations |
+//! | `codes`, [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages and findings, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
+//! | `job` | the rules of a job with `--schedule` or `--once-per`, without any I/O | `model` |
 //! | [`store`] | stores leases: in files, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
 //! | [`child`] | runs the command and stops it with all its descendants | foundations |
 //! | [`exit`] | defines the exit codes | foundations |
 //! | [`output`] | prints messages, tables and live lines | foundations |
 //! | [`cli`] | defines and parses the arguments | `exit` |
-//! | [`config`] | resolves arguments, variables and config files into settings | all but `command` |
-//! | [`command`] | implements the subcommands, one file for each | all |
+//! | [`config`] | resolves arguments, variables and config files into settings | all above |
+//! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `output` and `cli` |
+//! | [`command`] | implements the subcommands, one file or folder for each | all above |
+//! | `compat`: [`message_code`], and items that other modules re-export | keeps programs for released versions compiling | all but `command`; no module uses it |
 
 #![cfg_attr(
     not(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),

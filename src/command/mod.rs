@@ -1,4 +1,4 @@
-//! Implements the subcommands, one file for each. Only this module uses both [`holder`] and [`crate::child`].
+//! Implements the subcommands, one file or folder for each.
 
 mod acquire;
 mod check;

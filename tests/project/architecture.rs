@@ -178,6 +178,17 @@ fn only_compat_uses_the_released_command_line() {
 }
 
 #[test]
+fn the_rules_of_a_job_read_no_clock_and_print_nothing() {
+    for Source { path, text } in sources().into_iter().filter(|source| source.module() == "job") {
+        assert!(imports(&text).iter().all(|import| ["job", "model"].contains(&&**import)), "{path} imports more");
+        for effect in ["::now()", ".elapsed()", "log::", "print", "std::env", "std::fs", "std::io"] {
+            let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            assert!(!code.any(|line| line.contains(effect)), "{path} has '{effect}'");
+        }
+    }
+}
+
+#[test]
 fn every_folder_is_known() {
     let folder = |source: &Source| source.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let found: BTreeSet<String> = sources().iter().filter_map(folder).collect();

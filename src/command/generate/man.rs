@@ -152,7 +152,7 @@ const FORGET: Page = Page {
     about: &[
         "Removes the last success, the schedule, the attempts and the history of KEY, so that its job runs again or is no longer \
          overdue. The fencing token, the counters, pauses and what dlock guard remembers stay. It asks for confirmation \
-         unless --yes is given.",
+         unless --yes is given. It warns if the job will not run again, because its --start-within is over.",
     ],
     exit: &[
         ("0", "the past of the lock is removed"),
