@@ -5,6 +5,7 @@
 
 mod background_process;
 pub(crate) mod kept;
+mod nested;
 mod orphans;
 mod relations;
 pub(crate) mod release_notice;

@@ -3,7 +3,7 @@
 //! Such a command began after the last look, or its parent only polled it. After an ordinary end, the same orphans are
 //! work that was left behind on purpose. So it matters what has ended the process.
 
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use nix::libc;
 use nix::unistd::{Pid, getpgid, getppid, getsid};
@@ -13,10 +13,14 @@ use super::relations::{
     has_marks_of_job, ignores_terminal, is_fork, is_plain_command, is_shell, last_pipeline, program_file,
 };
 use crate::clock::BootInstant;
-use crate::sys;
 
 /// The exit codes by which programs report SIGHUP, SIGINT and SIGTERM.
 const SIGNAL_CODES: [i32; 3] = [128 + libc::SIGHUP, 128 + libc::SIGINT, 128 + libc::SIGTERM];
+
+/// Returns whether a status of wait(2) says that a signal has ended a process, or has the exit code for one.
+pub(super) fn tells_of_signal(status: i32) -> bool {
+    libc::WIFSIGNALED(status) || SIGNAL_CODES.contains(&libc::WEXITSTATUS(status))
+}
 
 /// How a process has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +29,8 @@ pub(super) enum Ending {
     Signal,
     /// A shell has exited by itself. It does that only between two commands.
     EndOfScript,
+    /// The same with the exit code for a signal, as after `trap 'exit 143' TERM`. That signal may have ended a sub-script.
+    ExitAfterSignal,
     /// Another program has exited. That may be its answer to a signal.
     Exit,
     Unknown,
@@ -86,17 +92,16 @@ impl Orphans {
     }
 
     /// Returns how the process has ended.
-    ///
-    /// Before Linux 6.15 that is known only until its parent has waited for it.
     pub(super) fn ending(&self) -> Ending {
-        let status = self.process.status_of_zombie().or_else(|| sys::exit_status(self.handle.as_ref()?.as_fd()));
+        let status = self.process.wait_status(self.handle.as_ref());
         let (Some(status), Some(look)) = (status, &self.last_look) else { return Ending::Unknown };
         match libc::WEXITSTATUS(status) {
             _ if libc::WIFSIGNALED(status) => Ending::Signal,
             // zsh answers SIGHUP with this code at once.
             1 if look.program == "zsh" => Ending::Exit,
+            _ if look.is_shell && tells_of_signal(status) => Ending::ExitAfterSignal,
             _ if look.is_shell => Ending::EndOfScript,
-            code if SIGNAL_CODES.contains(&code) => Ending::Signal,
+            _ if tells_of_signal(status) => Ending::Signal,
             _ => Ending::Exit,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! dlock is not the subreaper of such a process. So it finds a descendant only while the parent of that descendant lives.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -46,9 +46,12 @@ impl WatchedProcess {
         process::has_ended(self.pid.as_raw(), self.start)
     }
 
-    /// Returns the status for wait(2) if the process has ended, and its parent has not fetched that yet.
-    pub(super) fn status_of_zombie(self) -> Option<i32> {
-        Stat::read(self.pid.as_raw())?.status_of_zombie(self.start)
+    /// Returns the status for wait(2) if the process has ended. `handle` is from [`Self::open`].
+    ///
+    /// Before Linux 6.15 that is known only until its parent has waited for it.
+    pub(super) fn wait_status(self, handle: Option<&OwnedFd>) -> Option<i32> {
+        let of_zombie = Stat::read(self.pid.as_raw()).and_then(|stat| stat.status_of_zombie(self.start));
+        of_zombie.or_else(|| sys::exit_status(handle?.as_fd()))
     }
 
     /// Returns whether the process may have started after `moment`. The kernel counts that time in hundredths of a second.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::unistd::Pid;
 
 use super::WatchedProcess;
+use super::nested::Nested;
 use super::orphans::{Ending, Orphans};
 use super::relations::{awaited_children, feeds, has_traps, is_asleep, last_pipeline};
 use crate::clock::BootInstant;
@@ -22,7 +23,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(1);
 const LAST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a shell may take from a release in its `EXIT` trap to its end. If it lives longer, no signal has caused the trap.
-const TRAP_TIME: Duration = Duration::from_secs(5);
+pub(super) const TRAP_TIME: Duration = Duration::from_secs(5);
 
 /// A process, the commands for which it waits, and those for which they wait.
 pub(super) struct Work {
@@ -35,10 +36,7 @@ pub(super) struct Work {
     foreground: Vec<WatchedProcess>,
     /// Whether the shell has had a trap. Without one, it starts no command beside a foreground command.
     has_had_traps: bool,
-    /// The commands further down for which a shell with a trap has waited, directly or through others, and that have not ended.
-    ///
-    /// A signal may end the processes between them and that shell, or start its trap beside them.
-    nested: Vec<WatchedProcess>,
+    nested: Nested,
     orphans: Orphans,
     /// Orphans that may be jobs of `&` which have not got their marks yet.
     unsettled: Vec<WatchedProcess>,
@@ -64,7 +62,7 @@ impl Work {
             commands: Vec::new(),
             foreground: Vec::new(),
             has_had_traps: false,
-            nested: Vec::new(),
+            nested: Nested::default(),
             orphans: Orphans::of(process),
             unsettled: Vec::new(),
             ends: Vec::new(),
@@ -79,7 +77,7 @@ impl Work {
         if self.phase == Phase::Running {
             processes.push(self.process);
         }
-        for process in self.foreground.iter().chain(&self.commands).chain(&self.nested).chain(&self.unsettled) {
+        for process in self.foreground.iter().chain(&self.commands).chain(&self.unsettled) {
             if !processes.contains(process) {
                 processes.push(*process);
             }
@@ -117,38 +115,45 @@ impl Work {
     /// Decides which commands need the key after the end of the process.
     fn inherit(&mut self) {
         let was_running = mem::replace(&mut self.phase, Phase::Ended) == Phase::Running;
-        self.commands = self.processes();
+        let mut known = self.processes();
         self.foreground.clear();
-        match self.orphans.ending() {
-            Ending::Signal if was_running => self.unsettled = self.orphans.find(),
-            Ending::Signal => {}
-            Ending::EndOfScript => self.commands.clear(),
-            Ending::Exit | Ending::Unknown => self.commands.retain(|command| !self.orphans.is_daemon(*command)),
+        let ending = self.orphans.ending();
+        if ending == Ending::Signal && was_running {
+            self.unsettled = self.orphans.find();
         }
-        self.nested.retain(|command| self.commands.contains(command));
+        self.commands = match ending {
+            Ending::Signal => self.with_nested(known),
+            Ending::ExitAfterSignal => self.with_nested(Vec::new()),
+            Ending::EndOfScript => Vec::new(),
+            Ending::Exit | Ending::Unknown => {
+                known.retain(|command| !self.orphans.is_daemon(*command));
+                known
+            }
+        };
+    }
+
+    /// Returns these commands with those for which they have waited, and the commands of sub-scripts that a signal has ended.
+    fn with_nested(&self, mut commands: Vec<WatchedProcess>) -> Vec<WatchedProcess> {
+        // A shell without a trap would not have outlived that signal.
+        let counts_in_doubt = |command| {
+            self.has_had_traps && !self.orphans.is_background_job(command) && !self.orphans.is_daemon(command)
+        };
+        self.nested.add_to(&mut commands, counts_in_doubt);
+        commands
     }
 
     /// Returns the commands that still run although the process, or one of its commands, has gone on to start `releaser`.
     pub(super) fn abandoned_before(&self, releaser: Pid) -> Vec<WatchedProcess> {
         let lineage: Vec<_> = process::lineage_of(releaser.as_raw()).collect();
-        let mut callers = self.processes();
-        if self.phase != Phase::Running {
-            callers.push(self.process);
-        }
-        callers.retain(|caller| lineage.contains(&caller.pid().as_raw()));
+        let known: Vec<_> = self.processes().into_iter().chain([self.process]).chain(self.nested.commands()).collect();
+        let is_known = |pid: &i32| known.iter().copied().find(|process| process.pid().as_raw() == *pid);
+        let callers: Vec<_> = lineage.iter().filter_map(is_known).collect();
         if callers.is_empty() {
             return Vec::new();
         }
-        let mut abandoned: Vec<_> = callers.iter().flat_map(|caller| self.abandoned_by(*caller, &lineage)).collect();
-        for &command in &self.nested {
-            let is_orphan = !descends_from(command, &callers);
-            if (is_orphan || descends_from(command, &abandoned))
-                && self.needs_key(command)
-                && !abandoned.contains(&command)
-            {
-                abandoned.push(command);
-            }
-        }
+        let children = callers.iter().flat_map(|caller| self.abandoned_by(*caller, &lineage)).collect();
+        let mut abandoned = self.with_nested(children);
+        abandoned.retain(|command| !callers.contains(command) && command.pid() != releaser);
         abandoned
     }
 
@@ -161,21 +166,16 @@ impl Work {
             None => return Vec::new(),
         };
         let is_command = |child: &WatchedProcess| {
+            let is_job = || self.orphans.is_background_job(*child);
             if caller != self.process {
-                return self.nested.contains(child) && self.needs_key(*child);
+                return self.nested.is_beside_trap(*child) && !is_job();
             }
-            self.has_had_traps && self.foreground.contains(child) && !self.orphans.is_background_job(*child)
-                || self.orphans.is_new_command(*child)
-                || feeds(*child, caller)
+            let is_beside_trap = self.has_had_traps && self.foreground.contains(child) && !is_job();
+            is_beside_trap || self.orphans.is_new_command(*child) || feeds(*child, caller)
         };
         // The releaser may have inherited the stdin of the shell.
         let is_beside = |child: &WatchedProcess| !pipeline.contains(child) || feeds(*child, caller);
         older.iter().copied().filter(is_beside).filter(is_command).collect()
-    }
-
-    /// Returns whether a nested command needs the key although nothing waits for it any more.
-    fn needs_key(&self, command: WatchedProcess) -> bool {
-        !command.has_ended() && !self.orphans.is_background_job(command) && !self.orphans.is_daemon(command)
     }
 
     /// Follows only these commands from now on, because `releaser` has released the key.
@@ -183,7 +183,6 @@ impl Work {
         // After `exec dlock release`, the script is over.
         let is_over = self.phase == Phase::Ended || releaser == self.process.pid();
         self.phase = if is_over { Phase::Ended } else { Phase::Released(BootInstant::now().after(TRAP_TIME)) };
-        self.nested.retain(|command| commands.contains(command));
         self.commands.clone_from(&commands);
         self.foreground = commands;
     }
@@ -210,12 +209,12 @@ impl Work {
         let began = BootInstant::now();
         let before = self.processes();
         let mut found = Vec::new();
-        let is_complete = self.phase == Phase::Running && self.find_awaited(self.process, false, &mut found);
+        let is_complete = self.phase == Phase::Running && self.find_awaited(self.process, &mut found);
         if !is_complete {
             for known in self.commands.clone() {
                 if !known.has_ended() && !found.contains(&known) {
                     found.push(known);
-                    self.find_awaited(known, self.nested.contains(&known), &mut found);
+                    self.find_awaited(known, &mut found);
                 }
             }
         }
@@ -225,9 +224,7 @@ impl Work {
         // During `wait`, a job of `&` looks like a foreground command.
         self.foreground
             .retain(|known| found.contains(known) || !known.has_ended() && !self.orphans.is_background_job(*known));
-        let mut nested = mem::take(&mut self.nested);
-        nested.retain(|known| found.contains(known) || self.needs_key(*known));
-        self.nested = nested;
+        self.nested.prune(&found, |command| self.orphans.is_background_job(command));
         self.commands = found;
         self.unsettled.retain(|orphan| !orphan.has_ended());
         let now = self.processes();
@@ -242,48 +239,33 @@ impl Work {
     }
 
     /// Adds the descendants for which `parent` waits to `found`. Returns `false` if `/proc` does not tell of all of them.
-    ///
-    /// `is_below_trap` is whether a shell with a trap waits for `parent`, directly or through other commands.
-    fn find_awaited(&mut self, parent: WatchedProcess, is_below_trap: bool, found: &mut Vec<WatchedProcess>) -> bool {
+    fn find_awaited(&mut self, parent: WatchedProcess, found: &mut Vec<WatchedProcess>) -> bool {
         let Some(awaited) = awaited_children(parent) else { return false };
-        let is_foreground = awaited.is_foreground && !self.orphans.is_background_pipeline(&awaited.children);
-        let is_own = parent == self.process;
-        if is_foreground && is_own {
-            self.note_foreground(&awaited.children);
+        let is_foreground =
+            awaited.is_foreground && parent == self.process && !self.orphans.is_background_pipeline(&awaited.children);
+        if is_foreground {
+            self.has_had_traps = self.has_had_traps || has_traps(parent);
+            let has_gone_on = awaited.children.iter().all(|child| !self.foreground.contains(child));
+            if has_gone_on && !self.has_had_traps {
+                self.foreground.clear();
+            }
         }
-        let has_trap = is_foreground && if is_own { self.has_had_traps } else { has_traps(parent) };
-        let is_below_trap = is_below_trap || has_trap;
+        let is_nested = parent != self.process;
+        let has_trap = is_nested && awaited.is_foreground && has_traps(parent);
         let mut is_complete = true;
         for child in awaited.children {
+            if is_nested {
+                self.nested.note(parent, child, has_trap);
+            }
             if found.contains(&child) {
                 continue;
             }
-            if is_below_trap && !is_own && !self.nested.contains(&child) {
-                self.nested.push(child);
+            if is_foreground && !self.foreground.contains(&child) {
+                self.foreground.push(child);
             }
             found.push(child);
-            is_complete &= self.find_awaited(child, is_below_trap, found);
+            is_complete &= self.find_awaited(child, found);
         }
         is_complete
     }
-
-    /// Notes that the process, a shell, runs these commands in the foreground.
-    fn note_foreground(&mut self, commands: &[WatchedProcess]) {
-        self.has_had_traps = self.has_had_traps || has_traps(self.process);
-        let has_gone_on = commands.iter().all(|command| !self.foreground.contains(command));
-        if has_gone_on && !self.has_had_traps {
-            self.foreground.clear();
-            self.nested.clear();
-        }
-        for command in commands {
-            if !self.foreground.contains(command) {
-                self.foreground.push(*command);
-            }
-        }
-    }
-}
-
-/// Returns whether a process is one of `ancestors`, or descends from one.
-fn descends_from(process: WatchedProcess, ancestors: &[WatchedProcess]) -> bool {
-    process::lineage_of(process.pid().as_raw()).any(|pid| ancestors.iter().any(|other| other.pid().as_raw() == pid))
 }

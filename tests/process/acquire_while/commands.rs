@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use super::{ACQUIRE, keepers, script};
-use crate::support::{Running, Store, await_number, has, is_alive, state, wait_for};
+use crate::support::{Running, Store, await_number, has, is_alive, skipped, state, wait_for};
 
 const RELEASE: &str = r#""$DLOCK" release k"#;
 
@@ -94,7 +94,13 @@ fn a_release_in_a_trap_waits_for_the_command_of_a_sub_script() {
         (&on_exit, "trap 'sleep 0.3' EXIT; sh work; :".to_owned()),
         (":", format!("trap 'sleep 0.3; {RELEASE}' EXIT; sh work; :")),
         ("trap 'sleep 0.3' EXIT", "sh work; :".to_owned()),
+        (&format!("{on_exit}; trap 'exit 143' TERM"), "sh work; :".to_owned()),
+        (&on_exit, "sh work & wait".to_owned()),
     ] {
+        // Only the kernel can tell whether the sub-script has left its job behind on purpose.
+        if step.ends_with("& wait") && !tells_ending() {
+            continue;
+        }
         install_work(&store);
         let work = fs::read_to_string(store.path("work")).expect("a file");
         fs::write(store.path("work"), format!("trap : TERM; {work}")).expect("a file");
@@ -239,6 +245,22 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
         let _script = script(&store, &format!("{ACQUIRE}; exec 2>messages; echo ready; {line}; read -r"));
         assert_free_beside_the_work(&store, &line);
         assert_eq!(fs::read_to_string(store.path("messages")).expect("a file"), "", "{line}");
+    }
+}
+
+#[test(calm)]
+fn a_server_that_a_sub_script_has_left_behind_holds_no_key_and_is_not_stopped() {
+    if !tells_ending() {
+        skipped("this kernel does not tell how a process has ended");
+        return;
+    }
+    let store = Store::new();
+    fs::write(store.path("step"), "read -r _ < <(sleep 0.4; echo; exec sh work)").expect("a file");
+    for end in [format!("exec {RELEASE}"), "kill -9 $$".into(), r#""$DLOCK" unlock k --yes"#.into()] {
+        install_work(&store);
+        let line = format!("trap : EXIT; bash step; sleep 0.3; {end}; read -r");
+        let _script = script(&store, &format!("{ACQUIRE}; exec 2>/dev/null; echo ready; {line}"));
+        assert_free_beside_the_work(&store, &line);
     }
 }
 
