@@ -10,8 +10,7 @@ pub(crate) struct Decision<'a> {
     pub(crate) verdict: Verdict<'a>,
     /// The scheduled time that the run is for.
     pub(crate) occurrence: Option<Occurrence>,
-    /// With `--replace`, the run stops only holders for a time before this one. `None` means all holders.
-    pub(crate) spares_since: Option<Timestamp>,
+    pub(crate) replacement: Replacement,
     pub(crate) writes: Writes,
     pub(crate) warnings: Vec<Warning<'a>>,
     /// What the next check of this run needs.
@@ -59,6 +58,17 @@ pub(crate) enum Cause<'a> {
         failure: &'a Event,
         left: Duration,
     },
+}
+
+/// What a run may do if it has `--replace`.
+#[derive(Clone, Copy)]
+pub(crate) enum Replacement {
+    /// It stops all holders.
+    All,
+    /// It stops only the holders for a time before this one.
+    Before(Timestamp),
+    /// It neither stops a holder nor supersedes a waiter, because it may not start in their place.
+    Nothing,
 }
 
 /// A window that has closed.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::{Cause, Check, Decision, Verdict, Writes, warnings};
+use super::{Cause, Check, Decision, Replacement, Verdict, Writes, warnings};
 
 /// Decides whether a run of the key has succeeded within `period`.
 pub(super) fn decide(check: Check, period: Duration) -> Decision {
     let mut decision = Decision {
         verdict: Verdict::Due,
         occurrence: None,
-        spares_since: None,
+        replacement: Replacement::All,
         writes: Writes::default(),
         warnings: Vec::new(),
         memory: check.memory,

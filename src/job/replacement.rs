@@ -2,6 +2,7 @@
 //!
 //! The store only sees the record of that further key, which does not tell for which time the job runs.
 
+use super::state::MAX_AHEAD;
 use crate::model::{Holder, Key, Record, Timestamp};
 
 /// Returns the time from which the run spares holders. It stops only those that its `records` show.
@@ -12,7 +13,8 @@ pub(crate) fn spares_since_at_further_key(records: &[Record], main: &Key, time: 
     let after_last = holders().map(|holder| holder.asked_at.moved(1)).max().unwrap_or_default();
     let job = records.iter().find(|record| record.key == *main);
     let attempt = job.and_then(|job| job.holders.iter().find(|holder| holder.info.is_scheduled()));
-    let is_on_its_way = |holder: &Holder| holder.info.is_job_of(main);
+    // No host may run the job for a time that is further ahead of the store.
+    let is_on_its_way = |holder: &Holder| holder.info.is_job_of(main) && time.since(holder.asked_at) <= MAX_AHEAD;
     match job.zip(attempt) {
         Some((job, attempt)) if job.is_for_time_before(attempt, time) => after_last,
         None if !holders().any(is_on_its_way) => after_last.min(time),

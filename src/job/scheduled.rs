@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::change::covers;
 use super::turn::Turn;
 use super::{
-    Cause, Check, Decision, Late, Memory, Patience, Stage, Start, Timetable, Verdict, Writes, registration, warnings,
+    Cause, Check, Decision, Late, Memory, Patience, Replacement, Stage, Start, Timetable, Verdict, Writes,
+    registration, warnings,
 };
 use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
 
@@ -32,7 +33,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     let mut decision = Decision {
         verdict: Verdict::WrongClock,
         occurrence: own,
-        spares_since: Some(Timestamp::default()),
+        replacement: Replacement::Nothing,
         writes: Writes::default(),
         warnings: Vec::new(),
         memory,
@@ -41,7 +42,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     if let (Some(occurrence), Some(schedule)) = (own, &schedule) {
         let run = ScheduledRun { check: Check { memory, ..check }, timetable, occurrence, due: schedule.due };
         decision.verdict = run.verdict(&mut decision.writes);
-        decision.spares_since = Some(run.spares_since());
+        decision.replacement = run.replacement();
         next_run = Some(run.next_run(&decision.verdict));
     }
     if check.is_first {
@@ -238,14 +239,13 @@ impl<'a> ScheduledRun<'a> {
         times.find(|time| *time > self.due).unwrap_or(self.occurrence.next)
     }
 
-    /// Returns the first time whose attempt `--replace` must not stop.
-    fn spares_since(&self) -> Timestamp {
-        // A run that cannot start would only take the job away.
+    fn replacement(&self) -> Replacement {
         if self.late().is_some() {
-            return Timestamp::default();
+            return Replacement::Nothing;
         }
         // An attempt for a time of an earlier schedule may count for this one.
-        self.present_starts().map_or(self.occurrence.time, |starts| starts.time.min(self.occurrence.time))
+        let own = self.occurrence.time;
+        Replacement::Before(self.present_starts().map_or(own, |starts| starts.time.min(own)))
     }
 
     /// Returns the scheduled time for which the command starts next, according to the `verdict`.

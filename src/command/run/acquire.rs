@@ -8,7 +8,7 @@ use super::{Plan, Run, Stop, Supervision};
 use crate::command::lease::reason::Reason;
 use crate::command::lease::{acquire, replace};
 use crate::holder::wait::{self, Answer};
-use crate::job::Stage;
+use crate::job::{Replacement, Stage};
 
 impl Run<'_> {
     /// Adds the leases of the run to its set.
@@ -50,11 +50,16 @@ impl Run<'_> {
     fn restrict_replacement(&mut self) -> Result<(), Stop> {
         let Plan { options, enclosing, job, .. } = &mut self.plan;
         let keys: Vec<_> = options.keys().into_iter().cloned().collect();
-        if keys.iter().any(|key| enclosing.lease(self.store.identity(), key).is_some()) {
-            replace::withdraw(&mut options.terms);
-            return Ok(());
-        }
-        let time = job.as_ref().and_then(|job| job.spares_since);
+        let is_nested = keys.iter().any(|key| enclosing.lease(self.store.identity(), key).is_some());
+        let replacement = job.as_ref().map_or(Replacement::All, |job| job.replacement);
+        let time = match replacement {
+            Replacement::All if !is_nested => None,
+            Replacement::Before(time) if !is_nested => Some(time),
+            _ => {
+                replace::withdraw(&mut options.terms);
+                return Ok(());
+            }
+        };
         let Supervision { limit, events, .. } = &mut self.supervision;
         match replace::restrict(&mut options.terms, keys, time, &self.store, limit, events)? {
             ControlFlow::Continue(()) => Ok(()),

@@ -11,7 +11,9 @@ use crate::command::lease::reason::Reason;
 use crate::config::{AcquireOptions, RunPlan};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
-use crate::job::{Cause, Check, Clocks, EmptiedFile, Line, Memory, Patience, Rule, Stage, Start, Verdict, programs};
+use crate::job::{
+    Cause, Check, Clocks, EmptiedFile, Line, Memory, Patience, Replacement, Rule, Stage, Start, Verdict, programs,
+};
 use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
 
@@ -31,8 +33,7 @@ pub(super) struct Job {
     memory: Memory,
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
-    /// The first time whose holders `--replace` must not stop. Before a check, a scheduled run spares all.
-    pub(super) spares_since: Option<Timestamp>,
+    pub(super) replacement: Replacement,
     /// The attempt that the holder is about to record.
     start: Option<Box<Start>>,
 }
@@ -61,7 +62,8 @@ impl Job {
             _ if plan.terms.info.replaces() => Patience::Replaces,
             _ => Patience::Waits,
         };
-        let spares_since = plan.terms.info.is_scheduled().then(Timestamp::default);
+        // If its first check fails, a scheduled run does not know its time.
+        let replacement = if plan.terms.info.is_scheduled() { Replacement::Nothing } else { Replacement::All };
         let line = Line {
             rule,
             info: plan.terms.info.clone(),
@@ -79,7 +81,7 @@ impl Job {
             is_checked: false,
             memory: Memory::default(),
             occurrence: None,
-            spares_since,
+            replacement,
             start: None,
         }
     }
@@ -127,7 +129,7 @@ impl Job {
         let decision = check.decide();
         self.memory = decision.memory;
         self.occurrence = decision.occurrence;
-        self.spares_since = decision.spares_since;
+        self.replacement = decision.replacement;
         if let Some(schedule) = &decision.writes.schedule {
             store.set_schedule(&self.key, schedule)?;
         }

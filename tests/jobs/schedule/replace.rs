@@ -81,10 +81,26 @@ fn a_holder_is_stopped_once_it_has_started_for_an_earlier_time(store: &Store) {
 }
 
 #[test]
-fn a_run_that_is_too_late_stops_no_job() {
+fn a_run_for_an_earlier_time_that_holds_only_a_further_key_protects_no_holder() {
+    let store = Store::new();
+    let hosts = Hosts::of(&store);
+    let mut by_hand = store.dlock(&["run", "k", "-c", STAY]);
+    let mut by_hand = Running::start(hosts.clock.shift(&mut by_hand, -1800));
+    by_hand.await_line("ready");
+    let earlier = Running::start(&mut hosts.run(-1500, "--also a", "echo never"));
+    store.await_waiting("k", 1);
+    assert_eq!(finish(&mut hosts.run(1, "--also a", "echo next")).stdout, "next\n");
+    assert_eq!([by_hand.finish(), earlier.finish()].map(|done| done.status.code()), [Some(76), Some(75)]);
+}
+
+#[test]
+fn a_run_that_is_too_late_replaces_neither_a_job_nor_a_waiter() {
     let store = Store::new();
     let hosts = Hosts::of(&store);
     let job = hosts.start(-90, "");
+    let waiter = Running::start(&mut hosts.run(-80, "--done-exit-code 0", "echo never"));
+    store.await_waiting("k", 1);
     finish(&mut hosts.run(90, "--start-within 1m -w 0.1", "echo never")).is(75, "", "");
     job.finish().is(0, "", "");
+    waiter.finish().is(0, "", "");
 }
