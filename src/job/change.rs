@@ -15,7 +15,7 @@ const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
 fn is_moved(run: Occurrence, later: Neighbours) -> bool {
     let Occurrence { time, next } = later.occurrence;
     let distance = time.since(run.time);
-    let is_nearest = distance * 2 < time.since(later.previous);
+    let is_nearest = distance * 2 <= time.since(later.previous);
     // Otherwise the run of a Sunday would count for Monday in `MON-FRI`.
     let is_near = distance * 2 < next.since(time);
     // A time that its own schedule has, too, or a later one, needs a run of its own.
@@ -95,6 +95,7 @@ mod tests {
             ("0 4 * * *", "04T04:00", "0 3 * * *", "04T04:00"),
             ("1 15 * * *", "04T15:01", "0 3 * * *", "05T03:00"),
             ("0 15 * * *", "04T15:00", "0 3 * * *", "04T15:00"),
+            ("0 7 * * *", "04T07:00", "0 6,8 * * *", "04T08:00"),
             ("0 3 1 * *", "01T03:00", "0 3 10 * *", "10T03:00"),
             ("0 3 1 * *", "01T03:00", "0 3 20 * *", "01T03:00"),
             ("0 6,18 * * *", "04T18:00", "0 6 * * *", "04T18:00"),
