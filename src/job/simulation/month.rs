@@ -57,7 +57,7 @@ pub(super) struct Month {
     pub(super) limits: Limits,
     pub(super) hosts: Vec<Host>,
     pub(super) pauses: Vec<Range<Timestamp>>,
-    /// Whether all hosts work, and try the job at least every ten minutes. Then the job fails only in a hiccup.
+    /// Whether all hosts are up, and try the job at least every ten minutes. It fails only in a hiccup, or on one broken host.
     pub(super) is_calm: bool,
     /// For how long after each scheduled time the job fails at once.
     pub(super) hiccup: Duration,
@@ -94,7 +94,7 @@ impl Month {
         let span = start..last_change.after(extent(&new, change, DAY * (16 + dice.below(20))));
         let is_calm = dice.one_in(3);
         let changes = if dice.one_in(2) { change..change } else { change..last_change };
-        let hosts = (0..=dice.below(5)).map(|_| Host::generate(dice, &span, &changes, is_calm)).collect();
+        let mut hosts: Vec<_> = (0..=dice.below(5)).map(|_| Host::generate(dice, &span, &changes, is_calm)).collect();
         let pause_count = if is_calm { 0 } else { dice.below(3) };
         let pauses = (0..pause_count).map(|_| part_of(dice, &span)).collect();
         let limits = Limits {
@@ -105,6 +105,11 @@ impl Month {
         };
         let bears_hiccup = limits.attempts.is_none_or(|limit| limit > 1 && limits.start_within_ms.is_some());
         let hiccup = if bears_hiccup && dice.one_in(2) { Duration::from_secs(40) } else { Duration::ZERO };
+        if is_calm && hiccup.is_zero() && limits.attempts != Some(1) && hosts.len() > 1 {
+            hosts[0].is_broken = true;
+            // A broken host with more ticks than the others could use all attempts.
+            hosts[0].tick = hosts.iter().map(|host| host.tick).max().unwrap_or_default();
+        }
         Self { old: Times::of(old, &span), new: Times::of(new, &span), span, limits, hosts, pauses, is_calm, hiccup }
     }
 

@@ -19,7 +19,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("is in both schedules, and is left out for the runs of an earlier time", skipped_time),
         ("has a success, although the job has only moved there", repeated_run),
         ("has no success, and nothing has reported that", unreported_time),
-        ("has no success, although the hosts work and the job has at most a hiccup", lost_time),
+        ("has no success, although the job has only a hiccup or one broken host", lost_time),
         ("has an alarm, although the job has succeeded for its latest time", false_alarm),
     ];
     for (fault, find) in properties {
