@@ -1,6 +1,7 @@
 //! `dlock run`: holds one or several keys while a command runs.
 //!
-//! [`perform`] lists the steps, and each has a file of its name. `dlock guard` uses some of them, too.
+//! [`perform`] lists the steps, and each has a file of its name. If a step ends the run, [`Run::step`] releases its keys.
+//! `dlock guard` uses some of them, too.
 
 mod acquire;
 mod admit;

@@ -109,12 +109,14 @@ macro_rules! released_structs {
 
 /// Defines public enums for the values of options. The first variant is the default.
 macro_rules! released_values {
-    ($($(#[$attribute:meta])* $name:ident { $default:ident, $other:ident })*) => {$(
+    ($($(#[$attribute:meta])* $name:ident { $default:ident: $default_help:tt, $other:ident: $other_help:tt })*) => {$(
         $(#[$attribute])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
         pub enum $name {
             #[default]
+            #[doc = $default_help]
             $default,
+            #[doc = $other_help]
             $other,
         }
 

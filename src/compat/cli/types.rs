@@ -113,10 +113,10 @@ released_structs! {
 
 released_values! {
     /// The format of the messages.
-    LogFormat { Text, Json }
+    LogFormat { Text: "Lines of text.", Json: "One JSON object in each line." }
 
     /// What a lost lease does to the command.
-    OnLost { Stop, Continue }
+    OnLost { Stop: "Stop it.", Continue: "Let it continue. dlock still exits with 76." }
 }
 
 /// `dlock history`.
