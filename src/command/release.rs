@@ -53,7 +53,7 @@ fn is_put_off(notice: &release_notice::Sent, key: &Key) -> bool {
     let Some(command) = notice.awaited else { return false };
     log_warn!(
         NotReleased,
-        "process {command} of this script still runs; '{key}' stays held until it ends, or until the script is seen to go on"
+        "process {command} of this script still runs; '{key}' stays held until it ends, unless the script goes on or exits by itself"
     );
     true
 }

@@ -26,14 +26,13 @@ struct Wait {
 }
 
 /// What has become of the parent of a command.
-#[derive(PartialEq, Eq)]
 enum Parent {
     Running,
     Killed,
-    /// It has exited, and so has left the command behind on purpose.
-    Exited,
-    /// It has ended, and the kernel does not tell how. Before Linux 6.15 that is the rule.
-    Gone,
+    /// It has exited with 0, and so has left the command behind on purpose.
+    Succeeded,
+    /// It has failed, which may be its answer to a signal. Or the kernel does not tell, as is the rule before Linux 6.15.
+    InDoubt,
 }
 
 impl Wait {
@@ -42,9 +41,9 @@ impl Wait {
             return Parent::Running;
         }
         match self.parent.wait_status(self.handle.as_ref()) {
+            Some(0) => Parent::Succeeded,
             Some(status) if tells_of_signal(status) => Parent::Killed,
-            Some(_) => Parent::Exited,
-            None => Parent::Gone,
+            _ => Parent::InDoubt,
         }
     }
 }
@@ -60,7 +59,9 @@ impl Nested {
     }
 
     /// Forgets the commands that have ended, or that their parents have left behind. `awaited` is the result of the last look.
-    pub(super) fn prune(&mut self, awaited: &[WatchedProcess], is_job: impl Fn(WatchedProcess) -> bool) {
+    ///
+    /// `is_detached` tells jobs of `&` and daemons. They only count for the time of a trap.
+    pub(super) fn prune(&mut self, awaited: &[WatchedProcess], is_detached: impl Fn(WatchedProcess) -> bool) {
         self.0.retain(|wait| {
             if awaited.contains(&wait.command) {
                 return true;
@@ -68,11 +69,13 @@ impl Nested {
             if wait.command.has_ended() {
                 return false;
             }
+            let is_recent = !wait.last_seen.after(TRAP_TIME).left().is_zero();
             match wait.parent_state() {
-                Parent::Running if awaited.contains(&wait.parent) => wait.has_trap && !is_job(wait.command),
-                Parent::Running | Parent::Killed => true,
-                Parent::Exited => false,
-                Parent::Gone => !wait.last_seen.after(TRAP_TIME).left().is_zero(),
+                Parent::Running if awaited.contains(&wait.parent) => wait.has_trap && !is_detached(wait.command),
+                Parent::Running => true,
+                Parent::Killed => is_recent || !is_detached(wait.command),
+                Parent::Succeeded => false,
+                Parent::InDoubt => is_recent,
             }
         });
     }
@@ -86,16 +89,14 @@ impl Nested {
         self.0.iter().any(|wait| wait.command == command && wait.has_trap)
     }
 
-    /// Adds the commands for which those in `commands` have waited, and those of killed processes.
-    ///
-    /// `counts_in_doubt` decides about a command if the kernel does not tell how its parent has ended.
-    pub(super) fn add_to(&self, commands: &mut Vec<WatchedProcess>, counts_in_doubt: impl Fn(WatchedProcess) -> bool) {
+    /// Adds the commands for which those in `commands` have waited, and those whose parents a signal may have ended.
+    pub(super) fn add_to(&self, commands: &mut Vec<WatchedProcess>, is_detached: impl Fn(WatchedProcess) -> bool) {
         for wait in &self.0 {
             let counts = match wait.parent_state() {
                 Parent::Running => commands.contains(&wait.parent),
                 Parent::Killed => true,
-                Parent::Exited => false,
-                Parent::Gone => counts_in_doubt(wait.command),
+                Parent::Succeeded => false,
+                Parent::InDoubt => !is_detached(wait.command),
             };
             if counts && !wait.command.has_ended() && !commands.contains(&wait.command) {
                 commands.push(wait.command);

@@ -151,6 +151,11 @@ impl Orphans {
             && is_plain_command(child, self.process)
     }
 
+    /// Returns whether a descendant is a job of `&` or a daemon.
+    pub(super) fn is_detached(&self, descendant: WatchedProcess) -> bool {
+        self.is_background_job(descendant) || self.is_daemon(descendant)
+    }
+
     /// Returns whether a child was started with `&`. A job shows that only from its first sleep on.
     pub(super) fn is_background_job(&self, orphan: WatchedProcess) -> bool {
         has_marks_of_job(orphan) && self.last_look.as_ref().is_some_and(|look| !look.ignores_terminal)

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use super::WatchedProcess;
 use super::nested::Nested;
 use super::orphans::{Ending, Orphans};
-use super::relations::{awaited_children, feeds, has_traps, is_asleep, last_pipeline};
+use super::relations::{awaited_children, feeds, has_traps, is_asleep, is_shell, last_pipeline};
 use crate::clock::BootInstant;
 use crate::process;
 
@@ -36,6 +36,8 @@ pub(super) struct Work {
     foreground: Vec<WatchedProcess>,
     /// Whether the shell has had a trap. Without one, it starts no command beside a foreground command.
     has_had_traps: bool,
+    /// Whether the process or one of its commands is a shell that has had a trap, however it has waited.
+    has_seen_trap: bool,
     nested: Nested,
     orphans: Orphans,
     /// Orphans that may be jobs of `&` which have not got their marks yet.
@@ -62,6 +64,7 @@ impl Work {
             commands: Vec::new(),
             foreground: Vec::new(),
             has_had_traps: false,
+            has_seen_trap: false,
             nested: Nested::default(),
             orphans: Orphans::of(process),
             unsettled: Vec::new(),
@@ -134,11 +137,10 @@ impl Work {
 
     /// Returns these commands with those for which they have waited, and the commands of sub-scripts that a signal has ended.
     fn with_nested(&self, mut commands: Vec<WatchedProcess>) -> Vec<WatchedProcess> {
-        // A shell without a trap would not have outlived that signal.
-        let counts_in_doubt = |command| {
-            self.has_had_traps && !self.orphans.is_background_job(command) && !self.orphans.is_daemon(command)
-        };
-        self.nested.add_to(&mut commands, counts_in_doubt);
+        // A shell without a trap does not outlive such a signal, so the last look has shown all its commands.
+        if self.has_seen_trap {
+            self.nested.add_to(&mut commands, |command| self.orphans.is_detached(command));
+        }
         commands
     }
 
@@ -224,7 +226,7 @@ impl Work {
         // During `wait`, a job of `&` looks like a foreground command.
         self.foreground
             .retain(|known| found.contains(known) || !known.has_ended() && !self.orphans.is_background_job(*known));
-        self.nested.prune(&found, |command| self.orphans.is_background_job(command));
+        self.nested.prune(&found, |command| self.orphans.is_detached(command));
         self.commands = found;
         self.unsettled.retain(|orphan| !orphan.has_ended());
         let now = self.processes();
@@ -249,6 +251,9 @@ impl Work {
             if has_gone_on && !self.has_had_traps {
                 self.foreground.clear();
             }
+        }
+        if !self.has_seen_trap && !awaited.children.is_empty() {
+            self.has_seen_trap = is_shell(parent) && has_traps(parent);
         }
         let is_nested = parent != self.process;
         let has_trap = is_nested && awaited.is_foreground && has_traps(parent);

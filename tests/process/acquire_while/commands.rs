@@ -96,6 +96,7 @@ fn a_release_in_a_trap_waits_for_the_command_of_a_sub_script() {
         ("trap 'sleep 0.3' EXIT", "sh work; :".to_owned()),
         (&format!("{on_exit}; trap 'exit 143' TERM"), "sh work; :".to_owned()),
         (&on_exit, "sh work & wait".to_owned()),
+        (&on_exit, "trap 'exit 1' TERM; sh work <work & wait; :".to_owned()),
     ] {
         // Only the kernel can tell whether the sub-script has left its job behind on purpose.
         if step.ends_with("& wait") && !tells_ending() {
@@ -239,6 +240,7 @@ fn a_release_takes_effect_at_once_beside_other_commands_of_the_script() {
         format!("read -r -t 0.3 < <(sh work); {RELEASE}"),
         format!("sleep 0.5 & first=$!; echo | sh work & wait $first; {RELEASE}"),
         format!("trap : EXIT; sh -c 'sleep 0.5 & first=$!; sh work & wait $first'; {RELEASE}"),
+        format!("timeout 0.5 sh -c 'setsid sh work & wait'; {RELEASE}"),
         format!("trap : EXIT; sh -c 'sh work; :' | (sleep 0.3; {RELEASE})"),
     ] {
         install_work(&store);
