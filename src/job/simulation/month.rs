@@ -107,7 +107,8 @@ impl Month {
         let hiccup = if bears_hiccup && dice.one_in(2) { Duration::from_secs(40) } else { Duration::ZERO };
         if is_calm && hiccup.is_zero() && limits.attempts != Some(1) && hosts.len() > 1 {
             hosts[0].is_broken = true;
-            // A broken host with more ticks than the others could use all attempts.
+            // A broken host could use all attempts if it had a schedule of its own, or more ticks than the others.
+            hosts[0].change = hosts[1].change;
             hosts[0].tick = hosts.iter().map(|host| host.tick).max().unwrap_or_default();
         }
         Self { old: Times::of(old, &span), new: Times::of(new, &span), span, limits, hosts, pauses, is_calm, hiccup }
