@@ -26,7 +26,7 @@ pub(crate) struct Line {
     pub(crate) rule: Rule,
     /// The host and the program of the run.
     pub(crate) info: OwnerInfo,
-    pub(crate) patience: Patience,
+    pub(crate) on_busy: OnBusy,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,
@@ -35,12 +35,12 @@ pub(crate) struct Line {
 
 /// What a run does about a busy key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum OnBusy {
     /// It gives up, as with `-n`.
-    GivesUp,
-    Waits,
+    GiveUp,
+    Wait,
     /// It stops the holders, and takes the place of other such runs in the queue.
-    Replaces,
+    Replace,
 }
 
 /// A file for stdout that the shell has just emptied.

@@ -24,7 +24,7 @@ mod warnings;
 mod zone;
 
 pub(crate) use self::calendar::Calendar;
-pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, Patience, Rule, Stage, Timetable};
+pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
 pub(crate) use self::missed::Missed;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::change::covers;
 use super::turn::Turn;
 use super::{
-    Cause, Check, Decision, Late, Memory, Patience, Replacement, Stage, Start, Timetable, Verdict, Writes,
-    registration, warnings,
+    Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes, registration,
+    warnings,
 };
 use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
 
@@ -106,7 +106,7 @@ impl<'a> ScheduledRun<'a> {
         }
         let may_pass = match stage {
             // The run that this one has displaced may be the only other one.
-            Stage::Holding => self.check.line.patience != Patience::Replaces,
+            Stage::Holding => self.check.line.on_busy != OnBusy::Replace,
             // Another host can only use the turn if it gets the key.
             _ => record.is_free(),
         };
@@ -164,7 +164,7 @@ impl<'a> ScheduledRun<'a> {
         let Check { line, clocks, .. } = self.check;
         let (deadline, _) = self.deadline()?;
         let has_later_tick = deadline.min(self.occurrence.next).since(clocks.host) > LAST_TICK;
-        if line.patience != Patience::GivesUp || self.timetable.limits.attempts.is_none() || !has_later_tick {
+        if line.on_busy != OnBusy::GiveUp || self.timetable.limits.attempts.is_none() || !has_later_tick {
             return None;
         }
         let failure = self.check.job().last_failure()?;

@@ -12,7 +12,7 @@ use crate::config::{AcquireOptions, RunPlan};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
 use crate::job::{
-    Cause, Check, Clocks, EmptiedFile, Line, Memory, Patience, Replacement, Rule, Stage, Start, Verdict, programs,
+    Cause, Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, programs,
 };
 use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
@@ -57,17 +57,17 @@ impl Job {
         emptied_file: Option<EmptiedFile>,
         done_code: Option<u8>,
     ) -> Self {
-        let patience = match plan.terms.limits.wait {
-            Some(Duration::ZERO) => Patience::GivesUp,
-            _ if plan.terms.info.replaces() => Patience::Replaces,
-            _ => Patience::Waits,
+        let on_busy = match plan.terms.limits.wait {
+            Some(Duration::ZERO) => OnBusy::GiveUp,
+            _ if plan.terms.info.replaces() => OnBusy::Replace,
+            _ => OnBusy::Wait,
         };
         // If its first check fails, a scheduled run does not know its time.
         let replacement = if plan.terms.info.is_scheduled() { Replacement::Nothing } else { Replacement::All };
         let line = Line {
             rule,
             info: plan.terms.info.clone(),
-            patience,
+            on_busy,
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,

@@ -5,9 +5,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::month::{Dice, HOUR, MINUTE, Month};
-use crate::job::{
-    Cause, Check, Clocks, GRACE, JobState, Line, Memory, Patience, Rule, Stage, Start, Timetable, Verdict,
-};
+use crate::job::{Cause, Check, Clocks, GRACE, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, JobNote, Key, LeaseId, Mode, Occurrence, OwnerInfo, Pause, Record,
     RefusedRun, Starts, Timestamp, WaitMode,
@@ -286,6 +284,6 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
         let mut info = OwnerInfo { host: format!("host{host}"), ..OwnerInfo::default() };
         info.set_scheduled();
         let rule = Rule::Scheduled(Box::new(Timetable { calendar: times.calendar.clone(), limits: month.limits }));
-        Line { rule, info, patience: Patience::GivesUp, max_run: None, programs: None, emptied_file: None }
+        Line { rule, info, on_busy: OnBusy::GiveUp, max_run: None, programs: None, emptied_file: None }
     })
 }
