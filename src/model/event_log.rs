@@ -23,6 +23,14 @@ pub struct EventLog {
     events: OnceLock<VecDeque<Event>>,
 }
 
+/// The events that a store has written beside the record since it last deleted old ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EventBatch {
+    /// The number of grants at that time.
+    pub(crate) grants: u64,
+    pub(crate) size: usize,
+}
+
 impl EventLog {
     /// Returns when an event took place: the last one for 0, and so on. Parses no other event.
     pub(crate) fn time_of_last(&self, index: usize) -> Option<Timestamp> {

@@ -236,8 +236,8 @@ impl Record {
 
     /// Removes a waiter from the queue, or a level from its lease. The end of the last level ends the lease.
     ///
-    /// `ending` is `None` if no command was run. The minimum hold time and the build number then do not count. A repeated
-    /// release of a success for `--once-per` returns [`Released::Freed`].
+    /// `ending` is `None` if no command was run. The minimum hold time and the build number then do not count, and the
+    /// grant leaves the history if it is the last event. A repeated release of a success for `--once-per` returns [`Released::Freed`].
     pub fn release(&mut self, clock: &dyn Clock, level: LevelId, mut ending: Option<CommandExit>) -> Released {
         self.prune(clock, None);
         self.removed.retain(|removal| removal.lease != level);
@@ -275,7 +275,12 @@ impl Record {
         let has_run = event.ending.as_ref().is_some_and(CommandExit::has_started);
         let cooling =
             has_run && holder.hold_until.is_some_and(|until| now < until.after(self.grace)) && !holder.revoked;
-        if keep_event || cooling {
+        if event.ending.is_none() && id == holder.lease && self.is_last_event(holder) {
+            // Runs that are skipped after a wait would otherwise push the run that did the work out of the history.
+            if self.events.back().is_some_and(|grant| grant.fence == event.fence) {
+                self.events.pop_back();
+            }
+        } else if keep_event || cooling {
             self.push_event(event);
         }
         if cooling {

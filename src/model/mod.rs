@@ -32,6 +32,7 @@ mod unknown;
 mod unlock;
 
 pub(crate) use self::decision::Decision;
+pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
 pub use self::history::{CommandExit, Event, EventKind};

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::event_log::EventLog;
-use super::history::Event;
+use super::event_log::{EventBatch, EventLog};
+use super::history::{Event, EventKind};
 use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
@@ -24,7 +24,7 @@ use super::{Fence, Forgotten, Holder, Key, LeaseId, LevelId, LevelState, Mark, S
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
 pub const LAYOUT: u32 = 1;
 
-/// The maximum number of events in a record.
+/// The maximum number of events in a record, besides a grant that is the last one.
 pub const MAX_EVENTS: usize = 32;
 
 /// The maximum number of unlocks and pauses that are kept apart from other events.
@@ -103,6 +103,9 @@ pub struct Record {
     /// The last change of the holders that was made by a version which tells all waiters of such a record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) told_at: Option<Timestamp>,
+    /// The newest events, if the store keeps them elsewhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) event_batch: Option<EventBatch>,
     /// The highest fence that `dlock guard` has accepted, if the key stands for a resource.
     #[serde(default, skip_serializing_if = "Fence::is_none")]
     pub passed: Fence,
@@ -180,6 +183,7 @@ impl Record {
             overflow_start: 0,
             silent_at: None,
             told_at: None,
+            event_batch: None,
             passed: Fence::default(),
             unknown: Unknown::new(),
             unread: 0,
@@ -366,6 +370,22 @@ impl Record {
         if event.ends_attempt() && self.attempt.as_ref().is_none_or(|last| last.fence != event.fence) {
             self.attempt = Some(Box::new(event.clone()));
         }
-        self.events.push(event, MAX_EVENTS);
+        let limit = event.limit_of_history();
+        self.events.push(event, limit);
+    }
+
+    /// Returns whether nothing has happened to the key since the grant to this holder.
+    pub(crate) fn is_last_event(&self, holder: &Holder) -> bool {
+        let is_alone = self.holders.iter().all(|other| other.lease == holder.lease || other.pause.is_some());
+        is_alone && holder.fence == self.fence && !holder.revoked && holder.pause.is_none()
+    }
+}
+
+impl Event {
+    /// Returns how many events a record keeps while this is the last one.
+    ///
+    /// A grant pushes no event out, because it is removed again if its holder starts no command.
+    pub(crate) fn limit_of_history(&self) -> usize {
+        MAX_EVENTS + usize::from(self.kind == EventKind::Granted)
     }
 }

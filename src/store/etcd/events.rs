@@ -13,32 +13,60 @@ use super::wire::api::{self, Operation};
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::model::{Event, MAX_EVENTS, Record};
+use crate::model::{Event, EventBatch, EventKind, Holder, MAX_EVENTS, Record};
 
-/// Old events are deleted once in this many grants.
-const PRUNE_INTERVAL: u64 = 8;
+/// After this many new events, those before them are deleted.
+const BATCH_SIZE: usize = MAX_EVENTS * 3 / 2;
+
+/// Counts the events of a change from `before` to `record`, and begins a new batch if the present one is full.
+pub(super) fn count(before: &Record, record: &mut Record) {
+    let removed = usize::from(removes_grant(before, record));
+    if record.events.len() == removed {
+        return;
+    }
+    let batch = record.event_batch.get_or_insert_default();
+    batch.size = batch.size.saturating_add(record.events.len()).saturating_sub(removed);
+    if batch.size >= BATCH_SIZE {
+        *batch = EventBatch { grants: record.counters.grants, size: 0 };
+    }
+}
+
+/// Returns whether a change takes the last grant out of the history, because its holder has started no command.
+fn removes_grant(before: &Record, record: &Record) -> bool {
+    let has_ended = |holder: &Holder| before.is_last_event(holder) && record.hold(holder.lease).is_none();
+    record.events.is_empty() && before.holders.iter().any(has_ended)
+}
 
 /// Returns the operations that store the events of a change, which replaces `snapshot` by `record`.
-///
-/// Each grant is an event, so entries that are more than [`MAX_EVENTS`] grants old can go.
 pub(super) fn store_events(prefix: &str, snapshot: &Snapshot, record: &Record) -> Vec<Operation> {
-    if record.forgotten != snapshot.current.forgotten {
+    let before = &snapshot.current;
+    let start_of = |grants: u64| format!("{prefix}{grants:020}");
+    let name_of = |grants: u64| format!("{}.{:020}", start_of(grants), snapshot.written);
+    let grants = record.counters.grants;
+    if record.forgotten != before.forgotten {
         return vec![api::delete_all(prefix, &range_end(prefix))];
+    }
+    if removes_grant(before, record) {
+        return vec![api::delete_all(&start_of(grants), &range_end(prefix))];
     }
     if record.events.is_empty() {
         return Vec::new();
     }
-    let (grants, written) = (record.counters.grants, snapshot.written);
-    let events = serde_json::to_vec(&record.events).unwrap_or_default();
-    let name = format!("{prefix}{grants:020}.{written:020}");
-    let oldest = format!("{prefix}{:020}", grants.saturating_sub(MAX_EVENTS as u64));
-    let mut operations = vec![api::put(&name, &events, None)];
-    if written == 0 {
+    // A grant gets an entry of its own, so that it can be removed alone.
+    let (grant, others): (Vec<&Event>, _) = record.events.iter().partition(|event| event.kind == EventKind::Granted);
+    let mut operations = Vec::new();
+    for (number, events) in [(before.counters.grants, others), (grants, grant)] {
+        if !events.is_empty() {
+            operations.push(api::put(&name_of(number), &serde_json::to_vec(&events).unwrap_or_default(), None));
+        }
+    }
+    let [old_batch, batch] = [before, record].map(|record| record.event_batch.unwrap_or_default());
+    if snapshot.written == 0 {
         // There is no record, so all other events are left from one that was deleted by hand.
-        operations.push(api::delete_all(prefix, &name));
-        operations.push(api::delete_all(&format!("{name}\0"), &range_end(prefix)));
-    } else if grants.is_multiple_of(PRUNE_INTERVAL) {
-        operations.push(api::delete_all(prefix, &oldest));
+        operations.push(api::delete_all(prefix, &name_of(grants)));
+        operations.push(api::delete_all(&format!("{}\0", name_of(grants)), &range_end(prefix)));
+    } else if batch.grants != old_batch.grants {
+        operations.push(api::delete_all(prefix, &start_of(old_batch.grants)));
     }
     operations
 }
@@ -60,8 +88,10 @@ impl EtcdBackend {
         let requests: Vec<_> = existing.iter().map(range).collect();
         for (snapshot, answer) in existing.iter_mut().zip(connection.request_all(&requests, until)?) {
             snapshot.current.events.extend(answer?.kvs.iter().flat_map(|kv| parse_events(kv, snapshot.written)));
-            let surplus = snapshot.current.events.len().saturating_sub(MAX_EVENTS);
+            let limit = snapshot.current.events.back().map_or(0, Event::limit_of_history);
+            let surplus = snapshot.current.events.len().saturating_sub(limit);
             snapshot.current.events.drain(..surplus);
+            snapshot.current.event_batch = None;
         }
         Ok(())
     }

@@ -159,6 +159,7 @@ impl Swaps<'_> {
         if writer.revoke_unconfirmed(connection, &record).map_err(RequestError::unchanged)? {
             return Ok(Attempt::Lost(pause(call, &snapshot.current, &record, Duration::ZERO)));
         }
+        events::count(&snapshot.current, &mut record);
         let sent = BootInstant::now();
         let written = writer.write(connection, snapshot, &record);
         let took = BootInstant::now().since(sent);

@@ -853,6 +853,14 @@ local function note_ending(hold, id, own)
   return text, ending
 end
 
+-- Returns whether nothing has happened to the key since the grant of this hold.
+local function is_last_event(hold)
+  for _, other in ipairs(holds) do
+    if other ~= hold and not other.pause then return false end
+  end
+  return tonumber(hold.fence) == fence and not hold.revoked
+end
+
 -- Leaves the queue, or removes one level. Removing the last level ends the hold.
 local function release(id, own)
   own = own ~= '' and own or nil
@@ -873,7 +881,13 @@ local function release(id, own)
   if hold.revoked then call('DEL', wake .. id) end
   local text, ending = note_ending(hold, id, own)
   if #hold.levels > 0 then return {'left'} end
-  noted[#noted + 1] = text
+  if not ending and id == hold.lease and is_last_event(hold) then
+    -- The server may have evicted the grant.
+    local last = call('LRANGE', events, 0, 0)[1]
+    if last and cjson.decode(last).fence == hold.fence then call('LTRIM', events, 1, -1) end
+  else
+    noted[#noted + 1] = text
+  end
   if ending then note_attempt(hold, text) end
   -- If no command ran, there is no reason to keep the key taken for the minimum hold time.
   local is_cooling = is_before(hold.hold_until) and not hold.revoked
@@ -885,7 +899,7 @@ end
 -- Undoes a grant or leaves the queue after most nodes of a quorum refused the proposal. Also removes the events of the
 -- grant, because the key was never held.
 local function withdraw(lease)
-  local hold = find(lease)
+  local hold, before = find(lease), #noted
   take_back_sequence(lease)
   local answer = release(lease, '')
   if answer[1] ~= 'freed' or not hold then return answer end
@@ -899,7 +913,7 @@ local function withdraw(lease)
     call('RPUSH', events, unpack(kept))
     if not is_kept() then call('EXPIRE', events, KEPT) end
   end
-  noted[#noted] = nil
+  noted[before + 1] = nil
   counts.grants = (counts.grants or tonumber(fields.grants or 1)) - 1
   return answer
 end
@@ -919,7 +933,8 @@ end
 -- key by mistake.
 local function pause(ask)
   if ask.instead_of then take_back_sequence(ask.instead_of) end
-  if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' then
+  local before = #noted
+  if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' and #noted > before then
     noted[#noted] = noted[#noted]:sub(1, -2) .. ',"withdrawn":true}'
   end
   local hold = find(ask.lease)
@@ -1257,8 +1272,10 @@ if is_listed and (volatile or #gone > 0 or next(changed)) then
 end
 if answer[1] == 'granted' then retire() end
 if #noted > 0 then
-  call('LPUSH', events, unpack(noted, math.max(1, #noted - MAX_EVENTS + 1)))
-  call('LTRIM', events, 0, MAX_EVENTS - 1)
+  -- A grant pushes no event out, as in src/model/record.rs.
+  local limit = MAX_EVENTS + (noted[#noted]:find('"kind":"granted"', 1, true) and 1 or 0)
+  call('LPUSH', events, unpack(noted, math.max(1, #noted - limit + 1)))
+  call('LTRIM', events, 0, limit - 1)
   if not is_kept() then call('EXPIRE', events, KEPT) end
 end
 write_changes(stays)

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "2bee2b327df68c4c72d50f97874c83392ed1ef31";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "7764d975e572a4764ab21c27f9791cf82b7e42a8";
 
 #[cfg(test)]
 mod tests {

@@ -243,3 +243,18 @@ fn history_shows_local_time_with_its_offset() {
         assert!(done.stdout.contains(&expected), "{zone}: {expected}: {done:#?}");
     }
 }
+
+#[test(quick(file, redis), ci(etcd), all(each_kind, quorum))]
+fn runs_that_start_no_command_push_no_run_out_of_the_history(store: &Store) {
+    for code in 0..16 {
+        store.run(&["run", "k", "-c", &format!("exit {code}")]).is(code, "", "");
+    }
+    let before = json(store, "k");
+    let _holder = store.hold("other");
+    for _ in 0..50 {
+        store.run(&["run", "k", "--also", "other", "-n", "-q", "--", "true"]).is(75, "", "");
+    }
+    assert_eq!(events(&json(store, "k")), events(&before));
+    store.run(&["run", "k", "-c", "exit 16"]).is(16, "", "");
+    assert_eq!(endings(store, "k"), (1..=16).map(|code| format!("exit {code}")).collect::<Vec<_>>());
+}
