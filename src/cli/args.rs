@@ -233,7 +233,7 @@ pub(crate) struct History {
     /// The names of the locks; '*' stands for any text [default: all]
     #[arg(value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
-    /// Print all events as JSON
+    /// Print all events, or the days, as JSON
     #[arg(long)]
     pub(crate) json: bool,
     /// Only the last DUR [default with --timeline: 24h]
@@ -242,6 +242,9 @@ pub(crate) struct History {
     /// Draw the runs, with a line for each lock
     #[arg(long, conflicts_with = "json")]
     pub(crate) timeline: bool,
+    /// List the last 35 days with their numbers of runs and their longest run
+    #[arg(long, conflicts_with = "timeline")]
+    pub(crate) daily: bool,
 }
 
 /// `dlock metrics`.

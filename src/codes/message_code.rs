@@ -80,6 +80,7 @@ stable_ids! {
     Forgotten "forgotten"
     JustFailed "just-failed"
     WindowClosed "window-closed"
+    HistoryCut "history-cut"
 }
 
 impl ToValue for MessageCode {

@@ -38,7 +38,7 @@ enum Value {
     Micros(u64),
 }
 
-const FAMILIES: [Family; 14] = [
+const FAMILIES: [Family; 16] = [
     Family {
         name: "dlock_held",
         kind: Kind::Gauge,
@@ -139,6 +139,18 @@ const FAMILIES: [Family; 14] = [
         kind: Kind::Counter,
         help: "How often the key was taken from its holder at once.",
         value: |record, _| Some(Value::Number(record.counters.evictions)),
+    },
+    Family {
+        name: "dlock_failures",
+        kind: Kind::Counter,
+        help: "How many runs have failed or lost their lease.",
+        value: |record, _| Some(Value::Number(record.tally().map_or(0, |tally| tally.failed))),
+    },
+    Family {
+        name: "dlock_last_duration_seconds",
+        kind: Kind::Seconds,
+        help: "How long the last finished run has held the key; missing if its lease has expired.",
+        value: |record, now| Some(duration(JobState::of(record, now).last_run()?.duration_of_run()?)),
     },
 ];
 

@@ -6,6 +6,8 @@
 //! - A time that it repeats counts at its first occurrence.
 //! - A schedule with `*` for the hour follows the clock as it is, so that it has the same times in every real hour.
 
+use std::iter;
+use std::ops::Range;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp as Instant};
@@ -97,6 +99,12 @@ impl Calendar {
             }
         };
         Some(Timestamp::from_micros(found.as_microsecond().try_into().ok()?))
+    }
+
+    /// Returns the scheduled times in a span.
+    pub(crate) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
+        let first = if span.is_empty() { None } else { self.next_after(span.start.moved(-1)) };
+        iter::successors(first, |time| self.next_after(*time)).take_while(move |time| *time < span.end)
     }
 
     /// Returns whether a matching time of the wall clock counts at this moment. A repeated one counts only once.

@@ -4,7 +4,7 @@ use std::iter;
 use std::ops::Range;
 
 use super::{Calendar, GRACE, JobState};
-use crate::model::{Event, Occurrence, Timestamp};
+use crate::model::{Event, MissedTimes, Occurrence, Period, Periods, Timestamp, Unit};
 
 /// How many of the times that a run has passed over are computed. Each step back takes a search.
 const MAX_PASSED_OVER: usize = 100;
@@ -21,11 +21,22 @@ pub(crate) struct Missed {
 impl Missed {
     /// Returns `None` if the key has no schedule.
     pub(crate) fn of(job: JobState) -> Option<Self> {
+        let mut missed = Self::since_last_success(job)?;
+        missed.gaps.extend(closed_gaps(job, &missed.calendar));
+        Some(missed)
+    }
+
+    /// Returns only the times that no success has followed yet. This reads no events.
+    pub(super) fn since_last_success(job: JobState) -> Option<Self> {
         let calendar = Calendar::of(job.schedule()?)?;
-        let mut gaps = closed_gaps(job, &calendar);
         let open = job.due().map(|due| due..end_of_open_gap(job, &calendar, due)).filter(|gap| !gap.is_empty());
-        gaps.extend(open.clone());
-        Some(Self { calendar, gaps, due: open.map(|gap| gap.start) })
+        Some(Self { calendar, gaps: open.clone().into_iter().collect(), due: open.map(|gap| gap.start) })
+    }
+
+    /// Returns the number of missed times in a span, but at most `limit`.
+    pub(crate) fn count_in(&self, span: Range<Timestamp>, limit: u64) -> u64 {
+        let times = iter::successors(self.first_from(span.start), |time| self.first_from(time.moved(1)));
+        (0..limit).zip(times).take_while(|(_, time)| *time < span.end).count() as u64
     }
 
     /// Returns the first missed time that is not before `from`.
@@ -36,6 +47,33 @@ impl Missed {
         let later = self.gaps.iter().filter(|gap| gap.end > from);
         later.filter_map(first_in).chain(self.due.filter(|due| *due >= from)).min()
     }
+}
+
+impl MissedTimes {
+    pub(super) fn get(&self, period: Period) -> u64 {
+        self.periods.get(period).parse().unwrap_or_default()
+    }
+}
+
+/// Returns the stored numbers of missed times, with those that a run passes over.
+///
+/// The start of the `gap` is such a time, although it may be one of an earlier schedule.
+pub(super) fn count(job: JobState, calendar: &Calendar, gap: Range<Timestamp>) -> Option<MissedTimes> {
+    let stored = job.starts().and_then(|starts| starts.missed_times.clone());
+    if gap.is_empty() {
+        return stored;
+    }
+    let mut missed = stored.unwrap_or_else(|| MissedTimes { until: gap.start, periods: Periods::new(gap.end, "") });
+    for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(unit.kept(), gap.end)) {
+        let new = period.start().max(missed.until)..period.span().end.min(gap.end);
+        let later = calendar.times_in(new.start.max(gap.start.moved(1))..new.end).count() as u64;
+        let count = later + u64::from(new.contains(&gap.start));
+        if count > 0 {
+            missed.periods.set(period, &missed.get(period).saturating_add(count).to_string(), "");
+        }
+    }
+    missed.until = missed.until.max(gap.end);
+    Some(missed)
 }
 
 /// Returns the spans without a success that a later run has ended.

@@ -1,9 +1,10 @@
 //! The rules of a job, which has to succeed once for each time of a schedule, or once within a period.
 //!
-//! Nothing here reads a clock, uses a store or prints. There are two questions:
+//! Nothing here reads a clock, uses a store or prints. There are three questions:
 //!
 //! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
+//! - [`Month`] tells how its runs have ended in each of the last hours and days.
 
 mod calendar;
 mod change;
@@ -11,6 +12,7 @@ mod check;
 mod decision;
 mod expression;
 mod missed;
+mod month;
 mod period;
 pub(crate) mod programs;
 mod registration;
@@ -28,6 +30,7 @@ pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, R
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
 pub(crate) use self::missed::Missed;
+pub(crate) use self::month::Month;
 pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};

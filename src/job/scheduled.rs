@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::change::covers;
 use super::turn::Turn;
 use super::{
-    Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes, registration,
-    warnings,
+    Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes, missed,
+    registration, warnings,
 };
 use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
 
@@ -215,7 +215,7 @@ impl<'a> ScheduledRun<'a> {
         let times = iter::successors(Some(oldest), |time| calendar.next_after(*time));
         let passed_over = times.take_while(|time| *time < self.occurrence.time).take(MAX_PASSED_OVER).count() as u64;
         let counted = job.open_starts().map_or(0, |starts| starts.passed_over);
-        let missed = job.starts().map_or(0, |starts| starts.missed);
+        let missed_before = job.starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
             time: self.occurrence.time,
             between: Some(calendar.neighbours(self.occurrence)),
@@ -224,7 +224,8 @@ impl<'a> ScheduledRun<'a> {
             max_run_ms: None,
             programs: None,
             passed_over,
-            missed: missed.saturating_add(passed_over.saturating_sub(counted)),
+            missed: missed_before.saturating_add(passed_over.saturating_sub(counted)),
+            missed_times: missed::count(job, calendar, oldest..self.occurrence.time),
             was_overdue: false,
             unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
         };

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::change::covers;
-use crate::model::{Event, Holder, Occurrence, Record, RefusedRun, Schedule, Starts, Timestamp};
+use crate::model::{Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, Starts, Timestamp};
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
 pub(crate) const GRACE: Duration = Duration::from_secs(3600);
@@ -181,6 +181,22 @@ impl<'a> JobState<'a> {
     fn last_end(self) -> Option<&'a Event> {
         let ends = self.record.events.iter().filter(|event| event.ends_attempt());
         ends.chain(self.record.attempt.as_deref()).max_by_key(|event| event.fence)
+    }
+
+    /// Returns the end of the last run that had a command for this key. With a schedule, only scheduled runs count.
+    pub(crate) fn last_run(self) -> Option<Event> {
+        if self.schedule().is_some() {
+            return self.record.attempt.as_deref().cloned();
+        }
+        let is_run = |end: &Event| end.info.program.is_some() && !matches!(end.result(), None | Some(RunResult::Held));
+        let Some(last) = self.record.events.newest_first().find(is_run) else {
+            return self.record.last_success().cloned();
+        };
+        if last.kind != EventKind::Evicted {
+            return Some(last);
+        }
+        // A user may have unlocked a key that was cooling after the end of its run.
+        self.record.events.iter().find(|end| end.fence == last.fence && is_run(end)).cloned()
     }
 
     /// Returns whether a host has tried to run the job since it was due.

@@ -43,6 +43,14 @@ impl EventLog {
         serde_json::from_str(text.get()).ok().map(|probe: Probe| probe.at)
     }
 
+    /// Returns the events, newest first. Parses only those that the caller takes.
+    pub(crate) fn newest_first(&self) -> Box<dyn Iterator<Item = Event> + '_> {
+        match &self.texts {
+            Some(texts) => Box::new(texts.iter().rev().filter_map(|text| serde_json::from_str(text.get()).ok())),
+            None => Box::new(self.iter().rev().cloned()),
+        }
+    }
+
     /// Adds an event, and removes the oldest ones if there are more than `max`.
     ///
     /// # Panics

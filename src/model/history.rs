@@ -1,5 +1,7 @@
 //! The events in the history of a key.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::owner::OwnerInfo;
@@ -152,6 +154,11 @@ impl Event {
     /// Returns when the lease was granted, if this is its end.
     pub(crate) fn began(&self) -> Timestamp {
         Timestamp::from_micros(self.at.micros().saturating_sub(self.micros))
+    }
+
+    /// Returns how long the run took, if this is its end. The end of a holder that has died is not known.
+    pub(crate) fn duration_of_run(&self) -> Option<Duration> {
+        (self.kind != EventKind::Expired).then(|| Duration::from_micros(self.micros))
     }
 
     pub(super) fn by(self, by: &OwnerInfo) -> Self {

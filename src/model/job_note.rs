@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{Clock, Fence, LevelId, LevelState, Neighbours, Timestamp};
+use super::{Clock, Fence, LevelId, LevelState, Neighbours, Periods, Timestamp};
 
 /// The maximum number of marks in a record. A job needs five, and one for each of its schedules and failed hosts.
 const MAX_MARKS: usize = 16;
@@ -33,11 +33,22 @@ pub struct Starts {
     pub(crate) passed_over: u64,
     /// The number of all scheduled times that runs have passed over.
     pub(crate) missed: u64,
+    /// The same for each of the last hours and days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) missed_times: Option<MissedTimes>,
     /// Whether the job has been beyond its limits since its last success. A further start does not end that alarm.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_overdue: bool,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+/// The numbers of the scheduled times that runs have passed over. Version 0.4.0 keeps them, and adds none.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct MissedTimes {
+    /// The times from this one on are not counted yet.
+    pub(crate) until: Timestamp,
+    pub(crate) periods: Periods,
 }
 
 /// A number that only rises, such as the last scheduled time for which a warning was printed.

@@ -275,7 +275,11 @@ impl Record {
         let has_run = event.ending.as_ref().is_some_and(CommandExit::has_started);
         let cooling =
             has_run && holder.hold_until.is_some_and(|until| now < until.after(self.grace)) && !holder.revoked;
-        if event.ending.is_none() && id == holder.lease && self.is_last_event(holder) {
+        let is_unused = event.ending.is_none() && id == holder.lease && self.is_last_event(holder);
+        if keep_event || cooling {
+            self.count_end(&event);
+        }
+        if is_unused {
             // Runs that are skipped after a wait would otherwise push the run that did the work out of the history.
             if self.events.back().is_some_and(|grant| grant.fence == event.fence) {
                 self.events.pop_back();
@@ -369,10 +373,12 @@ impl Record {
             // The lease may have ended long before this operation notices it.
             let end = end.unwrap_or(now).min(now);
             let event = holder.event(kind, end, end.since(holder.granted_at), None);
+            let is_pause = holder.pause.is_some();
             if !was_cooling {
                 self.counters.expiries += 1;
+                self.count_end(&event);
             }
-            if !(was_cooling && (is_cooling || holder.pause.is_some())) {
+            if !(was_cooling && (is_cooling || is_pause)) {
                 self.push_event(event);
             }
             if is_cooling {

@@ -19,7 +19,9 @@ use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
 use super::unknown::Unknown;
-use super::{Fence, Forgotten, Holder, Key, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Timestamp, Waiter};
+use super::{
+    Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Tally, Timestamp, Waiter,
+};
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
 pub const LAYOUT: u32 = 1;
@@ -52,6 +54,9 @@ pub struct Record {
     pub events: EventLog,
     /// Statistics since the record was created.
     pub counters: Counters,
+    /// The runs of the last hours and days; see [`Record::tally`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tally: Option<Lazy<Tally>>,
     /// The release of the last job that succeeded. Older versions keep it, but only note their own in `events`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) success: Option<Event>,
@@ -166,6 +171,7 @@ impl Record {
             queue: Vec::new(),
             events: EventLog::default(),
             counters: Counters::default(),
+            tally: None,
             success: None,
             secondary_success: None,
             schedule: None,
@@ -353,6 +359,15 @@ impl Record {
             self.interventions.iter().filter(is_extra).chain(self.events.iter().filter(has_counted)).collect();
         known.sort_by_key(|event| event.at);
         known
+    }
+
+    /// Returns the time of the oldest event, if newer ones have pushed others out.
+    pub(crate) fn history_is_cut_at(&self) -> Option<Timestamp> {
+        let grants = self.events.iter().filter(|event| event.kind == EventKind::Granted).count();
+        if self.events.len() < MAX_EVENTS || grants as u64 >= self.counters.grants {
+            return None;
+        }
+        self.events.iter().map(|event| event.at).min()
     }
 
     pub(super) fn push_intervention(&mut self, event: Event) {

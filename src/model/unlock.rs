@@ -48,7 +48,11 @@ impl Record {
         let event = holder.event(kind, now, now.since(holder.granted_at), None).by(by);
         match event.kind {
             EventKind::Revoked => holder.revoked = true,
-            _ => self.end(index),
+            _ if holder.is_cooling() => self.end(index),
+            _ => {
+                self.end(index);
+                self.count_end(&event);
+            }
         }
         if event.kind != EventKind::Resumed {
             self.counters.evictions += u64::from(event.kind == EventKind::Evicted);

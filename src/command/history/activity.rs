@@ -5,36 +5,15 @@ use std::time::Duration;
 
 use super::Past;
 use super::axis::Axis;
+use super::earlier::{Earlier, Slice};
 use super::holds::HoldHistory;
+use crate::command::view::picture::Activity;
 use crate::exit::Code;
 use crate::job::Missed;
 use crate::model::{CommandExit, EventKind, Timestamp};
 
 /// The shortest wait that counts. Each request takes some time.
 const MIN_WAIT: Duration = Duration::from_secs(1);
-
-/// What a column shows. Of several things in one column, it shows the one that is last here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Activity {
-    /// The store has no events of this time.
-    Unknown,
-    Idle,
-    /// The rest of a `--min-hold`.
-    Cooling,
-    /// A wait or a refusal also covers the middle of a run that did not fail, because it could never be seen otherwise.
-    Waiting,
-    Paused,
-    Refused,
-    /// A hold without an exit code, such as that of a script.
-    Held,
-    Succeeded,
-    Running,
-    /// A scheduled time without a success.
-    Missed,
-    /// A run that lost its lease or was stopped.
-    Stopped,
-    Failed,
-}
 
 impl Activity {
     /// Returns how a hold has ended, or that it goes on. An unused one is idle.
@@ -75,13 +54,23 @@ pub(super) fn past_waits<'a>(past: &'a Past) -> impl Iterator<Item = RangeInclus
 }
 
 /// Returns what each column shows.
-pub(super) fn columns(past: &Past, missed: Option<&Missed>, axis: &Axis, now: Timestamp) -> Vec<Activity> {
+pub(super) fn columns(
+    past: &Past,
+    missed: Option<&Missed>,
+    earlier: &Earlier,
+    axis: &Axis,
+    now: Timestamp,
+) -> Vec<Activity> {
     let record = past.record;
     let mut columns = vec![Activity::Unknown; axis.columns];
     // Unlocks and pauses stay longer than other events, so they say nothing about the time after them.
     let oldest = record.events.iter().map(|event| event.at).min();
     if let Some(oldest) = oldest {
         paint(&mut columns[axis.touched(&(oldest..=now))], Activity::Idle);
+    }
+    let columns_of = |slice: &Slice| axis.touched(&(slice.span.start..=slice.span.end.moved(-1)));
+    for slice in &earlier.0 {
+        paint(&mut columns[columns_of(slice)], Activity::of_period(slice.counts, slice.missed));
     }
     for wait in past_waits(past).chain(record.queue.iter().map(|waiter| waiter.asked_at..=now)) {
         paint(&mut columns[axis.touched(&wait)], Activity::Waiting);
@@ -118,6 +107,12 @@ pub(super) fn columns(past: &Past, missed: Option<&Missed>, axis: &Axis, now: Ti
         let column = axis.column(time);
         paint(&mut columns[column..=column], Activity::Missed);
         next = column + 1;
+    }
+    // A run that the store does not know may have failed.
+    for column in earlier.0.iter().filter(|slice| slice.counts.is_partial).flat_map(columns_of) {
+        if matches!(columns[column], Activity::Idle | Activity::Held | Activity::Succeeded) {
+            columns[column] = Activity::Unknown;
+        }
     }
     columns
 }

@@ -126,6 +126,9 @@ pub(super) fn json(past: &Past, store: &str) -> Value {
     let events: Vec<Value> = record.known_events().into_iter().filter(is_shown).map(event_json).collect();
     let key = record.key.as_str();
     let mut object = json!({ "schema": SCHEMA, "store": store, "key": key, "fence": record.fence, "events": events });
+    if past.cut_at.is_some() {
+        object["cut"] = true.into();
+    }
     if !past.refused.is_empty() {
         let refused: Vec<Value> = past.refused.iter().copied().map(refusal_json).collect();
         add(&mut object, &json!({ "refused": refused, "refusals": record.refusals() }));

@@ -2,6 +2,8 @@
 
 mod activity;
 mod axis;
+mod daily;
+mod earlier;
 mod holds;
 mod list;
 mod summary;
@@ -12,14 +14,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::daily::Days;
 use self::holds::{HoldHistory, holds};
 use super::view::json::SCHEMA;
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
+use super::view::picture::Style;
 use crate::cli::args;
+use crate::codes::log_warn;
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::model::{Fence, Key, Record, RefusedRun, Timestamp};
+use crate::model::{Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
 use crate::output::{self, Stream, Terminal};
 use crate::store::{OpenMode, Store};
 
@@ -32,13 +37,16 @@ struct Past<'a> {
     /// The holds that reach into that time, by their fences and leases.
     holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
     refused: Vec<&'a RefusedRun>,
+    /// The time of the oldest event, if the store has dropped others of that time.
+    cut_at: Option<Timestamp>,
 }
 
 impl<'a> Past<'a> {
     fn of(record: &'a Record, start: Timestamp, now: Timestamp) -> Self {
         let mut holds = holds(record);
         holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
-        Self { record, holds, refused: record.refused_runs().iter().filter(|run| run.at >= start).collect() }
+        let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
+        Self { record, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
     }
 
     fn is_empty(&self) -> bool {
@@ -56,27 +64,45 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     let store = super::open(settings, OpenMode::Look)?;
     let mut found = super::retry(settings, &*store, || filter(&names).read(&*store))?;
     found.records.retain(|record| is_key(record, &names));
-    let now = store.now();
+    let mut now = store.now();
+    if now == Timestamp::default() && history.timeline {
+        // A store may tell its time only together with a record.
+        now = super::retry(settings, &*store, || store.ask_clock())?;
+    }
     let start = span.map_or(Timestamp::default(), |span| now.before(span));
     let is_single = matches!((&names[..], &found.records[..]), ([name], [record]) if record.key == *name);
     let mut pasts: Vec<Past> = found.records.iter().map(|record| Past::of(record, start, now)).collect();
     // A job that did not run is what a timeline has to show.
-    let is_job = |past: &Past| history.timeline && past.record.schedule.is_some();
+    let is_job = |past: &Past| (history.timeline || history.daily) && past.record.schedule.is_some();
     pasts.retain(|past| !past.is_empty() || names.contains(&past.record.key) || is_job(past));
     let terminal = Terminal::of(Stream::Stdout);
     if history.json {
-        let mut keys: Vec<Value> = pasts.iter().map(|past| list::json(past, store.identity())).collect();
+        let object = |past: &Past| {
+            if history.daily {
+                Days::of(past.record, start, now).json(store.identity())
+            } else {
+                list::json(past, store.identity())
+            }
+        };
+        let mut keys: Vec<Value> = pasts.iter().map(object).collect();
         let single = if is_single { keys.pop() } else { None };
         let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+    } else if history.daily {
+        let all = pasts.iter().map(|past| Days::of(past.record, start, now)).filter(|days| !days.is_empty());
+        let tables: Vec<String> = all.map(|days| days.text(&Style::of(terminal), is_single)).collect();
+        if tables.is_empty() {
+            report_nothing(&names, is_single, span, &*store);
+        }
+        super::print(&tables.join("\n"))?;
     } else if history.timeline && !pasts.is_empty() {
         super::print(&timeline::draw(&pasts, start..now, terminal))?;
     } else if pasts.iter().all(Past::is_empty) {
         report_nothing(&names, is_single, span, &*store);
-    } else if is_single {
-        super::print(&list::table_of_one(&pasts[0], now).render(terminal))?;
     } else {
-        super::print(&list::table_of_all(&pasts, now).render(terminal))?;
+        let table = if is_single { list::table_of_one(&pasts[0], now) } else { list::table_of_all(&pasts, now) };
+        super::print(&table.render(terminal))?;
+        report_cut(&pasts);
     }
     let unreadable = found.unreadable.values().next().copied();
     found.missing().map_or(Ok(()), Err)?;
@@ -100,6 +126,18 @@ fn is_key(record: &Record, names: &[Key]) -> bool {
         return record.fence != Fence::default();
     }
     record.key != Key::pauses() || names.contains(&record.key)
+}
+
+/// Tells the user if the list lacks runs that the store has dropped.
+fn report_cut(pasts: &[Past]) {
+    if let Some(oldest) = pasts.iter().filter_map(|past| past.cut_at).max() {
+        log_warn!(
+            HistoryCut,
+            "this list is cut: older runs before {} are missing, because a key keeps only its last {MAX_EVENTS} events; \
+             '--daily' and '--timeline' show a month",
+            messages::local_time(oldest)
+        );
+    }
 }
 
 fn report_nothing(names: &[Key], is_single: bool, span: Option<Duration>, store: &dyn Store) {

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use super::Past;
-use super::activity::{Activity, past_waits};
+use super::activity::past_waits;
 use super::holds::HoldHistory;
 use crate::command::view::messages;
+use crate::command::view::picture::Activity;
 use crate::job::{GRACE, JobState};
-use crate::model::Timestamp;
+use crate::model::{Counts, Timestamp};
 
 /// The distance up to which the time of day is enough.
 const NEAR: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the facts about a key, the most important one first. `missed` is the first scheduled time without a success.
-pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> Vec<String> {
+/// Returns the facts about a key, the most important one first.
+///
+/// `missed` is the first scheduled time without a success, and `earlier` has the runs whose events are gone.
+pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: Counts, now: Timestamp) -> Vec<String> {
     let record = past.record;
     let mut facts = Vec::new();
     let job = JobState::of(record, now);
@@ -47,8 +50,10 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, now: Timestamp) -> V
         let up_to = if waits.len() > 1 { "up to " } else { "" };
         facts.push(format!("{} waited {up_to}{}", waits.len(), rounded(*longest)));
     }
-    for (activity, word) in [(Activity::Failed, "failed"), (Activity::Stopped, "stopped")] {
-        let count = runs.iter().filter(|run| Activity::of(run) == activity).count();
+    for (activity, earlier, word) in
+        [(Activity::Failed, earlier.failed, "failed"), (Activity::Stopped, earlier.lost, "stopped")]
+    {
+        let count = earlier.saturating_add(runs.iter().filter(|run| Activity::of(run) == activity).count() as u64);
         if count > 0 {
             facts.push(format!("{count} {word} before"));
         }

@@ -42,7 +42,9 @@ impl<'a> LastAttempt<'a> {
         let (result, words) = match (&end.kind, &end.ending) {
             (EventKind::Expired, _) => ("expired", "expired: its dlock died or lost the store".into()),
             (EventKind::Released, Some(ending)) if ending.is_success() => ("succeeded", "exit 0".into()),
-            (EventKind::Released, Some(ending)) => ("failed", failure(ending)),
+            (EventKind::Released, Some(ending)) => {
+                ("failed", failure_words(ending.exit, ending.signal).unwrap_or_else(|| "killed".into()))
+            }
             _ => ("unlocked", "unlocked".into()),
         };
         Self { at: end.began(), info: &end.info, result, words, ending: end.ending.as_ref() }
@@ -54,13 +56,12 @@ pub(in crate::command) fn ending_words(end: &Event) -> String {
     LastAttempt::ended(end).words
 }
 
-/// Returns how a command has failed.
-fn failure(ending: &CommandExit) -> String {
-    match (ending.exit, ending.signal) {
-        (Some(0), _) => "stopped by a signal".into(),
-        (Some(code), _) => format!("exit {code}"),
-        (None, Some(number)) => format!("signal {number}"),
-        (None, None) => "killed".into(),
+/// Returns how a command has failed, or `None` if it has neither an exit code nor a signal.
+pub(in crate::command) fn failure_words(exit: Option<i32>, signal: Option<i32>) -> Option<String> {
+    match exit {
+        Some(0) => Some("stopped by a signal".into()),
+        Some(code) => Some(format!("exit {code}")),
+        None => signal.map(|number| format!("signal {number}")),
     }
 }
 

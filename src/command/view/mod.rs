@@ -6,4 +6,5 @@ pub(super) mod json;
 pub(super) mod key_filter;
 pub(super) mod messages;
 pub(super) mod paused_keys;
+pub(super) mod picture;
 pub(super) mod waiting_holders;

@@ -48,12 +48,15 @@ pub(super) fn pause(pause: &Pause, instead_of: Option<LevelId>) -> String {
 
 /// Returns the argument of `restore`: the fields of the record with its past, as the script stores them.
 pub(super) fn past(record: &Record) -> String {
+    let event = |event: &Event| as_stored(json!(event));
     let fields = [
         ("success", record.last_success().map(event)),
         ("scheduled_success", record.scheduled_success.as_deref().map(event)),
         ("attempt", record.attempt.as_deref().map(event)),
         ("starts", record.starts.as_ref().map(|starts| json!(starts))),
         ("schedule", record.schedule.as_ref().map(|schedule| json!(schedule))),
+        // A holder may have been counted on other nodes already.
+        ("tally", record.tally().filter(|_| record.holders.is_empty()).map(|tally| as_stored(json!(tally)))),
         ("sequence", record.sequence.map(Value::from)),
         ("fence", Some(record.fence.0.into())),
         ("forgotten", record.forgotten.map(|forgotten| json!(forgotten))),
@@ -62,15 +65,17 @@ pub(super) fn past(record: &Record) -> String {
     known.collect::<Value>().to_string()
 }
 
-/// Returns an event as the script stores it.
-fn event(event: &Event) -> Value {
-    let mut object = json!(event);
-    for name in NUMBER_FIELDS.into_iter().chain(JSON_FIELDS) {
-        if let Some(value) = object.get_mut(name) {
-            *value = value.to_string().into();
-        }
+/// Returns a value as the script stores it.
+fn as_stored(value: Value) -> Value {
+    let field = |(name, value): (String, Value)| {
+        let is_text = NUMBER_FIELDS.contains(&&*name) || JSON_FIELDS.contains(&&*name);
+        (name, if is_text { value.to_string().into() } else { as_stored(value) })
+    };
+    match value {
+        Value::Array(values) => values.into_iter().map(as_stored).collect(),
+        Value::Object(fields) => fields.into_iter().map(field).collect(),
+        other => other,
     }
-    object
 }
 
 /// Returns for how long an acquire request counts as a sign of life of the waiter.

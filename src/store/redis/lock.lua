@@ -47,6 +47,7 @@ local MAX_EVENTS = 32
 local MAX_INTERVENTIONS = 8
 local MAX_HOSTS = 8         -- hosts whose last refused run is kept
 local MAX_MARKS = 16
+local MAX_FAILURES = 3
 local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences still rise, since they contain the clock
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
 local WAKE_KEPT = 60        -- seconds that a message waits for a client that is reconnecting
@@ -237,6 +238,11 @@ local function event(kind, hold, micros, ending, by, at, secondary)
     secondary = secondary or nil})
 end
 
+local function is_success(ending)
+  local done = ending and cjson.decode(ending)
+  return done and done.exit == 0 and not done.stopped and not done.also
+end
+
 local function is_scheduled(hold) return hold.info:find('"scheduled":', 1, true) end
 
 -- Keeps the end of a scheduled run apart from the events, as in src/model/record.rs.
@@ -283,6 +289,75 @@ local function leave_queue(lease)
     offered[lease] = nil
     gone[#gone + 1] = 'o:' .. lease
   end
+end
+
+-- The tally, as in src/model/tally.rs and src/model/periods.rs ----------------------------------------------
+
+-- The places of the numbers in a cell.
+local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
+
+-- Returns a row of `kept` cells in which `change` has replaced that of a period. New cells begin as `between`.
+local function change_cell(row, kept, period, between, change)
+  local start = row:find(';', 1, true)
+  local newest, cells = tonumber(row:sub(1, start - 1)), row:sub(start)
+  if newest - period >= kept then newest, cells = period, (';?'):rep(kept) end
+  if period > newest then
+    cells = (';' .. between):rep(math.min(period - newest, kept)) .. cells
+    newest, cells = period, cells:match((';[^;]*'):rep(kept))
+  end
+  local before, cell, after = cells:match('^(' .. (';[^;]*'):rep(newest - period) .. ';)([^;]*)()')
+  return int(newest) .. before .. change(cell) .. cells:sub(after)
+end
+
+-- Returns the tally unless an older version has forgotten the key since, and the number of leases that have ended.
+local function read_tally()
+  local text, ended = changed.tally or fields.tally, counts.grants or tonumber(fields.grants or 0)
+  local tally = text and cjson.decode(text)
+  if tally and fields.forgotten and tonumber(tally.fence) <= cjson.decode(fields.forgotten).fence then tally = nil end
+  for _, hold in ipairs(holds) do ended = ended - math.min(#hold.levels, 1) end
+  return tally, math.max(ended, 0)
+end
+
+local function add_to_tally(hold, at, result, done)
+  local tally, ended = read_tally()
+  local before = math.max(ended - 1, 0)
+  tally = tally or {fence = hold.fence, ended = before, failed = 0, periods = {}}
+  local function mark(cell) return cell:sub(1, 1) == '?' and cell or '?' .. cell end
+  local function add_run(cell)
+    if not result then return cell end
+    local numbers = {(cell:find(',') and cell or '0,0,0,0,0'):match('(%d+),(%d+),(%d+),(%d+),(%d+)')}
+    numbers[result] = int(numbers[result] + 1)
+    local took = result == OK and math.floor((at - hold.granted_at) / 1000) or 0
+    if took > tonumber(numbers[LONGEST]) then numbers[LONGEST] = int(took) end
+    return cell:match('^%??') .. table.concat(numbers, ',')
+  end
+  for name, unit in pairs({hours = {micros = 3600e6, kept = 48}, days = {micros = 86400e6, kept = 35}}) do
+    local period = math.floor(at / unit.micros)
+    local row = tally.periods[name] or int(period) .. (before == 0 and ';' or ';?'):rep(unit.kept)
+    if tally.ended ~= before then
+      row = change_cell(row, unit.kept, tonumber(row:match('%d+')), '?', mark)
+      row = change_cell(row, unit.kept, period, '?', mark)
+    end
+    tally.periods[name] = change_cell(row, unit.kept, period, '', add_run)
+  end
+  if result == FAILED or result == LOST then
+    tally.failed, tally.failures = tally.failed + 1, tally.failures or {}
+    table.insert(tally.failures,
+      {fence = hold.fence, at = int(at), host = cjson.decode(hold.info).host, exit = done.exit, signal = done.signal})
+    if #tally.failures > MAX_FAILURES then table.remove(tally.failures, 1) end
+  end
+  tally.ended = ended
+  changed.tally = cjson.encode(tally)
+end
+
+-- Counts a lease whose last level has just been removed. A damaged tally is no reason to keep a key, so it begins anew.
+local function count_end(hold, at, result, ending)
+  local done = ending and cjson.decode(ending) or {}
+  if ending then
+    local has_command = not done.also and (done.exit or done.signal)
+    result = not has_command and HELD or done.exit == 76 and LOST or is_success(ending) and OK or FAILED
+  end
+  if not pcall(add_to_tally, hold, at, result, done) then set_field('tally', nil) end
 end
 
 -- Modes and the queue ---------------------------------------------------------------------------------------
@@ -535,7 +610,10 @@ local function prune(caller)
       at = at + 1
     else
       local kept = is_before(hold.hold_until) and not hold.revoked
-      if not was_cooling then count('expiries') end
+      if not was_cooling then
+        count('expiries')
+        count_end(hold, math.min(last, now), LOST)
+      end
       if not (was_cooling and (kept or hold.pause)) then
         -- The hold may have ended long before this call.
         note(was_cooling and 'cooled' or 'expired', hold, hold.granted_at, nil, math.min(last, now))
@@ -725,6 +803,7 @@ local function unlock_lease(lease, force, by)
     if ends then count('evictions') else hold.revoked, changed['h:' .. lease] = true, hold end
   end
   if ends then finish(at) end
+  if ends and #hold.levels > 0 then count_end(hold, now, LOST) end
   for _, level in ipairs(hold.levels) do tell(level.id, word) end
   return text
 end
@@ -832,11 +911,6 @@ local function renew(id, ttl)
   return {'until', level['until']}
 end
 
-local function is_success(ending)
-  local done = ending and cjson.decode(ending)
-  return done and done.exit == 0 and not done.stopped and not done.also
-end
-
 -- Notes how a level has ended, as in src/model/success.rs. Returns the event for the end of its lease, and its ending.
 local function note_ending(hold, id, own)
   local is_outermost, ending = id == hold.lease, hold.ending or own
@@ -891,7 +965,9 @@ local function release(id, own)
   if ending then note_attempt(hold, text) end
   -- If no command ran, there is no reason to keep the key taken for the minimum hold time.
   local is_cooling = is_before(hold.hold_until) and not hold.revoked
-  if is_cooling and ending and not cjson.decode(ending).not_started then return {'cooling'} end
+    and ending and not cjson.decode(ending).not_started
+  if is_cooling or op ~= 'withdraw' then count_end(hold, now, nil, ending) end
+  if is_cooling then return {'cooling'} end
   finish(at)
   return {'freed'}
 end
@@ -963,7 +1039,7 @@ local function forget(state)
     local kind = cjson.decode(text).kind
     if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
   end
-  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
+  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions tally'
   for field in past:gmatch('%S+') do
     fields[field], changed[field], gone[#gone + 1] = nil, nil, field
   end
@@ -1012,6 +1088,12 @@ local function restore(past)
     if number(past[field], age) > number(changed[field] or fields[field], age) then set_field(field, past[field]) end
   end
   if not fields.sequence or is_lower(fields.sequence, past.sequence) then set_field('sequence', past.sequence) end
+  -- The caller's tally lacks the runs that have ended after its read.
+  if past.tally and #holds == 0 and fence <= tonumber(past.fence) then
+    local tally = cjson.decode(past.tally)
+    tally.ended = tonumber(fields.grants or 0)
+    set_field('tally', cjson.encode(tally))
+  end
   -- A later 'forget' outdates the past by this fence.
   if #holds == 0 then fence = math.max(fence, tonumber(past.fence)) end
   return {'restored'}

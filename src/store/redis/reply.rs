@@ -276,6 +276,8 @@ impl Reply {
             "holders": holders,
             "queue": queue,
             "events": events,
+            // A damaged tally is no reason to refuse a lock.
+            "tally": fields.get("tally").and_then(|tally| parse_value(tally).ok()),
             "success": event("success")?,
             "schedule": as_sent("schedule").transpose()?,
             "scheduled_success": event("scheduled_success")?,

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "7764d975e572a4764ab21c27f9791cf82b7e42a8";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "d406e4927ac38eab9cfe875e752d68652bf57a48";
 
 #[cfg(test)]
 mod tests {

@@ -51,6 +51,7 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     merged.counters.grants = counters.clone().map(|counters| counters.grants).max().unwrap_or_default();
     merged.counters.expiries = counters.clone().map(|counters| counters.expiries).max().unwrap_or_default();
     merged.counters.evictions = counters.map(|counters| counters.evictions).max().unwrap_or_default();
+    merged.merge_tallies(&records, may_be_majority);
     Some(merged)
 }
 

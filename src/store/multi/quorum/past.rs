@@ -1,4 +1,4 @@
-//! Keeps the past of a key on all nodes: its successes, its schedule, its attempts and its build number.
+//! Keeps the past of a key on all nodes: its successes, its schedule, its attempts, its month and its build number.
 //!
 //! Like a pause, the past has no heartbeat that would bring it to a new node. So each client that reads a record completes
 //! the nodes that lack a part of it.
@@ -139,4 +139,11 @@ fn lacks(own: &Record, past: &Record) -> bool {
         || start(own) < start(past)
         || stored_at(own) < stored_at(past)
         || own.sequence < past.sequence
+        || lacks_start_of_month(own, past)
+}
+
+/// Returns whether the node can take the tally of the others now, because it has missed its start or a `dlock forget`.
+fn lacks_start_of_month(own: &Record, past: &Record) -> bool {
+    let Some(tally) = past.tally() else { return false };
+    own.holders.is_empty() && past.holders.is_empty() && own.tally().is_none_or(|own| own.fence != tally.fence)
 }

@@ -1,0 +1,88 @@
+//! What has happened to a key in each of its last hours and days.
+//!
+//! The tally tells most of it. The events complete the times in which an older version has counted nothing, and the schedule
+//! adds the missed times that no run has passed over yet.
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::{JobState, Missed};
+use crate::model::{Counts, Failure, Period, Tally, Timestamp};
+
+/// The month of a key. It reads the events and the calendar only if it needs them.
+pub(crate) struct Month<'a> {
+    job: JobState<'a>,
+    tally: Option<Cow<'a, Tally>>,
+    missed_since_success: OnceCell<Option<Missed>>,
+    missed_in_events: OnceCell<Option<Missed>>,
+}
+
+impl<'a> Month<'a> {
+    pub(crate) fn of(job: JobState<'a>) -> Self {
+        Self {
+            job,
+            tally: job.record.tally(),
+            missed_since_success: OnceCell::new(),
+            missed_in_events: OnceCell::new(),
+        }
+    }
+
+    fn counted(&self, period: Period) -> Counts {
+        self.tally.as_ref().map_or(Counts::UNKNOWN, |tally| tally.counts(period))
+    }
+
+    /// Returns the leases that have ended in a period.
+    pub(crate) fn counts(&self, period: Period) -> Counts {
+        let counted = self.counted(period);
+        if !counted.is_partial {
+            return counted;
+        }
+        let in_events = self.counts_in_events(&period.span());
+        let is_cut = self.job.record.history_is_cut_at().is_some_and(|oldest| period.start() <= oldest);
+        // A full server may also have evicted the events.
+        let is_partial = is_cut || !counted.combine(in_events, u64::saturating_sub).is_empty();
+        Counts { is_partial, ..counted.combine(in_events, u64::max) }
+    }
+
+    /// Returns the leases that have ended in a span, as far as the record still has their events.
+    pub(crate) fn counts_in_events(&self, span: &Range<Timestamp>) -> Counts {
+        let mut counts = Counts::default();
+        let mut ended = BTreeSet::new();
+        for end in self.job.record.events.iter().filter(|event| event.result().is_some()) {
+            // An unlock of a key that is cooling ends no run.
+            if ended.insert(end.fence) && span.contains(&end.at) {
+                counts.add(end);
+            }
+        }
+        counts
+    }
+
+    /// Returns how many scheduled times of a period had no success. Stops to count at `enough`.
+    pub(crate) fn missed(&self, period: Period, enough: u64) -> u64 {
+        let count = |missed: &Option<Missed>, span| missed.as_ref().map_or(0, |missed| missed.count_in(span, enough));
+        let span = period.span();
+        let stored = self.job.starts().and_then(|starts| starts.missed_times.as_ref());
+        let mut missed = stored.map_or(0, |stored| stored.get(period));
+        if self.job.due().is_some_and(|due| due < span.end && due <= self.job.now) {
+            let start = stored.map_or(span.start, |stored| stored.until.max(span.start));
+            let open = self.missed_since_success.get_or_init(|| Missed::since_last_success(self.job));
+            missed = missed.saturating_add(count(open, start..span.end));
+        }
+        if self.counted(period).is_partial {
+            missed = missed.max(count(self.missed_in_events.get_or_init(|| Missed::of(self.job)), span));
+        }
+        missed
+    }
+
+    /// Returns about when the first lease that was counted has begun. A fence is a time of the store.
+    pub(crate) fn counts_since(&self) -> Option<Timestamp> {
+        self.tally.as_ref().map(|tally| Timestamp::from_micros(tally.fence.0))
+    }
+
+    /// Returns the last runs that have failed or were lost, oldest first.
+    pub(crate) fn failures(&self) -> &[Failure] {
+        self.tally.as_ref().map_or(&[], |tally| &tally.failures)
+    }
+}
