@@ -84,6 +84,8 @@ pub(crate) enum Subcommand {
     Resume(Resume),
     /// Wait until a lock is free, without taking it
     Wait(Wait),
+    /// Show how all jobs stand, those in trouble first
+    Jobs(Jobs),
     /// List the jobs that have not succeeded for their schedule
     Overdue(Overdue),
     /// Remove the success, schedule, build number and history of a free lock
@@ -184,6 +186,9 @@ pub(crate) struct Resume {
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,
 }
+
+/// `dlock jobs`. With the same arguments as `dlock overdue`, it finds the same jobs overdue.
+pub(crate) type Jobs = Overdue;
 
 /// `dlock overdue`.
 #[derive(Debug, Default, Args)]

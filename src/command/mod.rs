@@ -9,6 +9,7 @@ mod forget;
 mod generate;
 mod guard;
 mod history;
+mod jobs;
 mod lease;
 mod metrics;
 mod overdue;
@@ -80,6 +81,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         verb => matches!(
             verb,
             Subcommand::Overdue(_)
+                | Subcommand::Jobs(_)
                 | Subcommand::History(_)
                 | Subcommand::Metrics(_)
                 | Subcommand::Pause(_)
@@ -98,6 +100,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Pause(pause) => pause::pause(pause, &Settings::from_args(&cli.global)?),
         Subcommand::Resume(resume) => resume::resume(resume, &Settings::from_args(&cli.global)?),
         Subcommand::Wait(wait) => wait::wait(&wait, &Settings::from_args(&cli.global)?),
+        Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &Settings::from_args(&cli.global)?),
         Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::from_args(&cli.global)?),
         Subcommand::Forget(forget) => forget::forget(&forget, &Settings::from_args(&cli.global)?),
         Subcommand::Fence(fence) => fence::fence(&fence, &Settings::from_args(&cli.global)?),

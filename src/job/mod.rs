@@ -20,6 +20,7 @@ mod replacement;
 mod scheduled;
 #[cfg(test)]
 mod simulation;
+mod standing;
 mod state;
 mod turn;
 mod warnings;
@@ -33,5 +34,6 @@ pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
 pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
+pub(crate) use self::standing::Standing;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;

@@ -125,13 +125,18 @@ impl Table {
     /// Returns the widths of the columns within `max_width`. A column that is omitted has the width 0, or none.
     ///
     /// If the steps of the table are not enough, elastic columns are cut and the last columns are omitted.
-    fn widths(&self, max_width: Option<usize>) -> Vec<usize> {
+    pub(crate) fn widths(&self, max_width: Option<usize>) -> Vec<usize> {
         let natural = |column| self.cells(column).map(width).max().unwrap_or(0).max(width(self.columns[column].title));
         let natural: Vec<usize> = (0..self.columns.len()).map(natural).collect();
         let Some(max_width) = max_width else { return natural };
         let narrowed = self.narrow(&natural, max_width);
         let fits = (1..=narrowed.len()).rev().find_map(|count| self.shrink(&narrowed[..count], max_width));
         fits.unwrap_or_else(|| narrowed.into_iter().take(1).collect())
+    }
+
+    /// Returns the escaped cells of each row.
+    pub(crate) fn rows(&self) -> &[Vec<String>] {
+        &self.rows
     }
 
     fn cells(&self, column: usize) -> impl Iterator<Item = &str> {

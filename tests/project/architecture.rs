@@ -50,6 +50,7 @@ const FOLDERS: &[&str] = &[
     "command/doctor",
     "command/generate",
     "command/history",
+    "command/jobs",
     "command/lease",
     "command/run",
     "command/view",

@@ -138,6 +138,17 @@ const WAIT: Page = Page {
     examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
 };
 
+const JOBS: Page = Page {
+    about: &[
+        "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each of \
+         its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, paused, due, \
+         running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it.",
+        "With --json it prints one object with a list 'jobs', whose field names never change.",
+    ],
+    exit: &[("0", "always, unless the store fails")],
+    examples: &[("How did the night go?", "dlock jobs")],
+};
+
 const OVERDUE: Page = Page {
     about: &[
         "Lists the jobs of dlock run --schedule whose oldest scheduled time without a success has passed by more than \
@@ -357,13 +368,14 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 18] = [
+pub(super) const VERBS: [(&str, Page); 19] = [
     ("run", RUN),
     ("status", STATUS),
     ("unlock", UNLOCK),
     ("pause", PAUSE),
     ("resume", RESUME),
     ("wait", WAIT),
+    ("jobs", JOBS),
     ("overdue", OVERDUE),
     ("forget", FORGET),
     ("fence", FENCE),

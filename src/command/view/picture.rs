@@ -79,25 +79,35 @@ pub(in crate::command) struct Style {
     pub(in crate::command) width: usize,
     has_unicode: bool,
     has_colours: bool,
+    /// Whether successes stay apart from their neighbours, so that the reader can count them.
+    has_gaps: bool,
 }
 
 impl Style {
     pub(in crate::command) fn of(terminal: Option<Terminal>) -> Self {
         let Some(terminal) = terminal else {
-            return Self { width: PLAIN_WIDTH, has_unicode: false, has_colours: false };
+            return Self { width: PLAIN_WIDTH, has_unicode: false, has_colours: false, has_gaps: false };
         };
         let locale =
             ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| env::var(name).ok().filter(|it| !it.is_empty()));
         let has_unicode = locale.unwrap_or_default().to_lowercase().replace('-', "").contains("utf8");
-        Self { width: terminal.room(), has_unicode, has_colours: terminal.colours }
+        Self { width: terminal.room(), has_unicode, has_colours: terminal.colours, has_gaps: false }
+    }
+
+    pub(in crate::command) const fn with_gaps(self) -> Self {
+        Self { has_gaps: true, ..self }
     }
 
     pub(in crate::command) fn paint(&self, columns: &[Activity]) -> String {
         let mut text = String::new();
         for same in columns.chunk_by(PartialEq::eq) {
             let Some(symbol) = SYMBOLS.iter().find(|symbol| symbol.activity == same[0]) else { continue };
-            let shapes = (if self.has_unicode { symbol.unicode } else { symbol.ascii }).to_string().repeat(same.len());
-            text += &self.render(&shapes, symbol.colour);
+            let shape = match symbol.activity {
+                _ if !self.has_unicode => symbol.ascii,
+                Activity::Succeeded if self.has_gaps => '■',
+                _ => symbol.unicode,
+            };
+            text += &self.render(&shape.to_string().repeat(same.len()), symbol.colour);
         }
         text
     }

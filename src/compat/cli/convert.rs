@@ -7,11 +7,28 @@ pub(in crate::compat) trait Released: Sized {
     /// The type that dlock itself uses.
     type Successor;
 
+    /// Returns a later verb or option in `successor` without which it would mean something else.
+    fn novelty(_: &Self::Successor) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns [`Self::of`], or a message if there is a [`Self::novelty`].
+    fn checked(successor: Self::Successor) -> Result<Self, String> {
+        match Self::novelty(&successor) {
+            Some(name) => Err(format!("'{name}' is newer than the types of this program; use the dlock command")),
+            None => Ok(Self::of(successor)),
+        }
+    }
+
     /// Returns the part of `successor` that the released type has room for.
     fn of(successor: Self::Successor) -> Self;
 
     /// Returns the same value, with the defaults for all later options.
     fn successor(&self) -> Self::Successor;
+}
+
+pub(super) fn unknown_argument(message: String) -> clap::Error {
+    clap::Error::raw(clap::error::ErrorKind::UnknownArgument, message)
 }
 
 /// Implements [`Released`] for types that are their own successors.
@@ -50,13 +67,13 @@ macro_rules! parsed_as_successor {
     (FromArgMatches: $name:ident) => {
         impl clap::FromArgMatches for $name {
             fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
-                args::$name::from_arg_matches(matches).map(Self::of)
+                Self::checked(args::$name::from_arg_matches(matches)?).map_err(super::convert::unknown_argument)
             }
 
             fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
                 let mut successor = self.successor();
                 successor.update_from_arg_matches(matches)?;
-                *self = Self::of(successor);
+                *self = Self::checked(successor).map_err(super::convert::unknown_argument)?;
                 Ok(())
             }
         }

@@ -43,7 +43,7 @@ pub fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
 /// An [`ExitError`] with a message of one line, which suggests a correction if possible.
 pub fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
     Ok(match parser::parse(args)? {
-        parser::Parsed::Verb(cli) => Parsed::Verb(Box::new(Cli::of(*cli))),
+        parser::Parsed::Verb(cli) => Parsed::Verb(Box::new(Cli::checked(*cli).map_err(ExitError::usage)?)),
         parser::Parsed::Text(text) => Parsed::Text(text),
     })
 }

@@ -167,6 +167,10 @@ pub struct Cli {
 impl Released for Cli {
     type Successor = args::Cli;
 
+    fn novelty(cli: &args::Cli) -> Option<&'static str> {
+        Subcommand::novelty(&cli.verb)
+    }
+
     fn of(cli: args::Cli) -> Self {
         Self { global: Global::of(cli.global), verb: Subcommand::of(cli.verb) }
     }
@@ -203,9 +207,17 @@ macro_rules! released_verbs {
         impl Released for Subcommand {
             type Successor = args::Subcommand;
 
+            fn novelty(verb: &args::Subcommand) -> Option<&'static str> {
+                match verb {
+                    args::Subcommand::Jobs(_) => Some("jobs"),
+                    _ => None,
+                }
+            }
+
             fn of(verb: args::Subcommand) -> Self {
                 match verb {
                     $(args::Subcommand::$verb(options) => Self::$verb($options::of(options)),)*
+                    args::Subcommand::Jobs(_) => unreachable!("the callers refuse each novelty"),
                 }
             }
 

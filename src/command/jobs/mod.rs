@@ -1,0 +1,116 @@
+//! `dlock jobs`: shows how each job stands, those in trouble first.
+
+mod table;
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::view::json::{SCHEMA, millis, time};
+use super::view::key_filter::KeyFilter;
+use super::view::{messages, paused_keys};
+use crate::cli::args;
+use crate::codes::log_warn;
+use crate::config::{self, Settings};
+use crate::exit::{ExitError, ExitStatus};
+use crate::job::{GRACE, JobState, Standing};
+use crate::model::{Event, Key, Record, Timestamp, matches};
+use crate::output::{self, Stream, Terminal};
+use crate::store::OpenMode;
+
+/// A key with a schedule or a finished run.
+struct Job<'a> {
+    key: &'a Key,
+    state: JobState<'a>,
+    standing: Standing,
+    run: Option<Run>,
+}
+
+/// The run that holds the key, or else the last one.
+struct Run {
+    began: Timestamp,
+    host: String,
+    took: Option<Duration>,
+    /// `None` while the run goes on.
+    end: Option<Event>,
+}
+
+/// Lists the jobs. Their states do not change the exit code.
+pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus, ExitError> {
+    let grace = args.grace.as_ref().map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))?;
+    let patterns = paused_keys::patterns(&args.keys)?;
+    let store = super::open(settings, OpenMode::Look)?;
+    let filter = KeyFilter::Matching(if patterns.is_empty() { vec!["*".into()] } else { patterns.clone() });
+    let found = super::retry(settings, &*store, || filter.read(&*store))?;
+    let now = store.now();
+    let mut jobs: Vec<Job> = found.records.iter().filter_map(|record| Job::of(record, now, grace)).collect();
+    jobs.sort_by_cached_key(|job| job.standing);
+    for pattern in patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, job.key))) {
+        log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
+    }
+    if args.json {
+        let mut report = json!({ "schema": SCHEMA, "store": store.identity() });
+        report["jobs"] = jobs.iter().map(Job::json).collect();
+        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+    } else if !jobs.is_empty() {
+        super::print(&table::draw(&jobs, now, Terminal::of(Stream::Stdout)))?;
+    } else if patterns.is_empty() {
+        messages::report_nothing(&format!("no key has a schedule or a finished run in {}", store.describe()));
+    }
+    found.missing().map_or(Ok(()), Err)?;
+    Ok(ExitStatus::OK)
+}
+
+impl<'a> Job<'a> {
+    fn of(record: &'a Record, now: Timestamp, grace: Duration) -> Option<Self> {
+        let state = JobState::of(record, now);
+        let last_run = state.last_run();
+        if state.schedule().is_none() && last_run.is_none() {
+            return None;
+        }
+        let standing = state.standing(last_run.as_ref(), grace);
+        let run = match state.present_run() {
+            Some(holder) => {
+                let began = holder.granted_at;
+                Some(Run { began, host: holder.info.host.clone(), took: Some(now.since(began)), end: None })
+            }
+            None => last_run.map(|end| Run {
+                began: end.began(),
+                host: end.info.host.clone(),
+                took: end.duration_of_run(),
+                end: Some(end),
+            }),
+        };
+        Some(Self { key: &record.key, state, standing, run })
+    }
+
+    const fn word(&self) -> &'static str {
+        match self.standing {
+            Standing::Overdue => "overdue",
+            Standing::Failed => "failed",
+            Standing::Paused => "paused",
+            Standing::Due => "due",
+            Standing::Running => "running",
+            Standing::New => "new",
+            Standing::Ok => "ok",
+        }
+    }
+
+    fn json(&self) -> Value {
+        let run = self.run.as_ref();
+        let ending = run.and_then(|run| run.end.as_ref()?.ending.as_ref());
+        let schedule = self.state.schedule();
+        json!({
+            "key": self.key.as_str(),
+            "state": self.word(),
+            "started": run.map(|run| time(run.began)),
+            "host": run.map(|run| &run.host),
+            "took_ms": run.and_then(|run| run.took).map(millis),
+            "exit": ending.and_then(|ending| ending.exit),
+            "signal": ending.and_then(|ending| ending.signal),
+            "next": self.state.next_time().map(time),
+            "schedule": schedule.map(|schedule| &schedule.expression),
+            "time_zone": schedule.map(|schedule| &schedule.zone),
+        })
+    }
+}

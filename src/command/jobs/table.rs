@@ -1,0 +1,168 @@
+//! Draws the table of `dlock jobs`: a line for each job with a symbol for each of its last days, and a legend.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Job, Run};
+use crate::command::view::picture::{Activity, Style};
+use crate::command::view::{job_state, messages};
+use crate::job::{Month, Standing};
+use crate::model::{EventKind, RunResult, Timestamp, Unit};
+use crate::output::{Column, Narrowing, Table, Terminal, width};
+
+/// The width from which on the table shows all days that the store has.
+const WIDE: usize = 130;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+static TWO_WEEKS: [Column; 8] = columns("14 DAYS");
+static FIVE_WEEKS: [Column; 8] = columns("35 DAYS");
+
+/// The places of the columns that have colours.
+const STATE: usize = 1;
+const DAYS: usize = 5;
+
+/// The steps that fit the table to its width. The job and its state stay.
+const NARROWING: [Narrowing; 9] = [
+    Narrowing::Drop("SCHEDULE"),
+    Narrowing::Cut("HOST", 8),
+    Narrowing::Cut("JOB", 24),
+    Narrowing::Drop("TOOK"),
+    Narrowing::Cut("JOB", 16),
+    Narrowing::Drop("HOST"),
+    Narrowing::Drop("NEXT"),
+    Narrowing::Drop("14 DAYS"),
+    Narrowing::Drop("LAST RUN"),
+];
+
+const fn columns(days: &'static str) -> [Column; 8] {
+    [
+        Column::elastic("JOB"),
+        Column::fixed("STATE"),
+        Column::fixed("LAST RUN"),
+        Column::elastic("HOST"),
+        Column::fixed("TOOK"),
+        Column::fixed(days),
+        Column::fixed("NEXT"),
+        Column::elastic("SCHEDULE"),
+    ]
+}
+
+/// Returns the table. `now` is the time of the store.
+pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> String {
+    let style = Style::of(terminal).with_gaps();
+    let (columns, days) = if style.width < WIDE { (&TWO_WEEKS, 14) } else { (&FIVE_WEEKS, Unit::Day.kept()) };
+    let today = messages::local_time(now);
+    let mut table = Table::new(columns).narrowed_by(&NARROWING);
+    for job in jobs {
+        let run = job.run.as_ref();
+        let cells = [
+            Some(job.key.to_string()),
+            Some(job.word().into()),
+            run.map(|run| describe(run, &short_time(run.began, now, &today))),
+            run.map(|run| run.host.clone()),
+            run.and_then(|run| run.took).map(short_span),
+            Some(" ".repeat(days)),
+            job.state.next_time().map(|next| short_time(next, now, &today)),
+            job.state.schedule().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
+        ];
+        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
+    }
+    let widths = table.widths(Some(style.width));
+    let titles = columns.map(|column| column.title.to_owned());
+    let mut lines = vec![style.bold(&line(&style, &titles, &widths, |_, title| title))];
+    let mut used = BTreeSet::new();
+    for (job, cells) in jobs.iter().zip(table.rows()) {
+        lines.push(line(&style, cells, &widths, |column, text| match column {
+            STATE => style.tint(&text, colour_of(job.standing)),
+            DAYS => {
+                let activities = last_days(job, days, now);
+                used.extend(activities.iter().copied());
+                style.paint(&activities)
+            }
+            _ => text,
+        }));
+    }
+    if !used.is_empty() {
+        lines.push(String::new());
+        lines.extend(style.legend(&used, "A symbol is a day in UTC, and the last one is today."));
+    }
+    lines.iter().map(|line| line.trim_end().to_owned() + "\n").collect()
+}
+
+/// Joins the cells of a line. `decorate` gets each one with the number of its column, and must keep its width.
+fn line(
+    style: &Style,
+    cells: &[String],
+    widths: &[usize],
+    mut decorate: impl FnMut(usize, String) -> String,
+) -> String {
+    let mut line = String::new();
+    let mut blanks = 0;
+    for (column, (cell, room)) in cells.iter().zip(widths).enumerate().filter(|(_, (_, room))| **room > 0) {
+        let text = style.cut_in_the_middle(cell, *room);
+        line.extend(std::iter::repeat_n(' ', blanks));
+        blanks = room.saturating_sub(width(&text)) + 2;
+        line += &decorate(column, text);
+    }
+    line
+}
+
+fn last_days(job: &Job, count: usize, now: Timestamp) -> Vec<Activity> {
+    let month = Month::of(job.state);
+    Unit::Day.last(count, now).map(|day| Activity::of_period(month.counts(day), month.missed(day, 1))).collect()
+}
+
+/// Returns the activity whose colour a state has.
+const fn colour_of(standing: Standing) -> Activity {
+    match standing {
+        Standing::Overdue | Standing::Failed => Activity::Failed,
+        Standing::Paused => Activity::Paused,
+        Standing::Due => Activity::Waiting,
+        Standing::Running => Activity::Running,
+        Standing::New => Activity::Idle,
+        Standing::Ok => Activity::Succeeded,
+    }
+}
+
+/// Returns when a run `began`, and how it has ended unless it has succeeded.
+fn describe(run: &Run, began: &str) -> String {
+    let Some(end) = &run.end else { return format!("since {began}") };
+    let how = match &end.ending {
+        _ if end.result() == Some(RunResult::Ok) => return began.into(),
+        Some(ending) if ending.exit == Some(0) => "stopped".into(),
+        None if end.kind == EventKind::Expired => "lost".into(),
+        _ => job_state::ending_words(end),
+    };
+    // The day is enough beside the cause.
+    format!("{} {how}", began.split(' ').next().unwrap_or(began))
+}
+
+/// Formats a time by the local clock: as `03:00` today, as `Thu 03:00` within six days, and else as `12-31` or `2027-12`.
+fn short_time(time: Timestamp, now: Timestamp, today: &str) -> String {
+    let text = messages::local_time(time);
+    let date = &text[.."2027-12-31".len()];
+    let clock = &text["2027-12-31 ".len().."2027-12-31 03:00".len()];
+    if today.starts_with(date) {
+        clock.into()
+    } else if time.distance(now) < DAY * 6
+        && let Ok(date) = date.parse::<jiff::civil::Date>()
+    {
+        format!("{} {clock}", date.strftime("%a"))
+    } else if time.distance(now) < DAY * 360 {
+        date["2027-".len()..].into()
+    } else {
+        date[.."2027-12".len()].into()
+    }
+}
+
+/// Formats a duration in at most five characters, such as `0.3s`, `11s`, `4m` or `2h05`.
+fn short_span(span: Duration) -> String {
+    match span.as_secs() {
+        0 => format!("0.{}s", span.subsec_millis() / 100),
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..7200 => format!("{}m", seconds / 60),
+        seconds @ ..172_800 => format!("{}h{:02}", seconds / 3600, seconds / 60 % 60),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}

@@ -1,0 +1,58 @@
+//! Sums up a job in one word, and tells its next time, for the table of all jobs.
+
+use std::time::Duration;
+
+use super::{Calendar, JobState};
+use crate::model::{Event, Holder, RunResult, Timestamp};
+
+/// How a job stands. Those that need attention come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    Overdue,
+    /// Its last run has failed or was lost.
+    Failed,
+    Paused,
+    /// Its time has come, and it still has its grace.
+    Due,
+    Running,
+    /// It waits for its first time.
+    New,
+    Ok,
+}
+
+impl<'a> JobState<'a> {
+    /// Returns how the job stands after its [`Self::last_run`].
+    pub(crate) fn standing(self, last_run: Option<&Event>, grace: Duration) -> Standing {
+        if self.is_overdue(grace) {
+            Standing::Overdue
+        } else if self.present_run().is_some() {
+            Standing::Running
+        } else if last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {
+            Standing::Failed
+        } else if self.record.pauses().next().is_some() {
+            Standing::Paused
+        } else if self.due().is_some_and(|due| due <= self.now) {
+            Standing::Due
+        } else if last_run.is_none() {
+            Standing::New
+        } else {
+            Standing::Ok
+        }
+    }
+
+    /// Returns the run that holds the key. With a schedule, only a scheduled run counts.
+    pub(crate) fn present_run(self) -> Option<&'a Holder> {
+        if self.schedule().is_some() {
+            return self.running_attempt();
+        }
+        self.record.holders.iter().find(|holder| !holder.is_cooling())
+    }
+
+    /// Returns the first scheduled time that is still to come and has no success.
+    pub(crate) fn next_time(self) -> Option<Timestamp> {
+        match self.due() {
+            Some(due) if due > self.now => Some(due),
+            _ => Calendar::of(self.schedule()?)?.next_after(self.now),
+        }
+    }
+}
