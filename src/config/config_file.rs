@@ -315,6 +315,9 @@ impl Reader<'_> {
     }
 
     fn address(&self, name: &Key, store: &Value) -> Result<Address, ExitError> {
+        if SETTINGS.contains(&name.get_ref().as_ref()) && !store.get_ref().is_table() {
+            return Err(self.misplaced(name));
+        }
         let settings = self.table(name, store, "a table with 'url' or 'url_file'")?;
         let mut found = None;
         for (key, value) in settings {
@@ -324,6 +327,7 @@ impl Reader<'_> {
                     let folder = self.path.parent().unwrap_or(self.path);
                     Address::UrlFile(folder.join(self.string(key, value)?))
                 }
+                setting if SETTINGS.contains(&setting) => return Err(self.misplaced(key)),
                 _ => return Err(self.unknown(key, &STORE_SETTINGS)),
             };
             if found.replace(address).is_some() {
@@ -371,6 +375,17 @@ impl Reader<'_> {
         let shown =
             if is_name(name) { format!("there is no setting '{name}'") } else { "this is not a setting".into() };
         self.error_at(key.span(), format_args!("{shown}; {}", hint(name, known.iter().copied())))
+    }
+
+    /// Returns the error for a setting of the top level inside a table. In TOML, a table ends only at the next one.
+    fn misplaced(&self, key: &Key) -> ExitError {
+        let name = key.get_ref();
+        self.error_at(
+            key.span(),
+            format_args!(
+                "'{name}' stands below a table, and so is a part of it; move it up, above the first '[stores' line"
+            ),
+        )
     }
 
     fn type_error(&self, key: &Key, value: &Value, expected: &str) -> ExitError {

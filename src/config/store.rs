@@ -276,10 +276,11 @@ fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
     })?;
     let invalid = |why: &str| config(format!("'{}': {why}", file.display()));
     // Some editors write a byte order mark at the start of a file.
-    let url = text.contents.expose().trim_start_matches('\u{feff}').trim();
-    if url.is_empty() || url.lines().count() > 1 {
-        return Err(invalid("it must hold one line, the store's URL"));
-    }
+    let lines = text.contents.expose().trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let [url] = lines[..] else {
+        return Err(invalid("it must hold one line, the store's URL; other lines must begin with '#'"));
+    };
     // The text may be a bare password, so the error does not repeat it.
     if !url.contains(':') {
         return Err(invalid("it does not contain a store URL such as 'redis://HOST'"));
