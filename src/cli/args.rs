@@ -207,7 +207,7 @@ pub(crate) struct Overdue {
 /// `dlock wait`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct Wait {
-    /// The name of the lock
+    /// The name of the lock; '*' stands for any text
     pub(crate) key: OsString,
     /// Wait for at most DUR [default: no limit]
     #[arg(short, long, alias = "timeout", value_name = "DUR", allow_hyphen_values = true)]

@@ -24,61 +24,71 @@ use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 /// The longest time between two reads of a store without spare connections, if it answers quickly.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Waits until a key has no holder, no pause and no waiter. Returns code 75 if the time is over before that.
+/// Waits until a key, or each key of a pattern, has no holder, no pause and no waiter.
+///
+/// Returns code 75 if the time is over before that.
 pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&wait.key)?;
     let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());
     let (mut events, _) = super::listen_to_signals()?;
-    let store = match store_id::open_to_wait(settings, OpenMode::Look, Some(&key), &mut limit, &mut events)? {
+    let filter = if key.is_pattern() {
+        KeyFilter::NamedOrMatching { names: vec![key.clone()], free: false }
+    } else {
+        KeyFilter::Awaited(key.clone())
+    };
+    let store = match store_id::open_to_wait(settings, OpenMode::Look, filter.single(), &mut limit, &mut events)? {
         ControlFlow::Continue(store) => store,
         ControlFlow::Break(signal) => return Ok(ExitStatus::Signal(signal as i32)),
     };
-    let filter = KeyFilter::Awaited(key.clone());
     let goal = FreeKey {
         settings: settings.clone(),
         store: Arc::clone(&store),
-        filter,
+        filter: filter.clone(),
         updates: None,
         announced: None,
         has_unobserved_pause: false,
         took: Duration::ZERO,
         is_crowded: false,
     };
+    let or_unknown =
+        |taken: &[TakenKey]| if taken.is_empty() { vec![TakenKey::find(taken, &key)] } else { taken.to_vec() };
     let start_wait = |taken: &[TakenKey], _| {
-        let taken = TakenKey::find(taken, &key);
-        if enclosing_run::outlasts_this_process(&taken.holders) {
+        let taken = or_unknown(taken);
+        if held_around(&taken).is_some() {
             return None;
         }
-        messages::report(
-            MessageCode::Waiting,
-            &format!("{}; waiting", messages::all_taken(std::slice::from_ref(&taken))),
-        );
-        Some(wait_progress::remind(settings, &key))
+        messages::report(MessageCode::Waiting, &format!("{}; waiting", messages::all_taken(&taken)));
+        Some(wait_progress::remind(settings, &taken[0].key))
     };
     let ended = wait::wait(goal, limit, &mut LeaseSet::new(Arc::clone(&store)), &mut events, &start_wait)?;
     let taken = match ended.conclude(&mut limit)? {
-        Answer::Busy(taken) => TakenKey::find(&taken, &key),
+        Answer::Busy(taken) => or_unknown(&taken),
         Answer::Signal(signal) => return Ok(ExitStatus::Signal(signal as i32)),
         _ => {
             // A store that has lost its data meanwhile has no holders, too.
             if limit.has_waited() {
-                store_id::check(settings, &*store, Some(&key))?;
+                store_id::check(settings, &*store, filter.single())?;
             }
             return Ok(ExitStatus::OK);
         }
     };
-    if enclosing_run::outlasts_this_process(&taken.holders) {
+    if let Some(key) = held_around(&taken) {
         log_error!(ReentryRefused, "'{key}' is held by the enclosing dlock run, which waits for this command");
     } else {
         let (place, waited) = (messages::place(settings, &*store), messages::span(timeout.unwrap_or_default()));
-        let message = format!("{}{place}; gave up after {waited}", messages::all_taken(std::slice::from_ref(&taken)));
-        Reason::of(&taken.holders).log(MessageCode::Busy, &message);
+        let message = format!("{}{place}; gave up after {waited}", messages::all_taken(&taken));
+        Reason::of(&taken[0].holders).log(MessageCode::Busy, &message);
     }
     Ok(Code::Busy.into())
 }
 
-/// The goal that a key is free.
+/// Returns a key whose holder waits for this process, so that the wait would never end.
+fn held_around(taken: &[TakenKey]) -> Option<&Key> {
+    taken.iter().find(|taken| enclosing_run::outlasts_this_process(&taken.holders)).map(|taken| &taken.key)
+}
+
+/// The goal that the keys of a filter are free.
 struct FreeKey {
     settings: Settings,
     store: Arc<dyn Store>,
@@ -140,17 +150,20 @@ impl Goal for FreeKey {
 
     fn attempt(&mut self, _: Duration) -> Result<Attempt<()>, StoreError> {
         let started = BootInstant::now();
-        let (records, now) = match self.announced.take() {
+        let (mut records, now) = match self.announced.take() {
             Some(announced) => announced,
             None => (self.filter.read(&*self.store)?.complete()?, self.store.now()),
         };
         self.took = BootInstant::now().since(started);
-        let Some(record) = records.iter().find(|record| !record.is_free()) else {
+        self.filter.retain_shown(&mut records);
+        records.retain(|record| !record.is_free());
+        if records.is_empty() {
             return Ok(Attempt::Done(Answer::Found(())));
-        };
+        }
         // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
-        self.has_unobserved_pause = record.may_miss_pauses() && record.pauses().next().is_some();
-        Ok(Attempt::Taken(vec![TakenKey::of(record, now)]))
+        self.has_unobserved_pause =
+            records.iter().any(|record| record.may_miss_pauses() && record.pauses().next().is_some());
+        Ok(Attempt::Taken(records.iter().map(|record| TakenKey::of(record, now)).collect()))
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {
