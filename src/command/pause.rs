@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::view::paused_keys::{change_all, patterns, select};
-use super::view::{key_filter::KeyFilter, key_filter::Listed, messages};
+use super::view::paused_keys::{change_all, select};
+use super::view::{key_filter::KeyFilter, key_filter::Listed, messages, similar_key};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error, log_warn};
@@ -18,14 +18,14 @@ use crate::store::{OpenMode, Store, StoreError};
 
 /// Pauses keys. Their present holders go on.
 pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let patterns = patterns(&pause.keys)?;
+    let names: Vec<Key> = pause.keys.iter().map(|name| config::key(name)).collect::<Result<_, _>>()?;
     let duration = config::pause_duration(&pause.duration)?;
     let info = config::operator(pause.note);
     let store = super::open(settings, OpenMode::Lock)?;
     let mut since = super::retry(settings, &*store, || store.ask_clock())?;
     let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
-    for pattern in patterns {
+    for pattern in names.iter().map(Key::to_string) {
         // The order of the pauses of a key follows from these times.
         since = since.after(Duration::from_micros(1));
         let lease = holder::new_lease_id().map_err(|error| ExitError::os("cannot make an id for the pause", &error))?;
@@ -48,6 +48,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         log_warn!(KeysHeld, "{} still held; the present holders go on", messages::held(&held));
     }
     result?;
+    similar_key::warn_of_typos(&*store, &names);
     Ok(if all_hold { ExitStatus::OK } else { super::resume::NOT_PAUSED })
 }
 

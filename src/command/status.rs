@@ -15,7 +15,7 @@ use super::view::follow::{Update, follow};
 use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
 use super::view::key_filter::KeyFilter;
 use super::view::waiting_holders::WaitingHolders;
-use super::view::{job_state, messages};
+use super::view::{job_state, messages, similar_key};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
@@ -69,9 +69,9 @@ pub(super) fn status(status: &args::Status, settings: &Settings) -> Result<ExitS
     let filter = if named.is_empty() {
         KeyFilter::Every { prefix, free: status.all }
     } else if named.iter().any(Key::is_pattern) {
-        KeyFilter::NamedOrMatching { names: named, free: status.all }
+        KeyFilter::NamedOrMatching { names: named.clone(), free: status.all }
     } else {
-        KeyFilter::Named(named)
+        KeyFilter::Named(named.clone())
     };
     if status.watch {
         return watch(filter, status.json, settings);
@@ -94,6 +94,7 @@ pub(super) fn status(status: &args::Status, settings: &Settings) -> Result<ExitS
     } else if !records.is_empty() {
         super::print(&text(records, &waiting, store.now(), Terminal::of(Stream::Stdout)))?;
     }
+    similar_key::warn_of_typos(&*store, &named);
     let held = records.iter().flat_map(|record| &record.holders).any(|hold| hold.pause.is_none());
     // A newer dlock may hold these keys. Other unreadable records may be files of other programs.
     let may_be_held = found.unreadable.values().any(|kind| *kind == ErrorKind::Unfit);
