@@ -56,10 +56,14 @@ impl Launch {
 
 /// Returns the file that execvp(3) takes for a name, or `None` if there is none that this user may execute.
 pub(crate) fn find_program(name: &OsStr) -> Option<PathBuf> {
-    let is_executable = |file: &PathBuf| file.is_file() && access(file, AccessFlags::X_OK).is_ok();
+    places_of_program(name).into_iter().find(|file| file.is_file() && access(file, AccessFlags::X_OK).is_ok())
+}
+
+/// Returns the files that execvp(3) tries for a name.
+pub(crate) fn places_of_program(name: &OsStr) -> Vec<PathBuf> {
     if name.as_bytes().contains(&b'/') {
-        return Some(name.into()).filter(is_executable);
+        return vec![name.into()];
     }
     let folders = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
-    env::split_paths(&folders).map(|folder| folder.join(name)).find(is_executable)
+    env::split_paths(&folders).map(|folder| folder.join(name)).collect()
 }

@@ -26,7 +26,7 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
-pub(crate) use self::launch::find_program;
+pub(crate) use self::launch::{find_program, places_of_program};
 pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use self::message::{GuardianMessage, Report};
 pub(crate) use self::process_tree::children_of;

@@ -18,6 +18,7 @@ const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
     arg = flock::exclusive_option()
 )]
 #[expect(clippy::struct_field_names, reason = "the fields have the names of the options")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Run {
     /// The name of the lock, 1 to 200 bytes
     pub(crate) key: OsString,
@@ -28,6 +29,10 @@ pub(crate) struct Run {
     /// The options of the request for the lock.
     #[command(flatten)]
     pub(crate) terms: AcquireArgs,
+
+    /// For a crontab: short for -n -q -E 0
+    #[arg(long, help_heading = "Waiting")]
+    pub(crate) cron: bool,
 
     /// Hold KEY as well, and start only with all; can be repeated
     #[arg(long, value_name = "KEY", help_heading = "Several locks", conflicts_with = "if_fence")]
@@ -58,6 +63,9 @@ pub(crate) struct Run {
     /// Write a JSON report of the run to FILE
     #[arg(long, value_name = "FILE", help_heading = "Command")]
     pub(crate) report: Option<OsString>,
+    /// Start nothing: check this line, and tell what it would do now
+    #[arg(long, help_heading = "Command")]
+    pub(crate) dry_run: bool,
 
     /// Succeed once for each time of CRON, on any host: '0 3 * * *', @daily
     #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
@@ -83,6 +91,9 @@ pub(crate) struct Run {
     /// Start at most DUR after the scheduled time
     #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
     pub(crate) start_within: Option<String>,
+    /// Run the job by hand for its latest scheduled time, whatever its limits
+    #[arg(long, help_heading = "Once", conflicts_with_all = ["shared", "slots", "or"])]
+    pub(crate) catch_up: bool,
 
     /// Stop the holders, and go first in the queue
     #[arg(long, help_heading = "Pipelines", conflicts_with_all = NOT_WITH_REPLACE, conflicts_with = "or")]

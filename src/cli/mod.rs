@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod flock;
 mod lease_args;
 pub(crate) mod parser;
+mod shorthands;
 mod suggestions;
 
 use clap::{Command, CommandFactory as _};

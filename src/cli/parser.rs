@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _};
 
 use super::args::{Cli, Global, LogFormat, Run, Subcommand};
-use super::{flock, suggestions};
+use super::{flock, shorthands, suggestions};
 use crate::exit::ExitError;
 
 /// The parsed command line.
@@ -48,6 +48,7 @@ pub(crate) fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
 /// # Errors
 /// An [`ExitError`] with a message of one line, which suggests a correction if possible.
 pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
+    shorthands::refuse_schedule_after_cron(args)?;
     if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
         return Ok(Parsed::Verb(Box::new(run)));
     }
@@ -76,8 +77,11 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
 /// Converts the arguments that clap has found. The string of `-c` becomes the command.
 fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
-    if let (Subcommand::Run(run), Some(command)) = (&mut cli.verb, flock::shell_command(matches)) {
-        run.command = command;
+    if let Subcommand::Run(run) = &mut cli.verb {
+        if let Some(command) = flock::shell_command(matches) {
+            run.command = command;
+        }
+        shorthands::expand(run, &mut cli.global);
     }
     Ok(cli)
 }

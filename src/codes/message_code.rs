@@ -81,6 +81,7 @@ stable_ids! {
     JustFailed "just-failed"
     WindowClosed "window-closed"
     HistoryCut "history-cut"
+    Advice "advice"
 }
 
 impl ToValue for MessageCode {

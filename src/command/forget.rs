@@ -3,12 +3,13 @@
 use std::io::{self, IsTerminal};
 use std::ops::Range;
 
+use super::view::job_state::CATCH_UP;
 use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::job::JobState;
+use crate::job::{GRACE, JobState};
 use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
 use crate::output::{self, Level};
 use crate::store::OpenMode;
@@ -40,8 +41,13 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
             log_warn!(NothingToShow, "'{key}' has no success, schedule or history{place}");
             return Ok(UNKNOWN);
         }
-        if !has_warned && let Some(missed) = JobState::of(&record, store.now()).missed_window() {
-            warn_of_missed_window(&key, missed);
+        if !has_warned {
+            let job = JobState::of(&record, store.now());
+            if let Some(missed) = job.missed_window() {
+                warn_of_missed_window(&key, missed);
+            } else if job.is_overdue(GRACE) && io::stderr().is_terminal() {
+                log_warn!(Advice, "'{key}' is overdue; to run it again and keep its history, {CATCH_UP}");
+            }
             has_warned = true;
         }
         if !is_confirmed {
@@ -69,7 +75,7 @@ fn warn_of_missed_window(key: &Key, missed: Range<Timestamp>) {
     let next = messages::local_time(missed.end);
     let message = format!(
         "'{key}' has had no success since it was due at {due}, and its window has closed: 'dlock forget' ends the alarm, \
-         but the job does not run before {next}; to make up for it, run its line without '--attempts' and '--start-within'"
+         but the job does not run before {next}; to make up for it, {CATCH_UP}"
     );
     output::print_always(Level::Warn, MessageCode::WindowClosed, &message);
 }

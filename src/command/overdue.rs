@@ -1,13 +1,15 @@
 //! `dlock overdue`: lists the jobs that have not succeeded for a scheduled time.
 
+use std::io::{self, IsTerminal};
+
 use serde_json::{Value, json};
 
-use super::view::job_state::{self, LastAttempt};
+use super::view::job_state::{self, CATCH_UP, LastAttempt};
 use super::view::json::{SCHEMA, millis, schedule_json};
 use super::view::key_filter::KeyFilter;
 use super::view::{messages, paused_keys};
 use crate::cli::args;
-use crate::codes::log_error;
+use crate::codes::{log_error, log_warn};
 use crate::config::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::{GRACE, JobState};
@@ -58,6 +60,9 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if !late.is_empty() {
         super::print(&table(&late, now).render(Terminal::of(Stream::Stdout)))?;
+        if io::stderr().is_terminal() {
+            log_warn!(Advice, "to run a job now so that it counts, {CATCH_UP}");
+        }
     }
     let is_alarm = !late.is_empty() || !unknown.is_empty();
     let unreadable = found.unreadable.values().next().copied();

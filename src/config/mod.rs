@@ -2,6 +2,7 @@
 //!
 //! All errors in them are found here, before dlock opens a store or starts a command.
 
+mod catch_up;
 mod config_file;
 mod directory;
 mod duration;
@@ -29,6 +30,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use self::catch_up::CatchUp;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};

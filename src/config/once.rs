@@ -25,7 +25,7 @@ const PERIODS: [(&str, &str); 6] = [
 /// # Errors
 /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
 pub(crate) fn job_rule(run: &args::Run, settings: &Settings) -> Result<Option<Rule>, ExitError> {
-    let Some(text) = run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of)) else {
+    let Some(text) = schedule(run) else {
         let companions =
             [("--time-zone", &run.time_zone), ("--attempts", &run.attempts), ("--start-within", &run.start_within)];
         if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
@@ -39,13 +39,21 @@ pub(crate) fn job_rule(run: &args::Run, settings: &Settings) -> Result<Option<Ru
     };
     let expression = Expression::parse(text).map_err(ExitError::usage)?;
     let limits = limits(run)?;
-    let flag = run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") });
-    let zone = load_zone(flag.as_ref().or(settings.time_zone.as_ref()))?;
+    let zone = load_zone(zone_flag(run).as_ref().or(settings.time_zone.as_ref()))?;
     Ok(Some(Rule::Scheduled(Box::new(Timetable { calendar: Calendar::new(expression, zone), limits }))))
 }
 
+/// Returns the expression that `--schedule` or a word of `--once-per` names.
+pub(super) fn schedule(run: &args::Run) -> Option<&str> {
+    run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of))
+}
+
+pub(super) fn zone_flag(run: &args::Run) -> Option<Setting<String>> {
+    run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") })
+}
+
 /// Parses `--attempts` and `--start-within`.
-fn limits(run: &args::Run) -> Result<Limits, ExitError> {
+pub(super) fn limits(run: &args::Run) -> Result<Limits, ExitError> {
     let count = |name: &str, text: &str| match text.parse() {
         Ok(number @ 1..) => Ok(number),
         _ => Err(format!("{name} '{text}' is not a number of starts; give a whole number from 1 to {}", u32::MAX)),

@@ -35,6 +35,11 @@ impl Calendar {
         Some(Self::new(Expression::parse(&stored.expression).ok()?, zone))
     }
 
+    /// Returns this calendar with another expression or zone, as far as they are given.
+    pub(crate) fn with(self, expression: Option<Expression>, zone: Option<Zone>) -> Self {
+        Self::new(expression.unwrap_or(self.expression), zone.unwrap_or(self.zone))
+    }
+
     /// Returns the expression as the user wrote it.
     pub(crate) fn expression(&self) -> &str {
         &self.expression.text

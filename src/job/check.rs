@@ -1,8 +1,9 @@
 //! All that decides whether a run starts the command of a job.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::{Calendar, Decision, JobState, period, scheduled};
+use super::{Calendar, Cause, Decision, JobState, Verdict, period, scheduled};
 use crate::model::{Limits, Mark, OwnerInfo, Record, Timestamp};
 
 /// How often a job has to succeed.
@@ -22,11 +23,14 @@ pub(crate) struct Timetable {
 }
 
 /// The command line of a run, as far as it matters for its job.
+#[derive(Clone)]
 pub(crate) struct Line {
     pub(crate) rule: Rule,
     /// The host and the program of the run.
     pub(crate) info: OwnerInfo,
     pub(crate) on_busy: OnBusy,
+    /// Whether the run ignores the attempts, the window and the turn.
+    pub(crate) is_catch_up: bool,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,
@@ -94,6 +98,15 @@ pub(crate) struct Check<'a> {
     pub(crate) memory: Memory,
 }
 
+impl Line {
+    /// Returns whether the window allows no start at any moment of a `span`, whatever the store has.
+    pub(crate) fn is_outside_window(&self, span: Range<Timestamp>) -> bool {
+        let Rule::Scheduled(timetable) = &self.rule else { return false };
+        let Some(latest) = timetable.calendar.occurrence_at(span.start) else { return false };
+        !self.is_catch_up && timetable.limits.is_closed(latest.time, span.start) && span.end < latest.next
+    }
+}
+
 impl<'a> Check<'a> {
     /// Returns whether the run goes on, and what it has to write and to print.
     pub(crate) fn decide(self) -> Decision<'a> {
@@ -101,6 +114,21 @@ impl<'a> Check<'a> {
             Rule::Within(length) => period::decide(self, *length),
             Rule::Scheduled(timetable) => scheduled::decide(self, timetable),
         }
+    }
+
+    /// Returns how a run would end whose first check this is, if no other run came between. Nothing has to be written.
+    ///
+    /// The verdict is [`Verdict::Due`] if the run does not get its keys, or starts without a scheduled time.
+    pub(crate) fn predict(self, gets_keys: bool) -> Decision<'a> {
+        let mut decision = self.decide();
+        if gets_keys && matches!(decision.verdict, Verdict::Due) && decision.writes.pass.is_none() {
+            let holding = Self { stage: Stage::Holding, is_first: false, memory: decision.memory, ..self }.decide();
+            decision = Decision { warnings: decision.warnings, ..holding };
+        }
+        if decision.writes.pass.is_some() {
+            decision.verdict = Verdict::LeftOut(Cause::Turn);
+        }
+        decision
     }
 
     pub(super) const fn job(self) -> JobState<'a> {

@@ -42,11 +42,10 @@ pub(crate) enum Cause<'a> {
         ago: Duration,
         left: Duration,
     },
-    /// The job has had all its attempts. `is_late` is whether its window has closed, too.
+    /// The job has had all its attempts.
     Exhausted {
         count: u32,
         failure: Option<&'a Event>,
-        is_late: bool,
     },
     /// The job has had an attempt for a later time. Only the attempts for the latest time are known.
     LaterAttempt,
@@ -93,6 +92,8 @@ pub(crate) struct Start {
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) schedule: Option<Schedule>,
+    /// The mark that keeps later runs from warning about the command of this one.
+    pub(crate) excuse: Option<Mark>,
     /// The mark by which the host asks for its turn.
     pub(crate) ask: Option<Mark>,
     /// The mark by which the host lets an attempt pass. If this run raises it, [`Cause::Turn`] replaces the verdict.

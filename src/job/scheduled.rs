@@ -54,6 +54,10 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
         decision.warnings.extend(warnings::other_command(check, success));
         decision.warnings.extend(warnings::emptied_file(check, success.end));
     }
+    // Only the lines of the crontabs change a schedule or its limits.
+    if check.line.is_catch_up && job.schedule().is_some() {
+        return decision;
+    }
     // The first write also tells the store to keep the record, which an older version may have changed.
     decision.writes.schedule = schedule.filter(|schedule| check.is_first || job.schedule() != Some(schedule));
     decision
@@ -85,6 +89,13 @@ impl<'a> ScheduledRun<'a> {
             return Verdict::LeftOut(done);
         }
         let Check { record, stage, .. } = self.check;
+        if self.check.line.is_catch_up {
+            if stage != Stage::Holding {
+                return Verdict::Due;
+            }
+            writes.excuse = warnings::excuse_other_command(self.check);
+            return Verdict::Start(Box::new(Start { deadline: None, ..self.start() }));
+        }
         let carries_over = self.timetable.limits.attempts.is_some();
         let turn = Turn { check: self.check, since: self.occurrence.time, carries_over };
         // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
@@ -140,7 +151,7 @@ impl<'a> ScheduledRun<'a> {
             return None;
         }
         let failure = self.check.job().last_failure();
-        Some(Cause::Exhausted { count: starts.count, failure, is_late: self.late().is_some() })
+        Some(Cause::Exhausted { count: starts.count, failure })
     }
 
     /// Returns the cause if `--start-within` allows no start any more.

@@ -2,7 +2,10 @@
 
 use super::state::MAX_AHEAD;
 use super::{Calendar, Check, Clocks, Problem, Success, Warning};
-use crate::model::{Event, Occurrence, Timestamp};
+use crate::model::{Event, Mark, Occurrence, Timestamp};
+
+/// The mark of the last success that has had its warning about another command.
+const OTHER_COMMAND: &str = "other program";
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
 fn once<'a>(check: Check, problem: Problem<'a>, name: &str, rank: u64) -> Option<Warning<'a>> {
@@ -50,10 +53,15 @@ pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Optio
         _ => program != own_program,
     };
     // Users record a time as done with this program.
-    if !is_other || program == Some("true") {
+    if !is_other || check.line.is_catch_up || program == Some("true") {
         return None;
     }
-    once(check, Problem::OtherCommand(success), "other program", success.end.fence.0)
+    once(check, Problem::OtherCommand(success), OTHER_COMMAND, success.end.fence.0)
+}
+
+/// Returns the mark with which a holder prevents [`other_command`] for its own success. Version 0.4.0 heeds it, too.
+pub(super) fn excuse_other_command(check: Check) -> Option<Mark> {
+    check.new_mark(OTHER_COMMAND, check.record.fence.0)
 }
 
 /// Returns a warning if the shell has emptied the file with the output of the `success`.

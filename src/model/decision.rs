@@ -2,7 +2,10 @@
 //!
 //! It is the successor of [`AcquireResult`], which is released and so cannot grow.
 
-use super::{AcquireRequest, AcquireResult, Grant, Holder, Mode, Obstacle, Record, Refusal, Request};
+use super::{
+    AcquireRequest, AcquireResult, Clock, Grant, Holder, Mode, Obstacle, Record, Refusal, Request, Role, Ticket,
+    Timestamp, WaitMode,
+};
 
 /// The answer of a store to an acquire request.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,7 +35,28 @@ impl Decision {
     }
 }
 
+/// A clock by which nothing in a record has ended.
+struct Standstill;
+
+impl Clock for Standstill {
+    fn now(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
+    fn attends(&self, _: Ticket, _: Role) -> bool {
+        true
+    }
+}
+
 impl Record {
+    /// Returns the answer that a request would get if it did not wait. The record must have been read just now.
+    pub(crate) fn foresee(&self, request: &AcquireRequest) -> Decision {
+        let request = AcquireRequest { patience: WaitMode::None, ..request.clone() };
+        let mut copy = self.clone();
+        let result = copy.acquire(&Standstill, &request);
+        copy.explain(&request, result)
+    }
+
     /// Completes the result that this record has just given to a request.
     pub(crate) fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
         let slot = self.hold(request.lease).and_then(|holder| match holder.mode {

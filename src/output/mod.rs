@@ -121,7 +121,8 @@ pub(crate) fn print_always(level: Level, code: MessageCode, message: &str) {
     print_line(level, code.text(), None, message);
 }
 
-fn print_line(level: Level, code: &str, reason: Option<&str>, message: &str) {
+/// Prints a message like [`print_always`]. In JSON it has the `reason` for which a run is skipped.
+pub(crate) fn print_line(level: Level, code: &str, reason: Option<&str>, message: &str) {
     let message = &redact(message);
     let line =
         if is_json() { json_line(level, code, reason, message) } else { format!("dlock: {}\n", escape(message)) };

@@ -53,6 +53,7 @@ const FOLDERS: &[&str] = &[
     "command/jobs",
     "command/lease",
     "command/run",
+    "command/run/dry_run",
     "command/view",
     "compat",
     "compat/cli",

@@ -162,10 +162,10 @@ pub(in crate::command) fn note_refusal(
     }
 }
 
-/// Reports why the store refused the request. Returns the exit status and the message.
-pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refusal) -> (ExitStatus, String) {
+/// Returns why the store refuses the request.
+pub(in crate::command) fn describe_refusal(options: &AcquireOptions, refusal: Refusal) -> String {
     let key = &options.key;
-    let message = match refusal {
+    match refusal {
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
             let cause = if fence < expected {
@@ -208,7 +208,12 @@ pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refu
                 "'{key}' is no longer held by the enclosing dlock run; unset DLOCK_HELD to acquire it with a new lease"
             )
         }
-    };
+    }
+}
+
+/// Reports why the store refused the request. Returns the exit status and the message.
+pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refusal) -> (ExitStatus, String) {
+    let message = describe_refusal(options, refusal);
     // A changed fencing token is expected. All other refusals are mistakes in the job, so `-q` does not hide them.
     let level = if matches!(refusal, Refusal::Fence(_)) { log::Level::Warn } else { log::Level::Error };
     let code = match refusal {

@@ -18,8 +18,25 @@ pub(in crate::command) fn report(
     option: &str,
     store: &dyn Store,
 ) -> Result<(ExitStatus, Reason, String), ExitError> {
+    let message = describe(obstacle, options, option)?;
+    let (code, reason, by) = match obstacle {
+        Obstacle::Removed(by) if by.replaces() => (MessageCode::Superseded, Reason::Superseded, Some(&**by)),
+        Obstacle::Removed(by) => (MessageCode::Removed, Reason::Removed, Some(&**by)),
+        _ => (MessageCode::Superseded, Reason::Superseded, None),
+    };
+    reason.log(code, &message);
+    acquire::note_refusal(options, store, reason.name(), by);
+    Ok((ExitStatus::Code(options.conflict), reason, message))
+}
+
+/// Returns the message of [`report`], or its error.
+pub(in crate::command) fn describe(
+    obstacle: &Obstacle,
+    options: &AcquireOptions,
+    option: &str,
+) -> Result<String, ExitError> {
     let key = &options.key;
-    let (code, reason, by, message) = match obstacle {
+    match obstacle {
         Obstacle::Superseded(number, state) => {
             let own = options.info.parse_terms().sequence.unwrap_or_default();
             let state = match state {
@@ -27,29 +44,19 @@ pub(in crate::command) fn report(
                 BuildState::Holds => "holds it",
                 BuildState::HasHeld => "has held it",
             };
-            let message = format!("'{key}': build {own} is superseded by build {number}, which {state}");
-            (MessageCode::Superseded, Reason::Superseded, None, message)
+            Ok(format!("'{key}': build {own} is superseded by build {number}, which {state}"))
         }
         Obstacle::Removed(by) if by.replaces() => {
-            let message = format!("'{key}': superseded by a later run with '--replace', of {}", by.with_note());
-            (MessageCode::Superseded, Reason::Superseded, Some(&**by), message)
+            Ok(format!("'{key}': superseded by a later run with '--replace', of {}", by.with_note()))
         }
-        Obstacle::Removed(by) => {
-            let message = format!("'{key}': removed from the queue by {}", by.with_note());
-            (MessageCode::Removed, Reason::Removed, Some(&**by), message)
-        }
+        Obstacle::Removed(by) => Ok(format!("'{key}': removed from the queue by {}", by.with_note())),
         Obstacle::Owned(_) if option == "--while" => {
             let remedy = "leave out that option, or release it first";
-            return Err(ExitError::usage(format!(
-                "the owner of '{key}' has a lease without '--while' already; {remedy}"
-            )));
+            Err(ExitError::usage(format!("the owner of '{key}' has a lease without '--while' already; {remedy}")))
         }
         Obstacle::Owned(_) => {
             let problem = format!("'{option}' has no effect inside the lease of the owner of '{key}'");
-            return Err(ExitError::usage(format!("{problem}; leave out one of them")));
+            Err(ExitError::usage(format!("{problem}; leave out one of them")))
         }
-    };
-    reason.log(code, &message);
-    acquire::note_refusal(options, store, reason.name(), by);
-    Ok((ExitStatus::Code(options.conflict), reason, message))
+    }
 }

@@ -4,16 +4,17 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::all_keys::{Acquisition, Busy};
-use super::{Plan, Run, Stop, Supervision};
+use super::{Plan, Run, Stop, Supervision, advice};
 use crate::command::lease::reason::Reason;
 use crate::command::lease::{acquire, replace};
+use crate::command::retry;
 use crate::holder::wait::{self, Answer};
-use crate::job::{Replacement, Stage};
+use crate::job::{GRACE, JobState, Replacement, Stage};
+use crate::store::Store;
 
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
-        self.check_job_early()?;
         acquire::check_mode(&self.plan.options.terms, &*self.store)?;
         if self.plan.options.terms.info.replaces() {
             self.restrict_replacement()?;
@@ -34,16 +35,31 @@ impl Run<'_> {
     }
 
     /// Ends a run that its job leaves out anyway. This read is the first part of the wait.
-    fn check_job_early(&mut self) -> Result<(), Stop> {
-        let Some(job) = &mut self.plan.job else { return Ok(()) };
-        let terms = &self.plan.options.terms;
-        let key = terms.key.clone();
-        let Supervision { limit, events, .. } = &mut self.supervision;
-        match wait::look(&self.store, limit, events, move |store| store.inspect_head(&key))? {
-            Answer::Found(record) => job.check_without_key(Ok(record), Stage::Early, terms, &*self.store, self.report),
-            Answer::Signal(signal) => Err(self.report.end_by(signal)),
-            _ => Ok(()),
+    pub(super) fn check_job_early(&mut self) -> Result<(), Stop> {
+        if self.plan.job_option().is_none() && !advice::may_be_meant_as_job(&self.plan, &*self.store) {
+            return Ok(());
         }
+        let key = self.plan.options.terms.key.clone();
+        let read = move |store: &dyn Store| store.inspect_head(&key);
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        let store = &*self.store;
+        let record = match wait::look(&self.store, limit, events, read.clone())? {
+            Answer::Found(record) => record,
+            Answer::Signal(signal) => return Err(self.report.end_by(signal)),
+            _ if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store))?,
+            _ => return Ok(()),
+        };
+        self.plan.find_job(record.as_ref())?;
+        let terms = &self.plan.options.terms;
+        self.report.is_overdue =
+            record.as_ref().is_some_and(|record| JobState::of(record, store.now()).is_overdue(GRACE));
+        let Some(job) = &mut self.plan.job else {
+            if self.report.is_overdue {
+                advice::warn_of_plain_run(&terms.key);
+            }
+            return Ok(());
+        };
+        job.check_without_key(Ok(record), Stage::Early, terms, store, self.report)
     }
 
     /// Lets a run with `--replace` spare the holders that it must not stop.

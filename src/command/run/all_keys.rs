@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::report::{self, RunReport};
+use super::requests::Requests;
 use super::{Stop, confirm};
 use crate::codes::{log_info, log_warn};
 use crate::command::lease::{acquire, enclosing_run, obstacle};
@@ -17,7 +18,7 @@ use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
-use crate::model::{AcquireRequest, BuildState, Key, Obstacle, Record, Refusal, Waiter};
+use crate::model::{BuildState, Key, Obstacle, Record, Refusal, Waiter};
 use crate::store::{Store, StoreError};
 
 /// The keys to acquire, from where, and how long to wait.
@@ -153,13 +154,9 @@ impl Acquisition<'_> {
     /// Waits for a key, and adds its lease to `leases`.
     fn acquire_key(&mut self, key: &Key, leases: &mut LeaseSet) -> Result<Round, Stop> {
         let Self { plan, settings, store, .. } = *self;
-        let mut options = self.options_for(key);
+        let mut options = self.requests().options_for(key);
         if plan.keys().last() != Some(&key) {
             options.min_hold = Duration::ZERO;
-        }
-        if *key != plan.terms.key {
-            options.info.set_job_of(&plan.terms.key);
-            options.info.set_build_of(&plan.terms.key);
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.
         let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
@@ -168,7 +165,7 @@ impl Acquisition<'_> {
         }
         let is_job = *key == plan.terms.key && (plan.once_per.is_some() || options.info.is_scheduled());
         let joining = if is_job { Joining::Never } else { Joining::Enter };
-        let claim = Claim::new(Arc::clone(store), key.clone(), self.request(&options)?, joining);
+        let claim = Claim::new(Arc::clone(store), key.clone(), self.requests().request(&options)?, joining);
         let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &**store, key, level);
         let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
         if let End::Signal(_) = ended.end {
@@ -190,27 +187,8 @@ impl Acquisition<'_> {
         })
     }
 
-    /// Returns the options of the run for one of its keys.
-    pub(super) fn options_for(&self, key: &Key) -> AcquireOptions {
-        let mut options = AcquireOptions { key: key.clone(), ..self.plan.terms.clone() };
-        if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
-            // The enclosing run has entered for the owner.
-            options.info.change_terms(|terms| {
-                terms.owner = None;
-                terms.inside = self.enclosing.levels(lease);
-            });
-        }
-        if *key == self.plan.terms.key && confirm::tentative_number(self.plan).is_some() {
-            options.info.change_terms(|terms| terms.tentative = true);
-        }
-        options
-    }
-
-    /// Returns the request of the run for a new lease, or for that of an enclosing run.
-    pub(super) fn request(&self, options: &AcquireOptions) -> Result<AcquireRequest, ExitError> {
-        let request = acquire::new_request(options, &**self.store)?;
-        let lease = self.enclosing.lease(self.store.identity(), &options.key).unwrap_or(request.lease);
-        Ok(AcquireRequest { lease, max_reentry: self.plan.max_reentry, attended: true, ..request })
+    pub(super) fn requests(&self) -> Requests<'_> {
+        Requests { plan: self.plan, enclosing: self.enclosing, store: &**self.store }
     }
 
     /// Reports the answer of a wait, unless the keys are busy. `options_of` returns the options of the request for a key.

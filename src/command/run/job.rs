@@ -20,12 +20,20 @@ use crate::store::{Inspected, Store, StoreError};
 /// How long a run may take to take back an attempt whose command does not start.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The options of a run that matter for its job, besides the rule.
+#[derive(Clone, Copy)]
+pub(super) struct JobOptions {
+    /// The option that makes the run a job.
+    pub(super) name: &'static str,
+    pub(super) is_catch_up: bool,
+    pub(super) emptied_file: Option<EmptiedFile>,
+    pub(super) done_code: Option<u8>,
+}
+
 /// The job of a run, and what the last check has found.
 pub(super) struct Job {
-    /// The option that makes the run a job.
-    pub(super) option: &'static str,
     key: Key,
-    line: Line,
+    pub(super) line: Line,
     /// The exit code of a run whose job is done, if it differs from that of a busy key.
     done_code: Option<u8>,
     /// Whether a check has been carried out.
@@ -45,18 +53,13 @@ enum Checked {
     WrongClock(ExitError),
 }
 
-fn host_time() -> Timestamp {
+pub(super) fn host_time() -> Timestamp {
     Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 impl Job {
-    pub(super) fn new(
-        option: &'static str,
-        rule: Rule,
-        plan: &RunPlan,
-        emptied_file: Option<EmptiedFile>,
-        done_code: Option<u8>,
-    ) -> Self {
+    pub(super) fn new(rule: Rule, plan: &RunPlan, options: JobOptions) -> Self {
+        let JobOptions { is_catch_up, emptied_file, done_code, .. } = options;
         let on_busy = match plan.terms.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
             _ if plan.terms.info.replaces() => OnBusy::Replace,
@@ -68,13 +71,13 @@ impl Job {
             rule,
             info: plan.terms.info.clone(),
             on_busy,
+            is_catch_up,
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,
         };
         let key = plan.terms.key.clone();
         Self {
-            option,
             key,
             line,
             done_code,
@@ -118,12 +121,16 @@ impl Job {
         self.conclude(checked, options, store, report)
     }
 
+    /// Returns both clocks. A store may tell its time only together with a record.
+    pub(super) fn clocks(&self, store: &dyn Store, has_record: bool) -> Result<Clocks, StoreError> {
+        let is_scheduled = matches!(self.line.rule, Rule::Scheduled(_));
+        let store_time = if !has_record && is_scheduled { store.ask_clock()? } else { store.now() };
+        Ok(Clocks { host: host_time(), store: store_time, grain: store.clock_grain() })
+    }
+
     /// Decides by this record, and carries out the writes and the warnings.
     fn carry_out(&mut self, store: &dyn Store, record: Option<Record>, stage: Stage) -> Result<Checked, StoreError> {
-        // A store may tell its time only together with a record.
-        let is_scheduled = matches!(self.line.rule, Rule::Scheduled(_));
-        let store_time = if record.is_none() && is_scheduled { store.ask_clock()? } else { store.now() };
-        let clocks = Clocks { host: host_time(), store: store_time, grain: store.clock_grain() };
+        let clocks = self.clocks(store, record.is_some())?;
         let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
         let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
         let decision = check.decide();
@@ -141,7 +148,7 @@ impl Job {
                 messages.warn(warning.problem, check);
             }
         }
-        if let Some(mark) = decision.writes.ask {
+        for mark in decision.writes.excuse.into_iter().chain(decision.writes.ask) {
             self.raise(store, mark);
         }
         let passes = decision.writes.pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
@@ -237,6 +244,7 @@ impl Job {
             let left_out = self.messages().left_out(Cause::Late(late));
             return Err(self.leave_out(left_out, options, &**lease.store(), report));
         }
+        report.set_attempt(start.starts.count);
         Ok(())
     }
 

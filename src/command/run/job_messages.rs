@@ -58,17 +58,12 @@ impl JobMessages<'_> {
                 success.info,
                 messages::span(left)
             ),
-            Cause::Exhausted { count, failure, is_late } => {
+            Cause::Exhausted { count, failure } => {
                 let attempts = messages::count(count.into(), "attempt");
                 let time = own(|occurrence| occurrence.time);
                 let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
-                let remedy = if is_late {
-                    "to make up for it, leave out '--attempts' and '--start-within'"
-                } else {
-                    "to allow more, raise '--attempts' or use 'dlock forget'"
-                };
                 format!(
-                    "'{key}' has had {attempts} for {time} without a success{}; {remedy}",
+                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up'",
                     failure.unwrap_or_default()
                 )
             }

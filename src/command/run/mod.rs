@@ -5,24 +5,30 @@
 
 mod acquire;
 mod admit;
+mod advice;
 mod all_keys;
 mod confirm;
+mod dry_run;
 mod emptied_file;
 mod finish;
 mod job;
 mod job_messages;
 mod open;
+mod outage;
 mod plan;
 mod pool;
 mod report;
 mod report_file;
+mod requests;
 mod start;
 mod start_error;
 
 use std::mem;
 use std::sync::Arc;
 
+use self::advice::Manner;
 pub(super) use self::open::Supervision;
+use self::outage::Window;
 pub(super) use self::plan::Plan;
 pub(super) use self::report::RunReport;
 use super::lease::acquire::release_all;
@@ -33,15 +39,28 @@ use crate::store::{Store, StoreError};
 
 /// Runs a command under a key. Writes a report if the user wants one.
 pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    if args.dry_run {
+        return dry_run::dry_run(args, global);
+    }
     let file = args.report.clone();
     let key = args.key.clone();
-    report::with_report(file.as_deref(), &key, |report| perform(args, global, report).or_else(Stop::into_result))
+    let manner = Manner { is_cron: args.cron, is_catch_up: args.catch_up };
+    report::with_report(file.as_deref(), &key, |report| {
+        let plan = Plan::read(args, global, report)?;
+        let window = if manner.is_cron { Window::of(&plan) } else { None };
+        let result = match (perform(plan, report).or_else(Stop::into_result), window) {
+            (Err(error), Some(window)) => window.excuse(error, report),
+            (result, _) => result,
+        };
+        advice::explain_skip(manner, report);
+        result
+    })
 }
 
-/// Takes the steps of a run.
-fn perform(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<ExitStatus, Stop> {
-    let plan = Plan::read(args, global, report)?;
+/// Takes the steps of a run that follow its plan.
+fn perform(plan: Plan, report: &mut RunReport) -> Result<ExitStatus, Stop> {
     let mut run = Run::open(plan, report)?;
+    run.step(Run::check_job_early)?;
     run.step(Run::acquire)?;
     run.step(Run::admit)?;
     run.step(Run::start)?;

@@ -38,12 +38,7 @@ impl<'a> Run<'a> {
             ControlFlow::Break(signal) => return Err(report.end_by(signal)),
         };
         report.set_store(store.identity());
-        if let Some(job) = &plan.job
-            && plan.enclosing.lease(store.identity(), key).is_some()
-        {
-            let problem = format!("'{}' has no effect inside another run of '{key}'", job.option);
-            return Err(ExitError::usage(format!("{problem}; use it for the outer run")).into());
-        }
+        plan.check_nesting(&*store)?;
         Ok(Self::new(plan, supervision, store, report))
     }
 

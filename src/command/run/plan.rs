@@ -1,13 +1,15 @@
 //! The first step of a run: resolves its arguments. It finds their errors before dlock opens a store or starts a process.
 
-use super::job::Job;
+use super::job::{Job, JobOptions};
 use super::pool::KeyPool;
 use super::{RunReport, emptied_file};
 use crate::cli::args;
 use crate::command::lease::replace;
-use crate::config::{self, EnclosingLeases, RunPlan, Settings};
+use crate::config::{self, CatchUp, EnclosingLeases, RunPlan, Settings};
 use crate::exit::ExitError;
 use crate::job::Rule;
+use crate::model::Record;
+use crate::store::Store;
 
 /// What a run is going to do.
 pub(in crate::command) struct Plan {
@@ -16,6 +18,9 @@ pub(in crate::command) struct Plan {
     pub(super) enclosing: EnclosingLeases,
     /// The job of a run with `--once-per` or `--schedule`.
     pub(super) job: Option<Job>,
+    /// The schedule in the options of a run with `--catch-up`. It has no job until it has read the stored one.
+    pub(super) catch_up: Option<CatchUp>,
+    job_options: Option<JobOptions>,
     /// The keys of a run with `--or`.
     pub(super) pool: Option<KeyPool>,
 }
@@ -24,29 +29,75 @@ impl Plan {
     /// Resolves the arguments of `dlock run`.
     pub(super) fn read(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<Self, ExitError> {
         let settings = Settings::from_args(global)?;
-        let rule = config::job_rule(&args, &settings)?;
-        let emptied_file = if rule.is_some() { emptied_file::find() } else { None };
+        let catch_up = CatchUp::read(&args)?;
+        let rule = if args.catch_up { None } else { config::job_rule(&args, &settings)? };
+        let job_options = (rule.is_some() || args.catch_up).then(|| JobOptions {
+            name: match &args.schedule {
+                Some(_) => "--schedule",
+                None if args.catch_up => "--catch-up",
+                None => "--once-per",
+            },
+            is_catch_up: args.catch_up,
+            emptied_file: if args.dry_run { None } else { emptied_file::find() },
+            done_code: args.done_exit_code,
+        });
         let pool = KeyPool::read(&args)?;
         for key in [&args.key].into_iter().chain(&args.also).chain(&args.or) {
             config::warn_of_lock_file(key);
             config::warn_of_own_path(key, &args.command);
         }
-        let args::Run { replace, done_exit_code, .. } = args;
-        let option = if args.schedule.is_some() { "--schedule" } else { "--once-per" };
+        let replace = args.replace;
         let mut options = RunPlan::from_args(args, &settings)?;
-        if let Some(Rule::Scheduled(_)) = rule {
+        if matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some() {
             options.terms.info.set_scheduled();
         }
         if replace {
             replace::demand(&mut options.terms)?;
         }
         report.set_plan(&options);
-        let job = rule.map(|rule| Job::new(option, rule, &options, emptied_file, done_exit_code));
-        Ok(Self { job, pool, ..Self::plain(options, settings)? })
+        let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
+        Ok(Self { job, catch_up, job_options, pool, ..Self::plain(options, settings)? })
     }
 
     /// Returns the plan of a run without a job or a pool.
     pub(in crate::command) fn plain(options: RunPlan, settings: Settings) -> Result<Self, ExitError> {
-        Ok(Self { options, settings, enclosing: EnclosingLeases::read()?, job: None, pool: None })
+        Ok(Self {
+            options,
+            settings,
+            enclosing: EnclosingLeases::read()?,
+            job: None,
+            catch_up: None,
+            job_options: None,
+            pool: None,
+        })
+    }
+
+    /// Gives a run with `--catch-up` its job, by the record of its key.
+    pub(super) fn find_job(&mut self, record: Option<&Record>) -> Result<(), ExitError> {
+        if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
+            let stored = record.and_then(|record| record.schedule.as_deref());
+            let timetable = catch_up.timetable(&self.options.terms.key, stored, &self.settings)?;
+            self.job = Some(Job::new(Rule::Scheduled(Box::new(timetable)), &self.options, job_options));
+        }
+        Ok(())
+    }
+
+    /// Returns the option that makes the run a job, if it is one.
+    pub(super) fn job_option(&self) -> Option<&'static str> {
+        self.job_options.map(|options| options.name)
+    }
+
+    /// Returns whether an enclosing run holds the key.
+    pub(super) fn is_nested(&self, store: &dyn Store) -> bool {
+        self.enclosing.lease(store.identity(), &self.options.terms.key).is_some()
+    }
+
+    /// Fails if the run is a job inside another run of its key.
+    pub(super) fn check_nesting(&self, store: &dyn Store) -> Result<(), ExitError> {
+        let Some(option) = self.job_option().filter(|_| self.is_nested(store)) else { return Ok(()) };
+        let key = &self.options.terms.key;
+        Err(ExitError::usage(format!(
+            "'{option}' has no effect inside another run of '{key}'; use it for the outer run"
+        )))
     }
 }

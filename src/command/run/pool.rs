@@ -22,7 +22,7 @@ use crate::url_scheme::Scheme;
 /// Keys of which a run needs any one.
 pub(super) struct KeyPool {
     /// The keys in the order of the command line.
-    keys: Vec<Key>,
+    pub(super) keys: Vec<Key>,
     /// Carries the key that was acquired to the guardian, which is forked before that.
     choice: (UnixDatagram, UnixDatagram),
 }
@@ -54,8 +54,8 @@ impl KeyPool {
     /// Waits for one of the keys, and returns it. Adds its lease to the empty set `leases`.
     pub(super) fn acquire(&self, run: &mut Acquisition, leases: &mut LeaseSet) -> Result<Key, Stop> {
         let Acquisition { settings, store, .. } = *run;
-        let options: Vec<_> = self.keys.iter().map(|key| run.options_for(key)).collect();
-        let requests = options.iter().map(|options| Ok((options.key.clone(), run.request(options)?)));
+        let options: Vec<_> = self.keys.iter().map(|key| run.requests().options_for(key)).collect();
+        let requests = options.iter().map(|options| Ok((options.key.clone(), run.requests().request(options)?)));
         let requests = requests.collect::<Result<_, ExitError>>()?;
         let is_database = Scheme::is_of_database(store.identity());
         let reopen = is_database.then(|| -> Reopen {

@@ -61,7 +61,10 @@ pub(in crate::command) struct RunReport {
     end: Option<(Outcome, Option<String>)>,
     reason: Option<Reason>,
     scheduled: Option<Timestamp>,
+    attempt: Option<u32>,
     holders: Option<Vec<Value>>,
+    /// Whether the job was overdue when the run began.
+    pub(super) is_overdue: bool,
 }
 
 /// Calls `work` to run a command under `key`, and writes a report to `file` if there is one.
@@ -73,10 +76,8 @@ pub(super) fn with_report(
     let mut run = RunReport::default();
     let Some(file) = file else { return work(&mut run) };
     let file = Path::new(file);
-    let write_error =
-        |error: &io::Error| format!("cannot write the report '{}': {}", file.display(), sys::words(error));
     let destination =
-        Destination::find(file.as_os_str()).map_err(|error| ExitError::new(Code::CannotCreate, write_error(&error)))?;
+        Destination::find(file.as_os_str()).and_then(Destination::tried).map_err(|error| unwritable(file, &error))?;
     let started = SystemTime::now();
     let dlock = process::id();
     let result = panic::catch_unwind(AssertUnwindSafe(|| work(&mut run)));
@@ -89,10 +90,19 @@ pub(super) fn with_report(
             json!({ "key": output::redact(&key), "started": rfc3339(started), "ended": rfc3339(SystemTime::now()) });
         add(&mut report, &times);
         if let Err(error) = destination.write(&output::escape_json(&format!("{report:#}\n"))) {
-            log_error!(ReportNotWritten, "{}", write_error(&error));
+            log_error!(ReportNotWritten, "{}", unwritable(file, &error).error);
         }
     }
     result.unwrap_or_else(|bug| panic::resume_unwind(bug))
+}
+
+/// Fails if a report cannot be written to this file. Creates nothing.
+pub(super) fn check_file(file: &OsStr) -> Result<(), ExitError> {
+    Destination::find(file).and_then(Destination::check_rights).map_err(|error| unwritable(Path::new(file), &error))
+}
+
+fn unwritable(file: &Path, error: &io::Error) -> ExitError {
+    ExitError::new(Code::CannotCreate, format!("cannot write the report '{}': {}", file.display(), sys::words(error)))
 }
 
 impl RunReport {
@@ -154,6 +164,17 @@ impl RunReport {
         self.scheduled = time;
     }
 
+    /// Records which start of the command this is for its scheduled time.
+    pub(super) fn set_attempt(&mut self, number: u32) {
+        self.attempt = Some(number);
+    }
+
+    /// Returns the reason and the message if the run was skipped.
+    pub(super) fn skip(&self) -> Option<(Option<Reason>, &str)> {
+        let Some((Outcome::Busy, Some(message))) = &self.end else { return None };
+        Some((self.reason, message))
+    }
+
     /// Returns the report after the run.
     fn into_json(self, result: &Result<ExitStatus, ExitError>) -> Value {
         let (outcome, error) = match (result, self.end) {
@@ -189,6 +210,9 @@ impl RunReport {
         }
         if let Some(scheduled) = self.scheduled {
             report["scheduled"] = time(scheduled).into();
+        }
+        if let Some(attempt) = self.attempt {
+            report["attempt"] = attempt.into();
         }
         if !self.also.is_empty() {
             add(&mut report, &json!({ "also": self.also.iter().map(also_json).collect::<Vec<_>>() }));

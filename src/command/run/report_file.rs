@@ -27,7 +27,7 @@ pub(super) enum Destination {
 }
 
 impl Destination {
-    /// Follows symbolic links and checks that the destination is writable.
+    /// Follows symbolic links and checks that a pipe or a device is writable.
     pub(super) fn find(file: &OsStr) -> io::Result<Self> {
         let mut path = PathBuf::from(file);
         for _ in 0..MAX_LINKS {
@@ -53,11 +53,24 @@ impl Destination {
                     return Ok(Self::Existing(path));
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                // The temporary file proves that the report can be created later.
-                _ => return temporary_file(&path).map(|_| Self::Replace(path)),
+                _ => return Ok(Self::Replace(path)),
             }
         }
         Err(Errno::ELOOP.into())
+    }
+
+    /// Proves with a temporary file that the report can be created later.
+    pub(super) fn tried(self) -> io::Result<Self> {
+        if let Self::Replace(path) = &self {
+            temporary_file(path)?;
+        }
+        Ok(self)
+    }
+
+    /// Checks only the right to create the report.
+    pub(super) fn check_rights(self) -> io::Result<()> {
+        let Self::Replace(path) = &self else { return Ok(()) };
+        Ok(access(path.parent().unwrap_or(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
     }
 
     pub(super) fn write(&self, text: &str) -> io::Result<()> {

@@ -78,7 +78,7 @@ fn not_found(name: &str, why: &str) -> String {
 
 /// Returns what is missing to start a file that exists, and what to do.
 fn missing_part(file: &Path) -> String {
-    let Some(Shebang { interpreter, has_crlf }) = Shebang::read(file) else {
+    let Some(Shebang { interpreter, has_crlf, .. }) = Shebang::read(file) else {
         return "the file exists, but its loader or interpreter does not; it may be built for another system".into();
     };
     if has_crlf {
@@ -93,21 +93,27 @@ fn missing_part(file: &Path) -> String {
 }
 
 /// The `#!` line of a script.
-struct Shebang {
+pub(super) struct Shebang {
     /// The path of the interpreter, without a carriage return.
-    interpreter: String,
+    pub(super) interpreter: String,
+    /// The word after it.
+    pub(super) argument: Option<String>,
     /// Whether the line ends with a carriage return.
-    has_crlf: bool,
+    pub(super) has_crlf: bool,
 }
 
 impl Shebang {
     /// Reads the first line of a file. Returns `None` if it cannot be read or is no `#!` line.
-    fn read(file: &Path) -> Option<Self> {
+    pub(super) fn read(file: &Path) -> Option<Self> {
         let mut head = Vec::new();
         File::open(file).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
         let head = String::from_utf8_lossy(&head);
         let line = head.strip_prefix("#!")?.split('\n').next()?;
-        let interpreter = line.split_ascii_whitespace().next().unwrap_or_default().to_owned();
-        Some(Self { interpreter, has_crlf: line.ends_with('\r') })
+        let mut words = line.split_ascii_whitespace().map(str::to_owned);
+        Some(Self {
+            interpreter: words.next().unwrap_or_default(),
+            argument: words.next(),
+            has_crlf: line.ends_with('\r'),
+        })
     }
 }

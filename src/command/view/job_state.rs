@@ -14,6 +14,9 @@ const COLUMNS: [Column; 5] = [
     Column::elastic("ZONE"),
 ];
 
+/// How to make up for a missed time. Only the line of the job has all its keys and limits.
+pub(in crate::command) const CATCH_UP: &str = "add '--catch-up' to the job's own line";
+
 /// The last attempt of a job.
 pub(in crate::command) struct LastAttempt<'a> {
     /// When the run got the key, or was refused.

@@ -210,6 +210,8 @@ macro_rules! released_verbs {
             fn novelty(verb: &args::Subcommand) -> Option<&'static str> {
                 match verb {
                     args::Subcommand::Jobs(_) => Some("jobs"),
+                    args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
+                    args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
                     _ => None,
                 }
             }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::month::{Dice, HOUR, MINUTE, Month};
 use crate::job::{Cause, Check, Clocks, GRACE, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, JobNote, Key, LeaseId, Mode, Occurrence, OwnerInfo, Pause, Record,
-    RefusedRun, Starts, Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Decision, JobNote, Key, LeaseId, Mode, Occurrence, OwnerInfo, Pause,
+    Record, RefusedRun, Starts, Timestamp, WaitMode,
 };
 
 /// What has happened in a month. Moments are those of the store.
@@ -21,6 +21,8 @@ pub(super) struct Log {
     pub(super) alarms: Vec<(Timestamp, Timestamp)>,
     /// The first moments at which a run with the old and with the new schedule has reached the store.
     pub(super) known_since: [Option<Timestamp>; 2],
+    /// The first moment at which a run has not done what its dry run said.
+    pub(super) surprise: Option<Timestamp>,
 }
 
 /// A start of the command.
@@ -162,7 +164,14 @@ impl<'a> Fleet<'a> {
         let own_time = self.now.moved(host.ahead);
         let is_new = own_time >= host.change;
         self.log.known_since[usize::from(is_new)].get_or_insert(self.now);
-        let checked = self.run(number, &lines[usize::from(is_new)]);
+        let line = &lines[usize::from(is_new)];
+        let foreseen = self.dry_run(number, line);
+        let attempts = self.log.attempts.len();
+        let checked = self.run(number, line);
+        let started = self.log.attempts.get(attempts).zip(self.record.starts.as_ref());
+        if foreseen != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
+            self.log.surprise.get_or_insert(self.now);
+        }
         let times = if is_new { &self.month.new.times } else { &self.month.old.times };
         let position = times.partition_point(|time| *time <= own_time);
         let next = times.get(position).copied().unwrap_or(self.month.span.end);
@@ -176,6 +185,28 @@ impl<'a> Fleet<'a> {
         self.plan_tick(number, own_time.after(sleep).min(next).max(own_time.moved(1)));
     }
 
+    fn clocks(&self, host: usize) -> Clocks {
+        Clocks { host: self.now.moved(self.month.hosts[host].ahead), store: self.now, grain: Duration::ZERO }
+    }
+
+    /// Returns the scheduled time and the number of the attempt that `--dry-run` announces, if it announces one.
+    fn dry_run(&mut self, host: usize, line: &Line) -> Option<(Timestamp, u32)> {
+        let request = request(self.new_lease(), line, MINUTE);
+        let gets_key = matches!(self.record.foresee(&request), Decision::Granted(..));
+        let clocks = self.clocks(host);
+        let check = Check {
+            line,
+            record: &self.record,
+            clocks,
+            stage: Stage::Early,
+            is_first: true,
+            memory: Memory::default(),
+        };
+        let decision = check.predict(gets_key);
+        let Verdict::Start(start) = decision.verdict else { return None };
+        Some((decision.occurrence?.time, start.starts.count))
+    }
+
     /// Takes the steps of a run until its command starts.
     fn run(&mut self, host: usize, line: &Line) -> Checked {
         let mut memory = Memory::default();
@@ -185,19 +216,7 @@ impl<'a> Fleet<'a> {
         }
         let lease = self.new_lease();
         let (duration, code) = self.fate(host);
-        let request = AcquireRequest {
-            lease,
-            level: lease,
-            mode: Mode::Exclusive,
-            ttl: Some(duration + MINUTE / 2),
-            patience: WaitMode::None,
-            if_fence: None,
-            proposal: None,
-            min_hold: Duration::ZERO,
-            max_reentry: 0,
-            attended: true,
-            info: line.info.clone(),
-        };
+        let request = request(lease, line, duration + MINUTE / 2);
         let AcquireResult::Granted(grant) = self.record.acquire(&self.now, &request) else {
             self.check(host, line, Stage::Refused, &mut memory);
             self.record.note_refusal(&self.now, &RefusedRun::new("held", &line.info, None));
@@ -247,8 +266,7 @@ impl<'a> Fleet<'a> {
 
     /// Decides, and carries out the writes.
     fn check(&mut self, host: usize, line: &Line, stage: Stage, memory: &mut Memory) -> Checked {
-        let clocks =
-            Clocks { host: self.now.moved(self.month.hosts[host].ahead), store: self.now, grain: Duration::ZERO };
+        let clocks = self.clocks(host);
         let is_first = stage == Stage::Early;
         let decision = Check { line, record: &self.record, clocks, stage, is_first, memory: *memory }.decide();
         *memory = decision.memory;
@@ -284,6 +302,30 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
         let mut info = OwnerInfo { host: format!("host{host}"), ..OwnerInfo::default() };
         info.set_scheduled();
         let rule = Rule::Scheduled(Box::new(Timetable { calendar: times.calendar.clone(), limits: month.limits }));
-        Line { rule, info, on_busy: OnBusy::GiveUp, max_run: None, programs: None, emptied_file: None }
+        Line {
+            rule,
+            info,
+            on_busy: OnBusy::GiveUp,
+            is_catch_up: false,
+            max_run: None,
+            programs: None,
+            emptied_file: None,
+        }
     })
+}
+
+fn request(lease: LeaseId, line: &Line, ttl: Duration) -> AcquireRequest {
+    AcquireRequest {
+        lease,
+        level: lease,
+        mode: Mode::Exclusive,
+        ttl: Some(ttl),
+        patience: WaitMode::None,
+        if_fence: None,
+        proposal: None,
+        min_hold: Duration::ZERO,
+        max_reentry: 0,
+        attended: true,
+        info: line.info.clone(),
+    }
 }

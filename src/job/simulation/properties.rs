@@ -12,7 +12,7 @@ type Property = fn(&Month, &Log) -> Option<Timestamp>;
 
 /// Checks all promises. The error describes the first one that the month has broken.
 pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
-    let properties: [(&str, Property); 8] = [
+    let properties: [(&str, Property); 9] = [
         ("has two successes", second_success),
         ("has too many starts", start_beyond_attempts),
         ("has a start outside its window", start_outside_window),
@@ -21,6 +21,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("has no success, and nothing has reported that", unreported_time),
         ("has no success, although the job has only a hiccup or one broken host", lost_time),
         ("has an alarm, although the job has succeeded for its latest time", false_alarm),
+        ("has a run that its dry run has not foreseen", |_, log| log.surprise),
     ];
     for (fault, find) in properties {
         if let Some(time) = find(month, log) {

@@ -29,6 +29,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::fcntl::Flock;
 use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
+use nix::unistd::{AccessFlags, access};
 
 use self::directory::{Directory, Kind, io_error};
 use self::format::{Content, Page};
@@ -78,6 +79,13 @@ impl FileBackend {
     /// Fails if the directory cannot be created, or cannot be trusted.
     pub fn guards(path: &Path) -> Result<Self, StoreError> {
         Ok(Self::new(Directory::open(path, true, Kind::Guards)?))
+    }
+
+    /// Fails if this user could not create the directory `path`, or files in it. Creates nothing.
+    pub(crate) fn check_rights(path: &Path) -> Result<(), StoreError> {
+        let existing = path.ancestors().find(|folder| folder.exists()).unwrap_or(path);
+        let action = if existing == path { "write to" } else { "create" };
+        access(existing, AccessFlags::W_OK | AccessFlags::X_OK).map_err(|errno| io_error(action, path, &errno.into()))
     }
 
     fn new(directory: Directory) -> Self {

@@ -1,0 +1,55 @@
+//! Tells a user who starts a job by hand why it does not run or does not count, and what to do.
+
+use std::io::{self, IsTerminal};
+
+use super::{Plan, RunReport};
+use crate::codes::{MessageCode, log_warn};
+use crate::command::lease::reason::Reason;
+use crate::command::view::job_state::CATCH_UP;
+use crate::model::{Key, Mode};
+use crate::output::{self, Level};
+use crate::store::Store;
+
+/// The options that ask for an explanation.
+#[derive(Clone, Copy)]
+pub(super) struct Manner {
+    pub(super) is_cron: bool,
+    pub(super) is_catch_up: bool,
+}
+
+/// Says why the run was skipped if `-q` has hidden that from a user who needs it. A terminal also learns what to do.
+pub(super) fn explain_skip(manner: Manner, report: &RunReport) {
+    let Some((reason, message)) = report.skip() else { return };
+    let advises = (manner.is_cron || manner.is_catch_up || report.is_overdue) && io::stderr().is_terminal();
+    if (advises || manner.is_catch_up) && !log::log_enabled!(Level::Warn) {
+        let code = if reason == Some(Reason::Done) { MessageCode::Done } else { MessageCode::Busy };
+        output::print_line(Level::Warn, code.text(), reason.map(Reason::name), message);
+    }
+    if advises && let Some(remedy) = reason.and_then(remedy) {
+        output::print_always(Level::Warn, MessageCode::Advice, remedy);
+    }
+}
+
+/// Returns what to do, or `None` if the message about the skipped run says that.
+const fn remedy(reason: Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::Done => "to run the command once more, write only: dlock run KEY -- CMD",
+        Reason::Late | Reason::Turn => "to run the job now, add '--catch-up' to this line",
+        Reason::Timeout => "to wait for the key, use '-w DUR'; 'dlock status' shows its holders",
+        Reason::Paused => "to run the job now, use 'dlock resume', or add '--ignore-pause' to this line",
+        Reason::Attempts | Reason::Superseded | Reason::Removed => return None,
+    })
+}
+
+/// Returns whether a user at a terminal may expect this run without a schedule to make up for a job.
+pub(super) fn may_be_meant_as_job(plan: &Plan, store: &dyn Store) -> bool {
+    let is_plain = plan.options.terms.mode == Mode::Exclusive && plan.pool.is_none() && !plan.is_nested(store);
+    is_plain && log::log_enabled!(Level::Warn) && io::stderr().is_terminal()
+}
+
+pub(super) fn warn_of_plain_run(key: &Key) {
+    log_warn!(
+        Advice,
+        "'{key}' is overdue, and this run does not count for its schedule; to make up for it, {CATCH_UP}"
+    );
+}

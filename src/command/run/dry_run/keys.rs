@@ -1,0 +1,79 @@
+//! Foresees whether a run would get its keys.
+
+use std::time::Duration;
+
+use crate::command::lease::{acquire, obstacle};
+use crate::command::run::Plan;
+use crate::command::run::requests::Requests;
+use crate::command::view::messages;
+use crate::exit::ExitError;
+use crate::model::{AcquireRequest, Decision, Key, Obstacle, Record};
+use crate::store::Store;
+
+/// What the store would answer, from the best to the worst.
+pub(super) enum Outlook {
+    /// The run would get this key.
+    Free(Key),
+    /// A wait may help. The text says who has the key.
+    Taken(String),
+    /// No wait would help, for this reason.
+    Refused(String),
+}
+
+impl Outlook {
+    const fn rank(&self) -> i8 {
+        match self {
+            Self::Free(_) => 0,
+            Self::Taken(_) => 1,
+            Self::Refused(_) => 2,
+        }
+    }
+
+    pub(super) fn describe(&self, plan: &Plan) -> String {
+        let terms = &plan.options.terms;
+        let waits = terms.limits.wait != Some(Duration::ZERO) && terms.if_fence.is_none();
+        match self {
+            Self::Free(key) if plan.pool.is_some() => format!("would start, with '{key}'"),
+            Self::Free(_) => "would start".into(),
+            Self::Taken(why) if terms.info.replaces() => {
+                format!("would wait, and stop the holders that it may replace: {why}")
+            }
+            Self::Taken(why) if waits => format!("would wait: {why}"),
+            Self::Taken(why) | Self::Refused(why) => format!("would not start: {why}"),
+        }
+    }
+}
+
+/// Returns the best outlook among the keys of a pool, and otherwise the worst.
+pub(super) fn outlook(plan: &Plan, store: &dyn Store, records: &[Record]) -> Result<Outlook, ExitError> {
+    let all: Vec<Outlook> = records.iter().map(|record| of_key(plan, store, record)).collect::<Result<_, _>>()?;
+    let order = |outlook: &Outlook| if plan.pool.is_some() { outlook.rank() } else { -outlook.rank() };
+    Ok(all.into_iter().min_by_key(order).expect("a run has a key"))
+}
+
+fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, ExitError> {
+    let requests = Requests { plan: &plan.options, enclosing: &plan.enclosing, store };
+    let options = requests.options_for(&record.key);
+    let request = requests.request(&options)?;
+    let job_option = plan.job_option().filter(|_| record.key == plan.options.terms.key);
+    let decision = match record.foresee(&request) {
+        // A run enters the lease of its owner as soon as no other run is inside.
+        Decision::Obstructed(Obstacle::Owned(holder)) if job_option.is_none() => match holder.levels.len() {
+            1 => record.foresee(&AcquireRequest { lease: holder.lease, max_reentry: 1, ..request }),
+            _ => Decision::Busy(vec![*holder], 0),
+        },
+        decision => decision,
+    };
+    Ok(match decision {
+        Decision::Granted(..) => Outlook::Free(record.key.clone()),
+        Decision::Queued => unreachable!("the request does not wait"),
+        Decision::Busy(mut holders, waiting) => {
+            holders.retain(|holder| holder.pause.is_none() || !options.info.parse_terms().ignore_pause);
+            Outlook::Taken(messages::taken(&record.key, &holders, waiting, store.now()))
+        }
+        Decision::Refused(refusal) => Outlook::Refused(acquire::describe_refusal(&options, refusal)),
+        Decision::Obstructed(obstacle) => {
+            Outlook::Refused(obstacle::describe(&obstacle, &options, job_option.unwrap_or_default())?)
+        }
+    })
+}
