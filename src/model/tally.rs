@@ -240,3 +240,37 @@ impl Record {
         self.tally = Some(Tally { ended: self.ended_leases(), ..merged }.into());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{Counts, Tally};
+    use crate::model::{Fence, MissedTimes, Periods, Timestamp, Unit};
+
+    #[test]
+    fn a_month_with_a_run_in_each_second_and_long_names_takes_less_than_3_kb() {
+        let now = Timestamp::from_micros(1_800_000_000_000_000);
+        let periods = Periods::new(now, "");
+        let mut missed = MissedTimes { until: now, periods: periods.clone() };
+        let mut tally =
+            Tally { fence: Fence(now.micros()), ended: 1 << 30, failed: 1 << 29, periods, ..Tally::default() };
+        for (unit, seconds) in [(Unit::Hour, 3600), (Unit::Day, 86_400)] {
+            let runs = seconds / 2;
+            let counts = Counts { ok: runs, failed: runs, lost: 10, held: 0, longest_ms: 600_000, is_partial: true };
+            for period in unit.last(unit.kept(), now) {
+                tally.periods.set(period, &counts.to_string(), "");
+                missed.periods.set(period, &(seconds / 60).to_string(), "");
+            }
+        }
+        let end = json!({
+            "at": now, "kind": "released", "lease": "", "fence": now, "micros": 0, "ending": { "exit": 255 },
+            "info": { "host": "h".repeat(64), "pid": 1, "user": "u", "note": "n".repeat(1000) },
+        });
+        for _ in 0..10 {
+            tally.add(&serde_json::from_value(end.clone()).expect("an event"));
+        }
+        let size = json!({ "tally": tally, "missed_times": missed }).to_string().len();
+        assert!((2500..3000).contains(&size), "{size}");
+    }
+}

@@ -423,3 +423,20 @@ fn an_endless_config_or_url_file_is_refused() {
     let mut dlock = store.dlock(&["--store-file", "/dev/zero", "fence", "k"]);
     finish(dlock.env_remove("DLOCK_STORE")).says(78, &["'/dev/zero'", "longer than 1 MiB"]);
 }
+
+#[test]
+fn a_setting_below_a_table_is_told_to_move_up() {
+    let store = Store::new();
+    for text in ["[stores.team]\nurl = 'LOCKS'\nstore = 'team'", "[stores]\nteam.url = 'LOCKS'\nttl = '1m'"] {
+        run_with_config(&store, text, &["fence", "k"]).says(78, &["line 3", "move it up"]);
+    }
+}
+
+#[test]
+fn a_file_with_a_url_may_have_comment_lines() {
+    let store = Store::new();
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let fence = |text| finish(dlock(&store, &["fence", "k"]).env("DLOCK_STORE_FILE", write(&store, "url", text)));
+    assert_uses_store(&fence("\u{feff}# Managed by a tool\r\n\r\nLOCKS\r\n  # file:/old\r\n"), &store);
+    fence("# LOCKS").says(78, &["it must hold one line"]);
+}

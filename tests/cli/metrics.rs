@@ -68,7 +68,7 @@ fn both_prometheus_parsers_read_the_metrics(store: &Store) {
     assert_eq!(keys("dlock_held"), [special_key, "held"], "{families:#}");
     assert_eq!(keys("dlock_grants"), keys("dlock_held"));
     for (name, family) in families.as_object().expect("families") {
-        let counts = ["dlock_grants", "dlock_expiries", "dlock_evictions"].contains(&&**name);
+        let counts = ["dlock_grants", "dlock_expiries", "dlock_evictions", "dlock_failures"].contains(&&**name);
         assert_eq!(family["type"], if counts { "counter" } else { "gauge" }, "{name}");
         assert_eq!(family["unit"], if name.ends_with("_seconds") { "seconds" } else { "" }, "{name}");
         assert!(family["help"].as_str().is_some_and(|help| help.ends_with('.')), "{name}");

@@ -3,7 +3,7 @@
 mod completion;
 pub(crate) mod config;
 mod first_guesses;
-mod history;
+pub(crate) mod history;
 mod input;
 mod metrics;
 mod mistakes;

@@ -147,3 +147,17 @@ fn the_fence_rises_at_each_acquire_and_release(store: &Store) {
         assert!(last > seen, "{seen}, {last}");
     }
 }
+
+#[test(quick(file, redis), all(each_kind))]
+fn status_and_pause_name_a_similar_key_at_a_terminal(store: &Store) {
+    store.run(&["run", "nightly", "--", "true"]).is(0, "", "");
+    for (line, is_typo) in
+        [("pause nigthly --for 1h", true), ("status nigthly", true), ("status nightly", false), ("status other", false)]
+    {
+        let words: Vec<&str> = line.split(' ').collect();
+        let mut terminal = crate::support::terminal::Terminal::start(store, &mut store.dlock(&words));
+        terminal.ends();
+        assert_eq!(terminal.screen().contains("did you mean 'nightly'?"), is_typo, "{line}: {}", terminal.shown);
+        assert_eq!(store.run(&words).stderr, "");
+    }
+}

@@ -4,9 +4,10 @@ use nix::sys::signal::Signal;
 
 use crate::support::{DLOCK, Running, Store};
 
-/// Starts a `dlock wait` for the key 'k', and returns once it has found the key taken.
-fn waiting(store: &Store) -> Running {
-    let mut waiter = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec '{DLOCK}' wait -v k 2>&1")]));
+/// Starts a `dlock wait` for a key or a pattern, and returns once it has found it taken.
+fn waiting(store: &Store, key: &str) -> Running {
+    let mut waiter =
+        Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec '{DLOCK}' wait -v '{key}' 2>&1")]));
     assert!(waiter.read_line().is_some_and(|line| line.contains("; waiting")));
     waiter
 }
@@ -17,7 +18,7 @@ fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
     assert!(store.is_untouched());
     let holder = store.hold("k");
     let history = store.run(&["history", "k", "--json"]).stdout;
-    let mut waiter = waiting(store);
+    let mut waiter = waiting(store, "k");
     store.run(&["wait", "k", "-w", "0"]).says(75, &["'k' is held by"]);
     store.run(&["wait", "k", "-w", "0.3"]).says(75, &["gave up after 300ms"]);
     assert!(!waiter.has_ended());
@@ -31,11 +32,11 @@ fn it_returns_when_the_holder_ends_and_leaves_no_trace(store: &Store) {
 fn it_returns_when_a_holder_dies_or_a_pause_ends(store: &Store) {
     // No run has used the key, so only the list of pauses knows this one.
     store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
-    let waiter = waiting(store);
+    let waiter = waiting(store, "k");
     store.run(&["resume", "*"]).is(0, "", "");
     waiter.finish().is(0, "", "");
     let holder = store.holding("k", &["--ttl", "3s"], "echo ready; cat");
-    let waiter = waiting(store);
+    let waiter = waiting(store, "k");
     holder.signal(Signal::SIGKILL);
     waiter.finish().is(0, "", "");
 }
@@ -52,7 +53,7 @@ fn it_does_not_wait_for_the_run_that_waits_for_it() {
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 fn leaves_connections(store: &Store) {
     let holder = store.hold("k");
-    let waiters: Vec<_> = (0..20).map(|_| waiting(store)).collect();
+    let waiters: Vec<_> = (0..20).map(|_| waiting(store, "k")).collect();
     store.run(&["run", "-w", "30", "other", "--", "true"]).is(0, "", "");
     for run in [holder].into_iter().chain(waiters) {
         assert_eq!(run.finish().status.code(), Some(0));
@@ -75,7 +76,7 @@ fn it_listens_for_changes_while_postgres_has_room() {
     if has_postgres() {
         let store = Store::on_own_postgres(Server::start(&["log_statement=all"]));
         assert!(store.run(&["acquire", "k", "--ttl", "1h"]).status.success());
-        let _waiter = waiting(&store);
+        let _waiter = waiting(&store, "k");
         crate::support::wait_for("a listener", || store.postgres().log().contains("LISTEN"));
     }
 }
@@ -87,4 +88,19 @@ fn it_leaves_the_connections_of_mysql_to_others() {
     if has_mysql() {
         leaves_connections(&Store::on_own_mysql(Server::start(&["max-connections=20"])));
     }
+}
+
+#[test(quick(file, redis), all(every_store))]
+fn a_pattern_is_free_when_all_its_keys_are(store: &Store) {
+    let _other = store.hold("other");
+    let first = store.hold("n/x");
+    let mut waiter = waiting(store, "n/*");
+    let second = store.hold("n/y");
+    first.finish().is(0, "", "");
+    store.run(&["wait", "n/*", "-w", "0.3"]).says(75, &["'n/y' is held by"]);
+    assert!(!waiter.has_ended());
+    second.finish().is(0, "", "");
+    waiter.finish().is(0, "", "");
+    store.run(&["run", "o*", "--", "true"]).is(0, "", "");
+    store.run(&["wait", "o*", "-w", "0"]).is(0, "", "");
 }

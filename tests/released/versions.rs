@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::released;
+use crate::cli::history::month::totals;
 use crate::support::journal::assert_order;
 use crate::support::{DLOCK, Done, Running, Store, command, finish, wait_for};
 
@@ -549,4 +550,41 @@ fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
             waiter.finish().is(0, "in\n", "");
         }
     });
+}
+
+#[test(ci(each_kind, quorum), all(every_store))]
+fn both_versions_take_turns_on_a_job_and_lose_no_success_attempt_or_count(store: &Store) {
+    let Some(binary) = released() else { return };
+    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let yearly = crate::jobs::schedule::yearly();
+    let job = |version: Version, script| version.run(&["run", "-q", "k", &yearly, "--attempts", "4", "-c", script]);
+    let daily = || new.run(&["history", "k", "--daily", "--json"]);
+    for (version, attempt) in [new, old, new, old].into_iter().zip(1..) {
+        job(version, "printenv DLOCK_ATTEMPT; false").is(1, &format!("{attempt}\n"), "");
+    }
+    new.run(&["run", "--catch-up", "k", "--", "printenv", "DLOCK_ATTEMPT"]).is(0, "5\n", "");
+    job(old, "another-command").is(75, "", "");
+    assert_eq!(totals(&daily()), [1, 4, 0, 0]);
+
+    old.run(&["forget", "k", "--yes"]).is(0, "", "");
+    assert_eq!(totals(&daily()), [0; 4]);
+    new.run(&["run", "k", "--", "true"]).is(0, "", "");
+    assert_eq!(totals(&daily()), [1, 0, 0, 0]);
+}
+
+#[test(ci(file, redis), all(every_store))]
+fn a_day_with_runs_that_the_released_version_has_not_counted_is_not_drawn_as_ok(store: &Store) {
+    let Some(binary) = released() else { return };
+    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    for (key, last) in [("old-is-last", old), ("new-is-last", new)] {
+        new.run(&["run", key, "--", "true"]).is(0, "", "");
+        old.run(&["run", key, "--", "false"]).is(1, "", "");
+        for _ in 0..16 {
+            last.run(&["run", key, "--", "true"]).is(0, "", "");
+        }
+        let table = new.run(&["jobs", key]).stdout;
+        assert!(table.contains(".?"), "{table}");
+        assert_eq!(new.json(&["history", key, "--daily", "--json"])["days"][0]["partial"], true);
+    }
+    assert_eq!(totals(&new.run(&["history", "new-is-last", "--daily", "--json"])), [17, 0, 0, 0]);
 }

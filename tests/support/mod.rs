@@ -27,6 +27,7 @@ pub(crate) mod mutex;
 pub(crate) mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
+pub(crate) mod night;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 pub(crate) mod programs;

@@ -46,6 +46,12 @@ const RUN: Page = Page {
         "--attempts limits the starts of CMD for one scheduled time, on all hosts together. CMD finds its number in \
          DLOCK_ATTEMPT. --start-within leaves a run out that would start later. After a failure, a host lets one attempt \
          pass if another host has asked for KEY. These runs exit as if KEY were busy.",
+        "--cron is short for -n -q -E 0; -w, --replace, -v and -E override their part. At a terminal, dlock still says why \
+         it skips a run. Outside the window of --start-within, an unreachable store is no error.",
+        "--dry-run starts and writes nothing. It prints the store, whether CMD would start now, and the next three \
+         scheduled times. It exits with 0 if the store and CMD are usable, and otherwise with the code of the fault.",
+        "--catch-up runs a job for its latest scheduled time, with the stored schedule and zone. It ignores --attempts, \
+         --start-within and --replace, and implies -n. It is skipped if KEY is held or paused, or if the job has succeeded.",
         "With --sequence, a run is left out if a higher number waits for KEY, holds it or has held it. With --owner, \
          it enters the lease that dlock acquire has taken for that name, if there is one. Two runs with one name exclude \
          each other.",
@@ -59,16 +65,17 @@ const RUN: Page = Page {
     examples: &[
         (
             "In a crontab: skip this run if the last one is still running",
-            "0 3 * * * dlock run -n -E 0 -q report -- /usr/local/bin/report",
+            "0 3 * * * dlock run --cron report -- /usr/local/bin/report",
         ),
         (
             "In the crontabs of many hosts: succeed once for each night, with up to three attempts before six",
-            "*/10 * * * * dlock run -n -q -E 0 --schedule '0 3 * * *' --start-within 3h --attempts 3 nightly -- nightly-report",
+            "*/10 * * * * dlock run --cron --schedule '0 3 * * *' --start-within 3h --attempts 3 nightly -- nightly-report",
         ),
         (
             "Wait for at most five minutes, and stop a deploy after an hour",
             "dlock run -w 5m --max-run 1h deploy/prod -- ./deploy.sh",
         ),
+        ("Make up for a night that has failed", "dlock run --catch-up nightly -- nightly-report"),
         ("Run at most three at once", "dlock run --slots 3 convert -- ffmpeg -i in.mov out.mp4"),
         (
             "Run only if the lock was not held since it was looked at",
@@ -132,7 +139,7 @@ const RESUME: Page = Page {
 const WAIT: Page = Page {
     about: &[
         "Waits until KEY has no holder, no pause and no waiter. It takes nothing and leaves no trace, so another run may \
-         acquire KEY right afterwards.",
+         acquire KEY right afterwards. A KEY with '*' stands for all locks that match it.",
     ],
     exit: &[("0", "the lock is free"), ("75", "it is still taken after --wait, or held by the enclosing dlock run")],
     examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
@@ -286,13 +293,16 @@ const HISTORY: Page = Page {
         "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two. If a holder dies, its lease ends by its \
          --ttl; in a directory, the end is recorded when another run asks for KEY.",
         "With --timeline it draws a line for each lock, with time from left to right and a legend. A failure is never \
-         hidden by a success in the same column. Time before the oldest event that the store has is marked as unknown.",
+         hidden by a success in the same column. Before its oldest event, a lock has only numbers for each hour or day.",
+        "With --daily it lists the last 35 days in UTC: the good, failed and lost runs, the scheduled times without a \
+         success, and the longest good run. With --json they are in the list 'days'.",
         "With --json it prints one object with all events, in UTC. For several keys or a pattern, its list 'keys' has \
          such an object for each lock. The field names never change.",
     ],
     exit: &[("0", "always, unless the store fails or a record cannot be read")],
     examples: &[
         ("What ran last night?", "dlock history --timeline"),
+        ("Is the job getting slower?", "dlock history backup --daily"),
         ("Who held these locks?", "dlock history 'nightly/*' backup --since 12h"),
         (
             "When did the job last succeed?",

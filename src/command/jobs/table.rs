@@ -110,7 +110,12 @@ fn line(
 
 fn last_days(job: &Job, count: usize, now: Timestamp) -> Vec<Activity> {
     let month = Month::of(job.state);
-    Unit::Day.last(count, now).map(|day| Activity::of_period(month.counts(day), month.missed(day, 1))).collect()
+    let mut days: Vec<_> =
+        Unit::Day.last(count, now).map(|day| Activity::of_period(month.counts(day), month.missed(day, 1))).collect();
+    if let Some(today) = days.last_mut().filter(|_| job.state.present_run().is_some()) {
+        *today = Activity::Running.max(*today);
+    }
+    days
 }
 
 /// Returns the activity whose colour a state has.

@@ -63,7 +63,8 @@ impl JobMessages<'_> {
                 let time = own(|occurrence| occurrence.time);
                 let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
                 format!(
-                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up'",
+                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up', which \
+                     unlike 'dlock forget' keeps its history",
                     failure.unwrap_or_default()
                 )
             }

@@ -1,6 +1,7 @@
 //! `dlock history`: who held a key, and how each hold ended.
 
 mod many_keys;
+pub(crate) mod month;
 mod timeline;
 
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use crate::support::{DLOCK, Store, finish, wait_for};
 /// Returns the cells of each row of the table. Two or more blanks separate cells.
 #[track_caller]
 fn rows(store: &Store, key: &str) -> Vec<Vec<String>> {
-    let done = store.run(&["history", key]);
+    let done = store.run(&["history", "-q", key]);
     assert!(done.status.success() && done.stderr.is_empty(), "{done:#?}");
     let cells =
         |line: &str| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).map(String::from).collect();
@@ -191,7 +192,8 @@ fn history_shows_a_holder_whose_grant_event_was_dropped(store: &Store) {
     assert_eq!((&*rows[0][2], &*rows[0][6]), ("held", "first"));
     assert_eq!(rows.len(), 1 + 16, "the last 32 events are those of 16 holds");
     let history = json(store, "k");
-    assert_eq!(events(&history).len(), 32);
+    assert_eq!((events(&history).len(), &history["cut"]), (32, &Value::from(true)));
+    store.run(&["history", "k"]).says(0, &["this list is cut"]);
     let leases: BTreeSet<String> = rows.iter().map(|row| row[7].clone()).collect();
     assert_eq!(leases.len(), 17);
 }
@@ -217,8 +219,10 @@ fn every_json_output_has_a_schema() {
         [
             "acquire.json",
             "doctor.json",
+            "history-daily.json",
             "history-keys.json",
             "history.json",
+            "jobs.json",
             "log.json",
             "overdue.json",
             "report.json",
@@ -256,5 +260,7 @@ fn runs_that_start_no_command_push_no_run_out_of_the_history(store: &Store) {
     }
     assert_eq!(events(&json(store, "k")), events(&before));
     store.run(&["run", "k", "-c", "exit 16"]).is(16, "", "");
-    assert_eq!(endings(store, "k"), (1..=16).map(|code| format!("exit {code}")).collect::<Vec<_>>());
+    let mut endings = endings(store, "k");
+    endings.retain(|how| !how.starts_with("refused"));
+    assert_eq!(endings, (1..=16).map(|code| format!("exit {code}")).collect::<Vec<_>>());
 }

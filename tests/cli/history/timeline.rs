@@ -1,101 +1,12 @@
 //! `dlock history --timeline` and the last line of `dlock status`, for nights that real runs play on a clock which jumps.
 
-use std::cell::Cell;
 use std::fs;
-use std::process::Command;
 
 use nix::sys::signal::Signal;
 
 use crate::project::manual::{blocks_in, page};
-use crate::support::terminal::Terminal;
-use crate::support::wall_clock::WallClock;
-use crate::support::{Done, Running, Store, finish, wait_for};
-
-/// A file store whose hosts have a common clock, which the test sets.
-struct Night {
-    store: Store,
-    clock: WallClock,
-    /// The time to which the clock was last set.
-    set_to: Cell<Option<jiff::Timestamp>>,
-    zone: &'static str,
-}
-
-impl Night {
-    fn new() -> Self {
-        let store = Store::new();
-        Self { clock: WallClock::new(&store), store, set_to: Cell::default(), zone: "UTC" }
-    }
-
-    /// Sets the clock to a time in UTC, such as `03-02 04:00` in the year 2026.
-    ///
-    /// If that is the same time as before, the clock runs on. Setting it again could put a later run before an earlier one.
-    fn at(&self, time: &str) -> &Self {
-        let time: jiff::Timestamp = format!("2026-{}:01Z", time.replace(' ', "T")).parse().expect("a time");
-        if self.set_to.replace(Some(time)) != Some(time) {
-            WallClock::set(&self.store, time);
-        }
-        self
-    }
-
-    /// Returns dlock on a host. The words of `line` are separated by blanks, and '_' stands for one.
-    fn dlock(&self, host: &str, line: &str) -> Command {
-        let mut command = self.store.dlock(&[]);
-        self.clock.attach(&self.store, command.args(line.split(' ').map(|word| word.replace('_', " "))));
-        command.env(WallClock::HOST_NAME, host).env("TZ", self.zone);
-        command
-    }
-
-    fn run(&self, host: &str, line: &str) -> Done {
-        finish(&mut self.dlock(host, line))
-    }
-
-    /// Starts a run that holds or awaits its key. [`end`] ends it.
-    fn start(&self, host: &str, key_and_options: &str) -> Running {
-        let key = key_and_options.split(' ').next().expect("a key");
-        let mut run = self.dlock(host, &format!("run -q {key_and_options} -c"));
-        let mut run = Running::start(run.arg("echo ready; read -r code; exit $code"));
-        let mut state = String::new();
-        wait_for("the request", || {
-            let status = self.run(host, &format!("status {key}")).stdout;
-            state =
-                status.lines().find(|line| line.contains(&format!("{host} pid {}", run.pid()))).unwrap_or("").into();
-            !state.is_empty()
-        });
-        if !state.contains("waiting") {
-            run.await_line("ready");
-        }
-        run
-    }
-
-    /// Returns the timeline as a pipe gets it.
-    #[track_caller]
-    fn timeline(&self, options: &str) -> String {
-        let done = self.run("admin", &format!("history --timeline{options}"));
-        assert!(done.status.success() && done.stderr.is_empty(), "{done:#?}");
-        done.stdout
-    }
-
-    /// Returns the columns and the summary of the first key.
-    #[track_caller]
-    fn line(&self, options: &str) -> (String, String) {
-        let timeline = self.timeline(options);
-        let cells: Vec<&str> = timeline.lines().nth(1).expect("a key").split("  ").collect();
-        (cells[1].into(), cells[2].into())
-    }
-
-    /// Runs dlock at a terminal, and returns that when dlock has ended.
-    fn at_terminal(&self, line: &str, columns: u16, variables: &[(&str, &str)]) -> Terminal {
-        let mut dlock = self.dlock("admin", line);
-        let mut terminal = Terminal::start_sized(&self.store, dlock.envs(variables.iter().copied()), 30, columns);
-        terminal.ends();
-        terminal
-    }
-}
-
-fn end(mut run: Running, code: i32) {
-    run.write_line(&code.to_string());
-    assert_eq!(run.finish().status.code(), Some(code));
-}
+use crate::support::night::{Night, end};
+use crate::support::{Running, Store, wait_for};
 
 /// Plays a night with three hosts, retries, a pause, a killed holder and a queue. Returns the run that still goes on.
 fn play(night: &Night) -> Running {
@@ -163,7 +74,7 @@ fn a_timeline_fits_each_terminal_with_and_without_colour() {
 }
 
 #[test]
-fn no_success_hides_a_failure_and_forgotten_times_are_unknown() {
+fn no_success_hides_a_failure_and_one_without_events_fills_its_hour() {
     let night = Night::new();
     night.at("03-02 01:00").run("web1", "run k -c exit_1").is(1, "", "");
     night.at("03-02 02:00").run("admin", "pause k --for 1h").is(0, "", "");
@@ -172,8 +83,8 @@ fn no_success_hides_a_failure_and_forgotten_times_are_unknown() {
         night.at("03-02 06:05").run("web1", &format!("run k -c exit_{code}")).is(code, "", "");
     }
     let (columns, summary) = night.at("03-02 08:00").line(" --since 8h");
-    assert_eq!(columns, format!("{}={}x{}", "?".repeat(8), "?".repeat(15), ".".repeat(8)));
-    assert_eq!(summary, "ok on web1, 1 failed before");
+    assert_eq!(columns, "????xxxx=...............x........");
+    assert_eq!(summary, "ok on web1, 2 failed before");
 }
 
 #[test]
@@ -231,7 +142,7 @@ fn the_summary_does_not_take_another_run_for_the_success_of_an_overdue_job() {
 }
 
 #[test]
-fn a_long_success_covers_no_refusal_and_no_forgotten_time() {
+fn a_long_success_covers_no_refusal_and_no_failure() {
     let night = Night::new();
     let long = night.at("03-02 01:00").start("web1", "k -s");
     night.at("03-02 02:00").run("web2", "run k -s -c exit_1").is(1, "", "");
@@ -242,7 +153,7 @@ fn a_long_success_covers_no_refusal_and_no_forgotten_time() {
     night.at("03-02 06:00");
     end(long, 0);
     let (columns, _) = night.at("03-02 08:00").line(" --since 8h");
-    assert_eq!(columns, "????????????????####o####........");
+    assert_eq!(columns, "????????xxxx########o####........");
 }
 
 #[test]
@@ -254,7 +165,7 @@ fn a_key_is_not_idle_during_its_minimum_hold() {
 
 #[test]
 fn the_axis_follows_the_local_clock_when_that_is_changed() {
-    let night = Night { zone: "CET-1CEST,M3.5.0,M10.5.0/3", ..Night::new() };
+    let night = Night::in_zone("CET-1CEST,M3.5.0,M10.5.0/3");
     night.at("03-29 04:00").run("web1", "run k -c true").is(0, "", "");
     let timeline = night.at("03-29 06:10").timeline(" --since 9h");
     let lines: Vec<&str> = timeline.lines().collect();

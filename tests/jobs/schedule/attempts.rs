@@ -187,7 +187,7 @@ fn the_advice_for_a_time_whose_window_has_closed_works() {
     };
     let limits = "--attempts 1 --start-within 1h ";
     at("00:00", limits, "false").is(1, "", "");
-    at("12:00", limits, "true").says(75, &["leave out '--attempts' and '--start-within'"]);
+    at("12:00", limits, "true").says(75, &["add '--catch-up'"]);
     at("12:01", "", "echo ran").is(0, "ran\n", "");
 }
 

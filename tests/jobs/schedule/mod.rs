@@ -1,12 +1,16 @@
 //! `--schedule`: one success for each scheduled time, and the verbs around it.
 
 mod attempts;
+mod catch_up;
 mod change;
+mod cron;
+mod dry_run;
 mod forget;
 mod life;
 mod overdue;
 mod replace;
 mod simulation;
+mod table;
 mod turn;
 mod warnings;
 

@@ -110,7 +110,7 @@ impl Simulation {
         for _ in 0..past {
             let request = simulation.new_lease(0, &RequestParams::default());
             simulation.record.acquire(&simulation.world, &request);
-            simulation.record.release(&simulation.world, request.level, None);
+            simulation.world.release(&mut simulation.record, request.level);
         }
         simulation.record.fence = simulation.record.fence.max(fence);
         simulation

@@ -426,7 +426,8 @@ fn the_events_match_the_operations_up_to_the_limit(t: &Transition) -> bool {
         new_events.into_iter().map(|(kind, hold, span)| (kind, hold.lease.short(), hold.fence, span.as_micros()));
     let summary = |event: &Event| (event.kind.clone(), event.lease.clone(), event.fence, u128::from(event.micros));
     let all: Vec<_> = t.before.events.iter().map(summary).chain(new_events).collect();
-    let last = &all[all.len().saturating_sub(MAX_EVENTS)..];
+    let ends_with_grant = all.last().is_some_and(|(kind, ..)| *kind == EventKind::Granted);
+    let last = &all[all.len().saturating_sub(MAX_EVENTS + usize::from(ends_with_grant))..];
     t.after.events.iter().map(summary).eq(last.iter().cloned())
 }
 

@@ -184,3 +184,45 @@ fn lua_and_model_agree_on_redis_6() {
 fn lua_and_model_agree_on_valkey() {
     agree(VALKEY);
 }
+
+#[test(quick(redis))]
+fn lua_and_model_agree_on_months_with_a_clock_that_jumps_and_uncounted_leases() {
+    const HOUR: i64 = 3_600_000_000;
+    if !has(REDIS) {
+        return;
+    }
+    let server = Server::start(REDIS, &[]);
+    let store = RedisStore::new(&Address::parse(&server.url(), "/".as_ref()).expect("a URL"), WITHIN);
+    let key = Key::parse("k").expect("a letter is a key");
+    let jump = prop_oneof![4 => 0..HOUR, 4 => -30 * HOUR..60 * HOUR, 1 => -1000 * HOUR..1000 * HOUR];
+    let exit = proptest::option::weighted(0.8, proptest::sample::select(&[0, 0, 3, 76][..]));
+    let runs = proptest::collection::vec((jump, exit, proptest::bool::weighted(0.1)), 1..60);
+    let outcome = TestRunner::new(property::config(10)).run(&runs, |runs| {
+        server.ask(&["FLUSHALL"]);
+        let mut record = Record::new(key.clone());
+        let mut now = Timestamp::from_micros(1_700_000_000_000_000);
+        for (number, (jump, exit, is_uncounted)) in runs.into_iter().enumerate() {
+            let request = AcquireRequest { patience: WaitMode::None, ..one_of_the_past(number) };
+            now = now.moved(jump);
+            store.set_clock(Some(now));
+            record.acquire(&now, &request);
+            store.acquire(&key, &request, WITHIN).expect("it answers");
+            now = now.moved(jump.rem_euclid(500_000));
+            store.set_clock(Some(now));
+            if exit.is_some() {
+                let ending = Some(Ending { exit, ..Ending::default() });
+                record.release(&now, request.level, ending.clone());
+                store.release(&key, request.level, ending, WITHIN).expect("it answers");
+            }
+            if is_uncounted {
+                record.counters.grants += 1;
+                server.ask(&["HINCRBY", "dlock:{k}:record", "grants", "1"]);
+            }
+            prop_assert_eq!(Some(record.clone().seen(&now)), store.inspect(&key).expect("it answers"));
+        }
+        Ok(())
+    });
+    if let Err(error) = outcome {
+        panic!("{error}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::cli::history::month::totals;
 use crate::jobs::schedule::yearly;
 use crate::support::programs::installed;
 use crate::support::proxy::{Fault, Proxy};
@@ -118,13 +119,17 @@ fn a_quorum_keeps_successes_attempts_and_builds_while_its_nodes_are_replaced() {
         node.ask(&["FLUSHALL"]);
         wait_for("the past on the empty node", || {
             store.run(&["status", "--all"]);
-            parts.iter().chain(&[("old", "sequence")]).all(|(key, field)| has_field(node, key, field))
+            parts
+                .iter()
+                .chain(&[("old", "sequence"), ("used", "tally")])
+                .all(|(key, field)| has_field(node, key, field))
         });
     }
     for line in lines {
         run(&format!("{} -- true", line.replace('7', "6"))).is(75, "", "");
     }
     assert_eq!(store.status("old")["sequence"], 5);
+    assert_eq!(totals(&store.run(&["history", "used", "--daily", "--json"])), [0, 1, 0, 0]);
     let alarm = store.run(&["overdue"]).stdout;
     assert!(alarm.lines().count() == 2 && alarm.contains("exit 1  1 of 1"), "{alarm}");
 }

@@ -1,0 +1,92 @@
+//! The month of a key, in `dlock history --daily`, the timeline and the metrics.
+
+use serde_json::{Value, json};
+
+use crate::support::night::{Night, end};
+use crate::support::schema::assert_schema;
+use crate::support::{Done, Store};
+
+/// Returns the numbers of the good, the failed and the lost runs, and of the missed times, in the JSON of `--daily`.
+#[track_caller]
+pub(crate) fn totals(daily: &Done) -> [u64; 4] {
+    let report = assert_schema("history-daily", &daily.stdout);
+    let days = report["days"].as_array().expect("a list");
+    ["ok", "failed", "lost", "missed"].map(|name| days.iter().map(|day| day[name].as_u64().expect("a number")).sum())
+}
+
+#[test(quick(file, redis), ci(each_kind, quorum), all(every_store))]
+fn runs_count_after_their_events_are_gone_until_the_key_is_forgotten(store: &Store) {
+    let daily = || store.run(&["history", "k", "--daily", "--json"]);
+    store.run(&["run", "k", "-c", "exit 3"]).is(3, "", "");
+    let holder = store.hold("k");
+    store.run(&["unlock", "-q", "k", "--force", "--yes"]).is(0, "", "");
+    assert_eq!(holder.finish().status.code(), Some(76));
+    store.run(&["run", "other", "--also", "k", "--", "false"]).is(1, "", "");
+    for _ in 0..17 {
+        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    }
+    assert_eq!(totals(&daily()), [17, 1, 1, 0]);
+    let table = store.run(&["history", "k", "--daily"]).stdout;
+    assert!(table.contains("  exit 3 on ") && table.contains("  lost on ") && !table.contains('?'), "{table}");
+    let metrics = store.run(&["metrics"]).stdout;
+    assert!(metrics.contains("dlock_failures_total{key=\"k\"} 2\n"), "{metrics}");
+    assert!(metrics.contains("dlock_last_duration_seconds{key=\"k\"} "), "{metrics}");
+    store.run(&["forget", "k", "--yes"]).is(0, "", "");
+    assert_eq!(totals(&daily()), [0; 4]);
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    assert_eq!(totals(&daily()), [1, 0, 0, 0]);
+}
+
+#[test]
+fn the_morning_shows_the_bad_night_of_a_frequent_job() {
+    let night = Night::new();
+    let totals = || totals(&night.run("admin", "history k --daily --json"));
+    for tick in 0..42 {
+        let code = i32::from((6..18).contains(&tick));
+        night.at(&format!("03-02 {:02}:{}0", tick / 6, tick % 6));
+        let done = night.run("web1", &format!("run --cron k --schedule */10_*_*_*_* -c exit_{code}"));
+        assert_eq!(done.status.code(), Some(code));
+    }
+    assert_eq!(night.line(" --since 6h k").0, format!("#{}{}", "!".repeat(12), "#".repeat(24)));
+    assert_eq!(totals(), [30, 12, 0, 12]);
+    // The times of an outage count once, before and after the run that passes over them.
+    night.at("03-03 07:05");
+    assert_eq!(totals(), [30, 12, 0, 12 + 144]);
+    night.run("web1", "run --cron k --schedule */10_*_*_*_* -c true").says(0, &["has missed 144"]);
+    assert_eq!(totals(), [31, 12, 0, 12 + 144]);
+}
+
+#[test]
+fn a_time_without_a_success_outranks_a_failure_that_a_retry_has_mended() {
+    let night = Night::new();
+    for (time, code) in [("03-01 03:00", 1), ("03-01 03:10", 0), ("03-02 03:00", 1), ("03-03 03:00", 0)] {
+        let done = night.at(time).run("web1", &format!("run k --schedule 0_3_*_*_* -c exit_{code}"));
+        assert_eq!(done.status.code(), Some(code));
+    }
+    assert_eq!(night.line(" --since 7d").0.replace(['.', '?'], ""), "x!#");
+}
+
+#[test]
+fn the_bars_show_a_job_that_gets_slower_for_five_weeks() {
+    let night = Night::new();
+    for (day, minutes) in [("02-01", 50), ("03-06", 10), ("03-08", 40)] {
+        let run = night.at(&format!("{day} 03:00")).start("web1", "k");
+        night.at(&format!("{day} 03:{minutes}"));
+        end(run, 0);
+    }
+    let table = night.run("admin", "history k --daily").stdout;
+    let bars: Vec<usize> = table.lines().skip(1).map(|line| line.matches('#').count()).collect();
+    assert_eq!(bars, [9, 0, 33], "{table}");
+    let report = assert_schema("history-daily", &night.run("admin", "history k --daily --since 1d --json").stdout);
+    let day: &Value = &report["days"][0];
+    assert_eq!(
+        (&day["date"], day["longest_ms"].as_u64().map(|ms| (ms + 30_000) / 60_000)),
+        (&json!("2026-03-08"), Some(40))
+    );
+}
+
+#[test(quick(file, redis), all(every_store))]
+fn the_timeline_of_an_unknown_key_shows_the_last_day(store: &Store) {
+    let timeline = store.run(&["history", "--timeline", "k"]).stdout;
+    assert!(timeline.contains("\nFrom 20") && timeline.contains("no known run"), "{timeline}");
+}

@@ -1,0 +1,75 @@
+//! `dlock jobs`.
+
+use super::{run_job, yearly};
+use crate::project::manual::{blocks_in, page};
+use crate::support::night::{Night, end};
+use crate::support::schema::assert_schema;
+use crate::support::{Store, host_name};
+
+#[test(quick(file, redis), ci(each_kind, quorum), all(every_store))]
+fn jobs_in_trouble_come_first_and_are_those_of_the_alarm(store: &Store) {
+    store.run(&["jobs"]).is(0, "", "");
+    run_job(store, "a", "--also further", "true").is(0, "", "");
+    run_job(store, "b", "--cron --start-within 1h", "true").is(0, "", "");
+    let _running = store.holding("c", &[&yearly(), "--max-run", "1h"], "echo ready; cat");
+    store.run(&["run", "d", "--min-hold", "1h", "--", "true"]).is(0, "", "");
+    store.run(&["unlock", "-q", "d", "--yes"]).is(0, "", "");
+    store.run(&["pause", "d", "unused", "--for", "1h"]).is(0, "", "");
+    store.run(&["run", "e", "--", "false"]).is(1, "", "");
+    run_job(store, "f", "", "exit 3").is(3, "", "");
+    store.run(&["run", "f", "--", "true"]).is(0, "", "");
+    let states = |args: &[&str]| {
+        let report = assert_schema("jobs", &store.run(args).stdout);
+        let jobs = report["jobs"].as_array().expect("a list");
+        assert!(jobs.iter().all(|job| job["state"] == "new" || job["host"] == host_name() && job["took_ms"].is_u64()));
+        jobs.iter().map(|job| format!("{} {}", job["key"], job["state"]).replace('"', "")).collect::<Vec<_>>()
+    };
+    assert_eq!(states(&["jobs", "--json"]), ["f overdue", "e failed", "d paused", "c running", "b new", "a ok"]);
+    assert_eq!(states(&["jobs", "--json", "f*", "a", "--grace", "300d"]), ["f failed", "a ok"]);
+    let alarm = store.run(&["overdue"]).stdout;
+    assert!(alarm.lines().count() == 2 && alarm.contains("\nf "), "{alarm}");
+    store.run(&["jobs", "typo"]).says(0, &["no key 'typo' has a schedule or a finished run"]);
+}
+
+#[test]
+fn the_manual_shows_the_table_of_a_morning() {
+    let night = Night::new();
+    let import = "import --schedule 0_3_*_*_* --attempts 2";
+    let report = "report --schedule 30_7_*_*_MON-FRI";
+    let backup = "backup --schedule 0_1_*_*_*";
+    for day in 2..=16 {
+        night.at(&format!("03-{day:02} 07:30"));
+        if day == 11 {
+            night.run("web1", &format!("run {import} -c false")).is(1, "", "");
+        }
+        for job in [import, report, backup] {
+            night.run("web1", &format!("run --cron {job} -c true")).is(0, "", "");
+        }
+    }
+    for (host, job, from, to, code) in [("db1", backup, "01:00", "01:12", 0), ("web3", import, "03:00", "03:04", 3)] {
+        let run = night.at(&format!("03-17 {from}")).start(host, job);
+        night.at_second(&format!("03-17 {to}:30"));
+        end(run, code);
+    }
+    let _running = night.at("03-17 07:30").start("web2", report);
+    let table = night.at_second("03-17 07:58:30").run("admin", "jobs").stdout;
+    assert!(blocks_in(&page("jobs"), "text").iter().any(|block| block.contains(&table)), "\n{table}");
+}
+
+#[test]
+fn the_table_fits_each_terminal_and_keeps_keys_and_hosts_as_text() {
+    let night = Night::new();
+    let key = format!("{}/end", "long-name".repeat(12));
+    night
+        .at("03-02 01:00")
+        .run("web\u{1b}[2J.example.org", &format!("run {key} --schedule @daily -c false"))
+        .is(1, "", "");
+    for columns in [12, 40, 80, 160] {
+        let plain = night.at_terminal("jobs", columns, &[("LC_ALL", "C"), ("NO_COLOR", "1")]).shown.clone();
+        assert!(plain.is_ascii() && !plain.contains('\u{1b}') && plain.contains("/end"), "{plain}");
+        assert!(plain.lines().all(|line| line.len() < columns.into()), "{plain}");
+        let coloured = night.at_terminal("jobs", columns, &[("LC_ALL", "C")]).screen();
+        assert!(coloured.lines().eq(plain.lines()), "{coloured}\n{plain}");
+    }
+    assert!(night.run("admin", "jobs").stdout.lines().all(|line| line.is_ascii() && line.len() <= 80));
+}
