@@ -40,6 +40,9 @@ _dlock() {
             dlock,history)
                 cmd="dlock__subcmd__history"
                 ;;
+            dlock,jobs)
+                cmd="dlock__subcmd__jobs"
+                ;;
             dlock,man)
                 cmd="dlock__subcmd__man"
                 ;;
@@ -83,7 +86,7 @@ _dlock() {
 
     case "${cmd}" in
         dlock)
-            opts="-S -q -v -h -V --store --store-file --config --store-timeout --quiet --verbose --log-format --help --version run status unlock pause resume wait overdue forget fence acquire renew release check guard history metrics doctor setup completions man"
+            opts="-S -q -v -h -V --store --store-file --config --store-timeout --quiet --verbose --log-format --help --version run status unlock pause resume wait jobs overdue forget fence acquire renew release check guard history metrics doctor setup completions man"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -447,13 +450,55 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__history)
-            opts="-S -q -v -h --json --since --timeline --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --json --since --timeline --daily --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --since)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --store)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -S)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --store-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --store-timeout)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --log-format)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        dlock__subcmd__jobs)
+            opts="-S -q -v -h --grace --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --grace)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -787,7 +832,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__run)
-            opts="-n -w -E -s -k -c -o -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --schedule --once-per --time-zone --done-exit-code --attempts --start-within --replace --command --close --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -k -c -o -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --cron --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --dry-run --schedule --once-per --time-zone --done-exit-code --attempts --start-within --catch-up --replace --command --close --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

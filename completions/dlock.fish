@@ -40,6 +40,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "unlock" -d 'Stop the ho
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep locks from being acquired, say during maintenance'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "jobs" -d 'Show how all jobs stand, those in trouble first'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "overdue" -d 'List the jobs that have not succeeded for their schedule'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the success, schedule, build number and history of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "fence" -d 'Print the last fencing token of a lock (0: never held)'
@@ -88,7 +89,10 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s n -l nonblock -d 'Do
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s s -l shared -d 'Share the lock with other --shared holders'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all ordinary waiters'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l cron -d 'For a crontab: short for -n -q -E 0'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l dry-run -d 'Start nothing: check this line, and tell what it would do now'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run the job by hand for its latest scheduled time, whatever its limits'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
@@ -153,6 +157,17 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l json -d 'Print JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
@@ -257,8 +272,9 @@ complete -c dlock -n "__fish_dlock_using_subcommand history" -l config -d 'Read 
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand history" -l json -d 'Print all events as JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand history" -l json -d 'Print all events, or the days, as JSON'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l timeline -d 'Draw the runs, with a line for each lock'
+complete -c dlock -n "__fish_dlock_using_subcommand history" -l daily -d 'List the last 35 days with their numbers of runs and their longest run'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'
