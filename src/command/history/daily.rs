@@ -25,13 +25,13 @@ struct Day {
 }
 
 /// The days of a key from its first known run on, and its last failures.
-pub(super) struct Days<'a> {
+pub(super) struct Daily<'a> {
     key: &'a Key,
     days: Vec<Day>,
     failures: Vec<Failure>,
 }
 
-impl<'a> Days<'a> {
+impl<'a> Daily<'a> {
     /// Returns the days from that of `start` to that of `now`.
     pub(super) fn of(record: &'a Record, start: Timestamp, now: Timestamp) -> Self {
         let month = Month::of(JobState::of(record, now));

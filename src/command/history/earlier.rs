@@ -20,42 +20,21 @@ impl Earlier {
     /// Returns what the month of a key adds to its events, and to the missed times that are known `exactly`.
     pub(super) fn of(record: &Record, exactly: Option<&Missed>, now: Timestamp) -> Self {
         let month = Month::of(JobState::of(record, now));
-        let oldest = record.events.iter().map(|event| event.at).min().unwrap_or(now);
-        let slice = |period: Period, until: Timestamp| {
-            let span = period.span();
-            let counts = month.counts(period).combine(month.counts_in_events(&span), u64::saturating_sub);
-            let counted = month.missed(period, 0);
-            let missed = counted - exactly.map_or(0, |missed| missed.count_in(span.clone(), counted));
-            Slice { span: span.start..span.end.min(until), counts, missed }
-        };
-        let mut slices: Vec<Slice> =
-            Unit::Hour.last(Unit::Hour.kept(), now).map(|hour| slice(hour, oldest.moved(1))).collect();
-        let hours = slices.len();
-        let end_of_days = slices[0].span.start.min(oldest.moved(1));
-        for day in Unit::Day.last(Unit::Day.kept(), now) {
-            let mut rest = slice(day, end_of_days);
-            for hour in slices[..hours].iter().filter(|hour| day.span().contains(&hour.span.start)) {
-                rest.counts = rest.counts.combine(hour.counts, u64::saturating_sub);
-                rest.missed = rest.missed.saturating_sub(hour.missed);
-            }
-            slices.push(rest);
+        let mut slices = hours_and_days(&month, exactly, now);
+        let counted_since = month.counts_since().unwrap_or(now);
+        let first_day = slices[0].span.start;
+        if record.history_is_cut_at().is_some() && counted_since < first_day {
+            slices.push(Slice { span: counted_since..first_day, counts: Counts::UNKNOWN, missed: 0 });
         }
-        let first_day = slices[hours].span.start;
-        let since = month.counts_since().unwrap_or_default();
-        if record.history_is_cut_at().is_some() && since < first_day {
-            slices.push(Slice {
-                span: Timestamp::default()..first_day.min(oldest.moved(1)),
-                counts: Counts::UNKNOWN,
-                missed: 0,
-            });
-        }
-        for slice in slices.iter_mut().filter(|slice| !slice.counts.is_partial && slice.missed == 0) {
-            // The store knows nothing of the time before the first run.
-            if slice.counts.is_empty() || since < slice.span.end {
-                slice.span.start = slice.span.start.max(month.counts_since().unwrap_or(oldest));
+        let oldest_event = record.events.iter().map(|event| event.at).min().unwrap_or(now);
+        for Slice { span, counts, missed } in &mut slices {
+            span.end = span.end.min(oldest_event.moved(1));
+            // The store knows nothing of the time before the first run. But that may have had a clock that was ahead.
+            if !counts.is_partial && *missed == 0 && (counts.is_empty() || counted_since < span.end) {
+                span.start = span.start.max(counted_since.moved(1));
             }
         }
-        slices.retain(|slice| !slice.span.is_empty() && (record.tally().is_some() || slice.counts.is_partial));
+        slices.retain(|slice| !slice.span.is_empty());
         Self(slices)
     }
 
@@ -71,4 +50,25 @@ impl Earlier {
     pub(super) fn first_miss_since(&self, start: Timestamp) -> Option<Timestamp> {
         self.since(start).filter(|slice| slice.missed > 0).map(|slice| slice.span.start).min()
     }
+}
+
+/// Returns the days of a month up to its first hour, and then its hours.
+fn hours_and_days(month: &Month, exactly: Option<&Missed>, now: Timestamp) -> Vec<Slice> {
+    let slice = |period: Period| {
+        let span = period.span();
+        let counts = month.counts(period).combine(month.counts_in_events(&span), u64::saturating_sub);
+        let stored = month.missed(period, 0);
+        let missed = stored - exactly.map_or(0, |missed| missed.count_in(span.clone(), stored));
+        Slice { span, counts, missed }
+    };
+    let [hours, mut days] = Unit::ALL.map(|unit| unit.last(unit.kept(), now).map(slice).collect::<Vec<_>>());
+    for day in &mut days {
+        for hour in hours.iter().filter(|hour| day.span.contains(&hour.span.start)) {
+            day.counts = day.counts.combine(hour.counts, u64::saturating_sub);
+            day.missed = day.missed.saturating_sub(hour.missed);
+        }
+        day.span.end = day.span.end.min(hours[0].span.start);
+    }
+    days.extend(hours);
+    days
 }

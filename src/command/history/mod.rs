@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::daily::Days;
+use self::daily::Daily;
 use self::holds::{HoldHistory, holds};
 use super::view::json::SCHEMA;
 use super::view::key_filter::KeyFilter;
@@ -79,7 +79,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     if history.json {
         let object = |past: &Past| {
             if history.daily {
-                Days::of(past.record, start, now).json(store.identity())
+                Daily::of(past.record, start, now).json(store.identity())
             } else {
                 list::json(past, store.identity())
             }
@@ -89,7 +89,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
         let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if history.daily {
-        let all = pasts.iter().map(|past| Days::of(past.record, start, now)).filter(|days| !days.is_empty());
+        let all = pasts.iter().map(|past| Daily::of(past.record, start, now)).filter(|days| !days.is_empty());
         let tables: Vec<String> = all.map(|days| days.text(&Style::of(terminal), is_single)).collect();
         if tables.is_empty() {
             report_nothing(&names, is_single, span, &*store);

@@ -15,6 +15,7 @@ use crate::store::Store;
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
+        self.check_job_early()?;
         acquire::check_mode(&self.plan.options.terms, &*self.store)?;
         if self.plan.options.terms.info.replaces() {
             self.restrict_replacement()?;
@@ -35,7 +36,7 @@ impl Run<'_> {
     }
 
     /// Ends a run that its job leaves out anyway. This read is the first part of the wait.
-    pub(super) fn check_job_early(&mut self) -> Result<(), Stop> {
+    fn check_job_early(&mut self) -> Result<(), Stop> {
         if self.plan.job_option().is_none() && !advice::may_be_meant_as_job(&self.plan, &*self.store) {
             return Ok(());
         }

@@ -60,7 +60,6 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
 /// Takes the steps of a run that follow its plan.
 fn perform(plan: Plan, report: &mut RunReport) -> Result<ExitStatus, Stop> {
     let mut run = Run::open(plan, report)?;
-    run.step(Run::check_job_early)?;
     run.step(Run::acquire)?;
     run.step(Run::admit)?;
     run.step(Run::start)?;
