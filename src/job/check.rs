@@ -31,6 +31,8 @@ pub(crate) struct Line {
     pub(crate) on_busy: OnBusy,
     /// Whether the run ignores the attempts, the window and the turn.
     pub(crate) is_catch_up: bool,
+    /// Whether stderr is a terminal.
+    pub(crate) has_terminal: bool,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::change::covers;
 use super::turn::Turn;
 use super::{
-    Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes, missed,
-    registration, warnings,
+    Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
+    missed, registration, warnings,
 };
 use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
 
@@ -26,6 +26,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     let calendar = &timetable.calendar;
     let memory = remember(check, timetable);
     let own = calendar.occurrence_at(check.clocks.host).filter(|own| !job.is_far_ahead(own.time));
+    let own = own.map(|own| moved_failure(check, calendar, own).unwrap_or(own));
     // The alarm has to know the job even if the only host that tries it has a wrong clock.
     let present = if own.is_some() { check.clocks.host } else { check.clocks.store };
     let latest = own.or_else(|| calendar.occurrence_at(present));
@@ -54,13 +55,31 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
         decision.warnings.extend(warnings::other_command(check, success));
         decision.warnings.extend(warnings::emptied_file(check, success.end));
     }
-    // Only the lines of the crontabs change a schedule or its limits.
-    if check.line.is_catch_up && job.schedule().is_some() {
+    if spares_stored_schedule(check, calendar, &decision.verdict) {
         return decision;
     }
     // The first write also tells the store to keep the record, which an older version may have changed.
     decision.writes.schedule = schedule.filter(|schedule| check.is_first || job.schedule() != Some(schedule));
     decision
+}
+
+/// Returns the time of a failed attempt for `--catch-up`, if a change has moved it from after the `latest` time into the future.
+fn moved_failure(check: Check, calendar: &Calendar, latest: Occurrence) -> Option<Occurrence> {
+    if !check.line.is_catch_up {
+        return None;
+    }
+    let starts =
+        check.job().open_starts().filter(|starts| latest.time < starts.time && starts.time <= check.clocks.host)?;
+    Some(Occurrence { time: starts.time, next: calendar.next_after(calendar.starts_count_for(starts))? })
+}
+
+/// Returns whether this is a run by hand, which must not replace what the crontabs have stored.
+fn spares_stored_schedule(check: Check, calendar: &Calendar, verdict: &Verdict) -> bool {
+    let Some(stored) = check.job().schedule() else { return false };
+    // A user tries the line of the crontab in a shell with another zone, and adds `--catch-up` next.
+    let is_pasted =
+        check.line.has_terminal && stored.expression == calendar.expression() && stored.zone != calendar.zone();
+    check.line.is_catch_up || is_pasted && !matches!(verdict, Verdict::Start(_))
 }
 
 /// Returns the memory of the run with what this record shows.

@@ -17,24 +17,33 @@ pub(super) struct Manner {
     pub(super) is_catch_up: bool,
 }
 
-/// Says why the run was skipped if `-q` has hidden that from a user who needs it. A terminal also learns what to do.
-pub(super) fn explain_skip(manner: Manner, report: &RunReport) {
+/// Says why the run was skipped if `-q` has hidden that from a user who needs it.
+///
+/// A terminal also learns what to do, if the run has reached its store.
+pub(super) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) {
     let Some((reason, message)) = report.skip() else { return };
     let advises = (manner.is_cron || manner.is_catch_up || report.is_overdue) && io::stderr().is_terminal();
     if (advises || manner.is_catch_up) && !log::log_enabled!(Level::Warn) {
         let code = if reason == Some(Reason::Done) { MessageCode::Done } else { MessageCode::Busy };
         output::print_line(Level::Warn, code.text(), reason.map(Reason::name), message);
     }
-    if advises && let Some(remedy) = reason.and_then(remedy) {
+    // In the zone of a shell, the line of an overdue job may be for an earlier time.
+    let may_catch_up = report.is_overdue && !manner.is_catch_up;
+    if advises
+        && has_store
+        && let Some(remedy) = reason.and_then(|reason| remedy(reason, may_catch_up))
+    {
         output::print_always(Level::Warn, MessageCode::Advice, remedy);
     }
 }
 
 /// Returns what to do, or `None` if the message about the skipped run says that.
-const fn remedy(reason: Reason) -> Option<&'static str> {
+const fn remedy(reason: Reason, may_catch_up: bool) -> Option<&'static str> {
     Some(match reason {
-        Reason::Done => "to run the command once more, write only: dlock run KEY -- CMD",
-        Reason::Late | Reason::Turn => "to run the job now, add '--catch-up' to this line",
+        Reason::Done if !may_catch_up => {
+            "to repeat the command, leave out the options that 'dlock run --help' lists under 'Once'"
+        }
+        Reason::Done | Reason::Late | Reason::Turn => "to run the job now, add '--catch-up' to this line",
         Reason::Timeout => "to wait for the key, use '-w DUR'; 'dlock status' shows its holders",
         Reason::Paused => "to run the job now, use 'dlock resume', or add '--ignore-pause' to this line",
         Reason::Attempts | Reason::Superseded | Reason::Removed => return None,

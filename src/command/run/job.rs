@@ -1,5 +1,6 @@
 //! Carries out what [`crate::job`] decides for a run with `--once-per` or `--schedule`: it reads, writes and prints.
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime};
 
 use super::job_messages::{JobMessages, LeftOut};
@@ -72,6 +73,7 @@ impl Job {
             info: plan.terms.info.clone(),
             on_busy,
             is_catch_up,
+            has_terminal: io::stderr().is_terminal(),
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,

@@ -48,11 +48,13 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
     report::with_report(file.as_deref(), &key, |report| {
         let plan = Plan::read(args, global, report)?;
         let window = if manner.is_cron { Window::of(&plan) } else { None };
-        let result = match (perform(plan, report).or_else(Stop::into_result), window) {
+        let result = perform(plan, report).or_else(Stop::into_result);
+        let has_store = result.is_ok();
+        let result = match (result, window) {
             (Err(error), Some(window)) => window.excuse(error, report),
             (result, _) => result,
         };
-        advice::explain_skip(manner, report);
+        advice::explain_skip(manner, report, has_store);
         result
     })
 }

@@ -318,6 +318,7 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
             info,
             on_busy: OnBusy::GiveUp,
             is_catch_up: false,
+            has_terminal: false,
             max_run: None,
             programs: None,
             emptied_file: None,

@@ -63,3 +63,29 @@ fn only_a_terminal_is_told_to_add_it_to_the_line_of_an_overdue_job() {
     }
     assert_eq!(night.at_terminal("run k -c true", 80, &[]).screen(), "");
 }
+
+#[test]
+fn it_makes_up_for_a_failure_whose_time_has_moved_into_the_future() {
+    let night = Night::new();
+    let job =
+        |hour, command| night.run("web1", &format!("run --cron k --schedule 0_{hour}_*_*_* --attempts 1 -c {command}"));
+    night.at("03-01 03:00");
+    job(3, "true").is(0, "", "");
+    night.at("03-02 03:00");
+    job(3, "false").is(1, "", "");
+    night.at("03-02 08:00");
+    job(9, "true").says(0, &["has the schedule"]);
+    assert!(night.run("admin", "run --catch-up k -- env").stdout.contains("DLOCK_SCHEDULED=2026-03-02T03:00"));
+    night.at("03-02 11:00").run("admin", "overdue").is(0, "", "");
+    job(9, "false").is(0, "", "");
+}
+
+#[test]
+fn a_skipped_line_in_a_shell_with_another_zone_leaves_the_stored_one() {
+    let night = Night::new();
+    let line = "run --cron k --schedule 0_3_*_*_* --start-within 1h -c true";
+    night.at("03-01 03:00").run("web1", line).is(0, "", "");
+    let screen = night.at("03-02 07:00").at_terminal(line, 250, &[("TZ", "PST8")]).screen();
+    assert!(screen.contains("add '--catch-up'"), "{screen}");
+    assert!(night.run("admin", "run --catch-up k -- env").stdout.contains("DLOCK_SCHEDULED=2026-03-02T03:00:00+00"));
+}
