@@ -5,8 +5,6 @@
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
-use std::ops::Range;
 
 use super::{JobState, Missed};
 use crate::model::{Counts, Failure, Period, Tally, Timestamp};
@@ -39,24 +37,11 @@ impl<'a> Month<'a> {
         if !counted.is_partial {
             return counted;
         }
-        let in_events = self.counts_in_events(&period.span());
+        let in_events = self.job.record.counts_in_events(&period.span());
         let is_cut = self.job.record.history_is_cut_at().is_some_and(|oldest| period.start() <= oldest);
         // A full server may also have evicted the events.
         let is_partial = is_cut || !counted.combine(in_events, u64::saturating_sub).is_empty();
         Counts { is_partial, ..counted.combine(in_events, u64::max) }
-    }
-
-    /// Returns the leases that have ended in a span, as far as the record still has their events.
-    pub(crate) fn counts_in_events(&self, span: &Range<Timestamp>) -> Counts {
-        let mut counts = Counts::default();
-        let mut ended = BTreeSet::new();
-        for end in self.job.record.events.iter().filter(|event| event.result().is_some()) {
-            // An unlock of a key that is cooling ends no run.
-            if ended.insert(end.fence) && span.contains(&end.at) {
-                counts.add(end);
-            }
-        }
-        counts
     }
 
     /// Returns how many scheduled times of a period had no success. Stops to count at `enough`.

@@ -190,13 +190,23 @@ impl<'a> JobState<'a> {
         }
         let is_run = |end: &Event| end.info.program.is_some() && !matches!(end.result(), None | Some(RunResult::Held));
         let Some(last) = self.record.events.newest_first().find(is_run) else {
-            return self.record.last_success().cloned();
+            return self.last_run_before_events();
         };
         if last.kind != EventKind::Evicted {
             return Some(last);
         }
         // A user may have unlocked a key that was cooling after the end of its run.
         self.record.events.iter().find(|end| end.fence == last.fence && is_run(end)).cloned()
+    }
+
+    /// Returns the last success or failure, if scripts or further keys of `--also` have pushed all runs out of the events.
+    fn last_run_before_events(self) -> Option<Event> {
+        let record = self.record;
+        let failure = record.tally().and_then(|tally| Some(tally.failures.last()?.to_event()));
+        // A lost lease may be that of a script, which is no job.
+        let is_run = |end: &Event| end.ending.is_some() || record.last_success().is_some();
+        let failure = failure.filter(|end| is_run(end) && Some(end.at) > record.secondary_success);
+        failure.into_iter().chain(record.last_success().cloned()).max_by_key(|end| end.at)
     }
 
     /// Returns whether a host has tried to run the job since it was due.

@@ -5,12 +5,13 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::periods::{Period, Periods, UNKNOWN, Unit};
 use super::unknown::Unknown;
-use super::{CommandExit, Event, EventKind, Fence, Record, Timestamp};
+use super::{CommandExit, Event, EventKind, Fence, Forgotten, OwnerInfo, Record, Timestamp};
 
 /// The number of failures that are kept.
 const MAX_FAILURES: usize = 3;
@@ -48,6 +49,8 @@ pub(crate) struct Failure {
     pub(crate) fence: Fence,
     /// When it has ended.
     pub(crate) at: Timestamp,
+    /// How long it has held the key.
+    micros: u64,
     pub(crate) host: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) exit: Option<i32>,
@@ -87,6 +90,28 @@ impl Event {
     }
 }
 
+impl Failure {
+    /// Returns the end of the run, as far as this tells it.
+    pub(crate) fn to_event(&self) -> Event {
+        let Self { fence, at, micros, exit, signal, .. } = *self;
+        let ending =
+            exit.or(signal).map(|_| CommandExit { exit, signal, stopped: exit == Some(0), ..CommandExit::default() });
+        Event {
+            at,
+            kind: if ending.is_some() { EventKind::Released } else { EventKind::Expired },
+            lease: String::new(),
+            fence,
+            info: OwnerInfo { host: self.host.clone(), ..OwnerInfo::default() },
+            micros,
+            ending,
+            by: None,
+            withdrawn: false,
+            secondary: false,
+            unknown: Unknown::new(),
+        }
+    }
+}
+
 impl Counts {
     pub(crate) const UNKNOWN: Self = Self { ok: 0, failed: 0, lost: 0, held: 0, longest_ms: 0, is_partial: true };
 
@@ -97,7 +122,7 @@ impl Counts {
     }
 
     /// Counts the end of a lease.
-    pub(crate) fn add(&mut self, end: &Event) {
+    fn add(&mut self, end: &Event) {
         let count = match end.result() {
             Some(RunResult::Ok) => {
                 self.longest_ms = self.longest_ms.max(end.micros / 1000);
@@ -159,7 +184,14 @@ impl Tally {
         if let Some(RunResult::Failed | RunResult::Lost) = end.result() {
             let CommandExit { exit, signal, .. } = end.ending.clone().unwrap_or_default();
             self.failed = self.failed.saturating_add(1);
-            self.failures.push(Failure { fence: end.fence, at: end.at, host: end.info.host.clone(), exit, signal });
+            self.failures.push(Failure {
+                fence: end.fence,
+                at: end.at,
+                micros: end.micros,
+                host: end.info.host.clone(),
+                exit,
+                signal,
+            });
             self.failures.drain(..self.failures.len().saturating_sub(MAX_FAILURES));
         }
     }
@@ -187,6 +219,25 @@ impl Record {
         Some(tally)
     }
 
+    /// Replaces the tally by an empty one, which knows that it has missed no lease since the key was `forgotten`.
+    pub(super) fn restart_tally(&mut self, forgotten: Forgotten) {
+        let fence = Fence(forgotten.fence.0.saturating_add(1));
+        let periods = Periods::new(forgotten.at, "");
+        self.tally = Some(Tally { fence, ended: self.ended_leases(), periods, ..Tally::default() }.into());
+    }
+
+    /// Returns the leases that have ended in a span, as far as the record still has their events.
+    pub(crate) fn counts_in_events(&self, span: &Range<Timestamp>) -> Counts {
+        let mut counts = Counts::default();
+        for (index, end) in self.events.iter().enumerate().filter(|(_, end)| span.contains(&end.at)) {
+            // An unlock of a key that is cooling ends no run.
+            if !self.events.range(..index).any(|earlier| earlier.fence == end.fence && earlier.result().is_some()) {
+                counts.add(end);
+            }
+        }
+        counts
+    }
+
     /// Counts a lease whose last level has just been removed.
     pub(super) fn count_end(&mut self, end: &Event) {
         let ended = self.ended_leases();
@@ -202,7 +253,7 @@ impl Record {
         self.tally = Some(Tally { ended, ..tally }.into());
     }
 
-    /// Takes the highest counts that the `nodes` of a quorum have, since each may have missed runs.
+    /// Takes the highest counts of the merged events and the `nodes` of a quorum, since each node may have missed runs.
     ///
     /// A node that has missed a release counts that lease as lost. So a loss only counts if a majority may have seen it.
     pub(crate) fn merge_tallies(&mut self, nodes: &[Self], may_be_majority: impl Fn(usize) -> bool) {
@@ -219,7 +270,8 @@ impl Record {
             let end = agreed(tallies.iter().map(|tally| tally.periods.newest(unit).start().micros()).collect());
             for period in unit.last(unit.kept(), Timestamp::from_micros(end)) {
                 let cells: Vec<Counts> = tallies.iter().map(|tally| tally.counts(period)).collect();
-                let mut counts = cells.iter().fold(Counts::default(), |all, cell| all.combine(*cell, u64::max));
+                let mut counts =
+                    cells.iter().fold(self.counts_in_events(&period.span()), |all, cell| all.combine(*cell, u64::max));
                 counts.lost = agreed(cells.iter().map(|cell| cell.lost).collect());
                 counts.is_partial = agreed(cells.iter().map(|cell| cell.is_partial.into()).collect()) > 0;
                 if counts != merged.counts(period) || period.start().micros() == end {
@@ -271,6 +323,6 @@ mod tests {
             tally.add(&serde_json::from_value(end.clone()).expect("an event"));
         }
         let size = json!({ "tally": tally, "missed_times": missed }).to_string().len();
-        assert!((2500..3000).contains(&size), "{size}");
+        assert!((2500..3072).contains(&size), "{size}");
     }
 }

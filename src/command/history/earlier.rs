@@ -20,7 +20,7 @@ impl Earlier {
     /// Returns what the month of a key adds to its events, and to the missed times that are known `exactly`.
     pub(super) fn of(record: &Record, exactly: Option<&Missed>, now: Timestamp) -> Self {
         let month = Month::of(JobState::of(record, now));
-        let mut slices = hours_and_days(&month, exactly, now);
+        let mut slices = hours_and_days(record, &month, exactly, now);
         let counted_since = month.counts_since().unwrap_or(now);
         let first_day = slices[0].span.start;
         if record.history_is_cut_at().is_some() && counted_since < first_day {
@@ -53,10 +53,10 @@ impl Earlier {
 }
 
 /// Returns the days of a month up to its first hour, and then its hours.
-fn hours_and_days(month: &Month, exactly: Option<&Missed>, now: Timestamp) -> Vec<Slice> {
+fn hours_and_days(record: &Record, month: &Month, exactly: Option<&Missed>, now: Timestamp) -> Vec<Slice> {
     let slice = |period: Period| {
         let span = period.span();
-        let counts = month.counts(period).combine(month.counts_in_events(&span), u64::saturating_sub);
+        let counts = month.counts(period).combine(record.counts_in_events(&span), u64::saturating_sub);
         let stored = month.missed(period, 0);
         let missed = stored - exactly.map_or(0, |missed| missed.count_in(span.clone(), stored));
         Slice { span, counts, missed }

@@ -1,22 +1,25 @@
 //! Says in a few words how a key stands, for the end of its line in a timeline.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::Past;
 use super::activity::past_waits;
+use super::earlier::Earlier;
 use super::holds::HoldHistory;
 use crate::command::view::messages;
 use crate::command::view::picture::Activity;
 use crate::job::{GRACE, JobState};
-use crate::model::{Counts, Timestamp};
+use crate::model::Timestamp;
 
 /// The distance up to which the time of day is enough.
 const NEAR: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the facts about a key, the most important one first.
 ///
-/// `missed` is the first scheduled time without a success, and `earlier` has the runs whose events are gone.
-pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: Counts, now: Timestamp) -> Vec<String> {
+/// `missed` is the first scheduled time without a success in the `span`, as far as the events tell.
+pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, span: &Range<Timestamp>) -> Vec<String> {
+    let now = span.end;
     let record = past.record;
     let mut facts = Vec::new();
     let job = JobState::of(record, now);
@@ -36,7 +39,9 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: Counts, now
     if let Some(starts) = job.starts().filter(|starts| starts.count > 1 && last.is_some()) {
         facts.push(format!("attempt {}", starts.count));
     }
-    if let Some(first) = missed.filter(|_| !is_overdue) {
+    if let Some(start) = earlier.first_miss_since(span.start).filter(|_| !is_overdue) {
+        facts.push(format!("missed after {}", time(start, now)));
+    } else if let Some(first) = missed.filter(|_| !is_overdue) {
         facts.push(format!("first miss {}", time(first, now)));
     }
     if !record.queue.is_empty() {
@@ -50,6 +55,7 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: Counts, now
         let up_to = if waits.len() > 1 { "up to " } else { "" };
         facts.push(format!("{} waited {up_to}{}", waits.len(), rounded(*longest)));
     }
+    let earlier = earlier.total_since(span.start);
     for (activity, earlier, word) in
         [(Activity::Failed, earlier.failed, "failed"), (Activity::Stopped, earlier.lost, "stopped")]
     {

@@ -25,9 +25,8 @@ pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Term
     let earlier: Vec<Earlier> =
         rows.clone().map(|row| Earlier::of(pasts[row].record, missed[row].as_ref(), now)).collect();
     let facts_of = |row: usize| {
-        let exact_miss = missed[row].as_ref().and_then(|missed| missed.first_from(time.start));
-        let first_miss = exact_miss.into_iter().chain(earlier[row].first_miss_since(time.start)).min();
-        summary::facts(&pasts[row], first_miss, earlier[row].total_since(time.start), now)
+        let first_miss = missed[row].as_ref().and_then(|missed| missed.first_from(time.start));
+        summary::facts(&pasts[row], first_miss, &earlier[row], &time)
     };
     let facts: Vec<Vec<String>> = rows.map(facts_of).collect();
     let key_width = keys.iter().map(|key| width(key)).max().unwrap_or(0).min(style.width * 3 / 10);

@@ -60,7 +60,7 @@ pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> 
             Some(job.key.to_string()),
             Some(job.word().into()),
             run.map(|run| describe(run, &short_time(run.began, now, &today))),
-            run.map(|run| run.host.clone()),
+            run.map(|run| short_host(&run.host).into()),
             run.and_then(|run| run.took).map(short_span),
             Some(" ".repeat(days)),
             job.state.next_time().map(|next| short_time(next, now, &today)),
@@ -161,10 +161,18 @@ fn short_time(time: Timestamp, now: Timestamp, today: &str) -> String {
     }
 }
 
-/// Formats a duration in at most five characters, such as `0.3s`, `11s`, `4m` or `2h05`.
+/// Returns the name of a host without its domain.
+fn short_host(host: &str) -> &str {
+    match host.split_once('.') {
+        Some((name, _)) if name.contains(char::is_alphabetic) => name,
+        _ => host,
+    }
+}
+
+/// Formats a duration in at most five characters, such as `300ms`, `11s`, `4m` or `2h05`.
 fn short_span(span: Duration) -> String {
     match span.as_secs() {
-        0 => format!("0.{}s", span.subsec_millis() / 100),
+        0 => format!("{}ms", span.as_millis()),
         seconds @ ..120 => format!("{seconds}s"),
         seconds @ ..7200 => format!("{}m", seconds / 60),
         seconds @ ..172_800 => format!("{}h{:02}", seconds / 3600, seconds / 60 % 60),

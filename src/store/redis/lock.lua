@@ -295,6 +295,7 @@ end
 
 -- The places of the numbers in a cell.
 local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
+local UNITS = {hours = {micros = 3600e6, kept = 48}, days = {micros = 86400e6, kept = 35}}
 
 -- Returns a row of `kept` cells in which `change` has replaced that of a period. New cells begin as `between`.
 local function change_cell(row, kept, period, between, change)
@@ -331,7 +332,7 @@ local function add_to_tally(hold, at, result, done)
     if took > tonumber(numbers[LONGEST]) then numbers[LONGEST] = int(took) end
     return cell:match('^%??') .. table.concat(numbers, ',')
   end
-  for name, unit in pairs({hours = {micros = 3600e6, kept = 48}, days = {micros = 86400e6, kept = 35}}) do
+  for name, unit in pairs(UNITS) do
     local period = math.floor(at / unit.micros)
     local row = tally.periods[name] or int(period) .. (before == 0 and ';' or ';?'):rep(unit.kept)
     if tally.ended ~= before then
@@ -342,11 +343,19 @@ local function add_to_tally(hold, at, result, done)
   end
   if result == FAILED or result == LOST then
     tally.failed, tally.failures = tally.failed + 1, tally.failures or {}
-    table.insert(tally.failures,
-      {fence = hold.fence, at = int(at), host = cjson.decode(hold.info).host, exit = done.exit, signal = done.signal})
+    table.insert(tally.failures, {fence = hold.fence, at = int(at), micros = int(math.max(at - hold.granted_at, 0)),
+      host = cjson.decode(hold.info).host, exit = done.exit, signal = done.signal})
     if #tally.failures > MAX_FAILURES then table.remove(tally.failures, 1) end
   end
   tally.ended = ended
+  changed.tally = cjson.encode(tally)
+end
+
+local function restart_tally(forgotten)
+  local tally = {fence = int(forgotten.fence + 1), ended = tonumber(fields.grants or 0), failed = 0, periods = {}}
+  for name, unit in pairs(UNITS) do
+    tally.periods[name] = int(math.floor(forgotten.at / unit.micros)) .. (';'):rep(unit.kept)
+  end
   changed.tally = cjson.encode(tally)
 end
 
@@ -1039,12 +1048,13 @@ local function forget(state)
     local kind = cjson.decode(text).kind
     if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
   end
-  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions tally'
+  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
   for field in past:gmatch('%S+') do
     fields[field], changed[field], gone[#gone + 1] = nil, nil, field
   end
   if #of_pauses > 0 then changed.interventions = cjson.encode(of_pauses) end
   call('DEL', events)
+  restart_tally(cjson.decode(state))
   noted, changed.forgotten = {}, state
   next_ticket()
   return {'forgotten'}

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "d406e4927ac38eab9cfe875e752d68652bf57a48";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "6f9e3933d8e994d14611f9e790edec1f47f64c25";
 
 #[cfg(test)]
 mod tests {

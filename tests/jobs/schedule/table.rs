@@ -73,3 +73,16 @@ fn the_table_fits_each_terminal_and_keeps_keys_and_hosts_as_text() {
     }
     assert!(night.run("admin", "jobs").stdout.lines().all(|line| line.is_ascii() && line.len() <= 80));
 }
+
+#[test(quick(file, redis))]
+fn a_failure_stays_the_last_run_while_other_jobs_use_the_key(store: &Store) {
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    store.run(&["forget", "k", "--yes"]).is(0, "", "");
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", "--", "false"]).is(1, "", "");
+    for _ in 0..17 {
+        store.run(&["run", "other", "--also", "k", "--", "true"]).is(0, "", "");
+    }
+    let table = store.run(&["jobs", "k"]).stdout;
+    assert!(table.contains("k    failed") && table.contains(" exit 1 ") && !table.contains('?'), "{table}");
+}
