@@ -5,6 +5,10 @@ use std::ffi::OsString;
 use super::args::{Global, Run};
 use crate::exit::ExitError;
 
+/// The schedules of crontab(5) that have a name.
+const NAMED_SCHEDULES: [&str; 8] =
+    ["@reboot", "@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+
 /// Sets the options that `--cron` and `--catch-up` imply, unless the line has others in their place.
 pub(super) fn expand(run: &mut Run, global: &mut Global) {
     // The user adds `--catch-up` to the line of the job, and does not mean to stop a run with it.
@@ -27,7 +31,7 @@ pub(super) fn refuse_schedule_after_cron(args: &[OsString]) -> Result<(), ExitEr
     let fields: Vec<&str> = words[1..].iter().flat_map(|word| word.split_whitespace()).take(2).collect();
     let is_time =
         |field: &&str| !field.starts_with('-') && field.chars().all(|c| c.is_ascii_digit() || "*/,-".contains(c));
-    let is_name = fields.first().is_some_and(|word| word.starts_with('@') && word.ends_with("ly"));
+    let is_name = fields.first().is_some_and(|word| NAMED_SCHEDULES.contains(word));
     if words[0].starts_with("--cron=") || is_name || fields.len() == 2 && fields.iter().all(is_time) {
         return Err(ExitError::usage(
             "'--cron' is short for '-n -q -E 0', and takes no schedule; write: --cron --schedule 'CRON'",

@@ -28,7 +28,8 @@ fn it_replaces_a_holder_with_replace() {
 #[test]
 fn it_takes_no_schedule() {
     let store = Store::new();
-    for line in ["--cron,0 3 * * *,k", "k,--cron,*/5 * * * *", "--cron,@daily", "--cron=@daily,k", "--cron,0,3,*,*,*,k"]
+    for line in
+        ["--cron,0 3 * * *,k", "k,--cron,*/5 * * * *", "--cron,@midnight", "--cron=@daily,k", "--cron,0,3,*,*,*,k"]
     {
         let words: Vec<&str> = line.split(',').collect();
         store.run(&[&["run"], &words[..], &["--", "true"]].concat()).says(64, &["takes no schedule", "--schedule"]);

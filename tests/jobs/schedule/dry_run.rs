@@ -94,6 +94,11 @@ fn it_has_the_code_of_a_fault_even_if_the_job_is_not_due() {
         ("--,./env", 127),
         ("--,no-such-program", 127),
         ("-c,no-such-program >/dev/null", 127),
+        ("-c,A=1 exec no-such-program;", 127),
+        ("--,bash,-c,~/no-such-program>/dev/null", 127),
+        ("-c,PATH=. bare", 0),
+        ("-c,2>/dev/null ./good", 0),
+        ("-c,f () { true; }; f", 0),
         ("--report,/no/report,--,true", 73),
         ("-S,file:/tmp,--,true", 73),
     ] {

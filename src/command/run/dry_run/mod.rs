@@ -33,7 +33,7 @@ pub(super) fn dry_run(args: args::Run, global: &args::Global) -> Result<ExitStat
         [report.as_ref().err(), verdict.as_ref().err(), program.as_ref().err()].into_iter().flatten().collect();
 
     let mut lines = vec![("store:", plan.settings.store.value.identity())];
-    lines.extend(program.as_ref().map(|file| ("command:", file.display().to_string())));
+    lines.extend(program.as_ref().map(|file| ("command:", file.clone())));
     let verdict = verdict.as_ref().ok().filter(|_| faults.is_empty());
     lines.push(("now:", verdict.cloned().unwrap_or_else(|| "would not start, because of an error".into())));
     if let Some(Rule::Scheduled(timetable)) = plan.job.as_ref().map(|job| &job.line.rule) {

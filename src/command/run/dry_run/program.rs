@@ -1,5 +1,6 @@
 //! Checks whether a command could be started, without starting anything.
 
+use std::env;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -14,22 +15,37 @@ const BUILT_IN: &str = ". alias bg break builtin case cd command continue coproc
     function getopts hash if jobs kill let local mapfile popd printf pushd pwd read readarray readonly return select set shift \
     shopt source test time times trap true type typeset ulimit umask unalias unset until wait while";
 
-/// Returns the file that the run would execute. For a line of shell, that is its first program if its first word tells.
-pub(super) fn check(program: &Program) -> Result<PathBuf, ExitError> {
+/// Returns the file that the run would execute. For a line of shell, it adds how much of that line is checked.
+pub(super) fn check(program: &Program) -> Result<String, ExitError> {
     let file = check_file(&program.name)?;
-    match &program.args[..] {
-        [option, line] if file.ends_with("sh") && option == "-c" => {
-            line.to_str().and_then(first_program).map_or(Ok(file), |name| check_file(name.as_ref()))
-        }
-        _ => Ok(file),
-    }
+    let is_shell = ["sh", "dash", "ash", "bash"].iter().any(|shell| file.ends_with(shell));
+    let file = file.display();
+    Ok(match &program.args[..] {
+        [option, line, ..] if is_shell && option == "-c" => match line.to_str().and_then(first_program) {
+            Some(name) => format!("{file}, which begins with {}", check_file(name.as_os_str())?.display()),
+            None => format!("{file}, whose line is not checked"),
+        },
+        _ => file.to_string(),
+    })
 }
 
 /// Returns the program that a line of shell begins with, or `None` if only a shell could tell.
-fn first_program(line: &str) -> Option<&str> {
-    let word = line.split_whitespace().next()?;
-    let is_function = line.trim_start()[word.len()..].trim_start().starts_with('(');
-    (is_plain(word) && !is_function && !BUILT_IN.split(' ').any(|known| known == word)).then_some(word)
+fn first_program(line: &str) -> Option<PathBuf> {
+    let command = line.trim_start().split([';', '&', '|', '<', '>', '\n']).next()?;
+    let is_variable = |word: &str| {
+        word.split_once('=').is_some_and(|(name, value)| name != "PATH" && is_plain(name) && is_plain(value))
+    };
+    let mut words = command.split_whitespace().skip_while(|word| *word == "exec" || is_variable(word));
+    let word = words.next()?;
+    let is_function = words.next().is_some_and(|next| next.starts_with('('));
+    let is_descriptor = word.parse::<u8>().is_ok();
+    if is_function || is_descriptor || BUILT_IN.split(' ').any(|known| known == word) {
+        return None;
+    }
+    match word.strip_prefix("~/") {
+        Some(path) if is_plain(path) => Some(Path::new(&env::var_os("HOME")?).join(path)),
+        _ => is_plain(word).then(|| word.into()),
+    }
 }
 
 fn is_plain(word: &str) -> bool {
