@@ -143,7 +143,7 @@ fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
     store.run(&["acquire", "-S", &proxy.url, "-w", "2s", "--ttl", "1h", "k"]).says(69, &["gave up after 2s"]);
     let status = store.status("k");
     assert_eq!(status["held"], false);
-    assert!(store.run(&["history", "k"]).stdout.contains("released"), "the write has not arrived yet: {status}");
+    assert_ne!(status["fence"], 0, "the write has not arrived yet: {status}");
 }
 
 #[test(all(kubernetes, s3), calm)]
