@@ -198,7 +198,10 @@ impl RecordBackend for FileBackend {
         let file = &locked.opened.file;
         let read = || format::read(file).map_err(|error| self.key_error("read", key, &error));
         let mut snapshot = self.snapshot_from(key, file, me, Extent::Near, read()?)?;
+        // Only the new record needs the events, which are most of its size.
+        let events = std::mem::take(&mut snapshot.record.events);
         let mut record = snapshot.record.clone();
+        record.events = events;
         let mut answer = change(&mut record, &snapshot);
         if snapshot.rest.is_needed_by(&record) {
             snapshot = self.snapshot_from(key, file, me, Extent::Whole, read()?)?;
