@@ -323,6 +323,6 @@ mod tests {
             tally.add(&serde_json::from_value(end.clone()).expect("an event"));
         }
         let size = json!({ "tally": tally, "missed_times": missed }).to_string().len();
-        assert!((2500..3072).contains(&size), "{size}");
+        assert!((2500..3000).contains(&size), "{size}");
     }
 }

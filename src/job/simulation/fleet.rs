@@ -86,8 +86,6 @@ enum Checked {
 pub(super) struct Fleet<'a> {
     month: &'a Month,
     dice: Dice,
-    /// Whether a dry run comes before each run.
-    has_dry_runs: bool,
     record: Record,
     now: Timestamp,
     /// The events by their moments and their numbers.
@@ -98,19 +96,10 @@ pub(super) struct Fleet<'a> {
 
 impl<'a> Fleet<'a> {
     /// Plays all events of a month.
-    pub(super) fn live_through(month: &'a Month, dice: Dice, has_dry_runs: bool) -> Log {
+    pub(super) fn live_through(month: &'a Month, dice: Dice) -> Log {
         let record = Record::new(Key::parse("job").expect("a key"));
         let now = month.span.start;
-        let mut fleet = Self {
-            month,
-            dice,
-            has_dry_runs,
-            record,
-            now,
-            events: BTreeMap::new(),
-            last_number: 0,
-            log: Log::default(),
-        };
+        let mut fleet = Self { month, dice, record, now, events: BTreeMap::new(), last_number: 0, log: Log::default() };
         for pause in &month.pauses {
             fleet.plan(pause.start, Event::Pause(pause.end.since(pause.start)));
         }
@@ -176,11 +165,11 @@ impl<'a> Fleet<'a> {
         let is_new = own_time >= host.change;
         self.log.known_since[usize::from(is_new)].get_or_insert(self.now);
         let line = &lines[usize::from(is_new)];
-        let foreseen = if self.has_dry_runs { self.dry_run(number, line) } else { None };
+        let foreseen = self.dry_run(number, line);
         let attempts = self.log.attempts.len();
         let checked = self.run(number, line);
         let started = self.log.attempts.get(attempts).zip(self.record.starts.as_ref());
-        if self.has_dry_runs && foreseen != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
+        if foreseen != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
             self.log.surprise.get_or_insert(self.now);
         }
         let times = if is_new { &self.month.new.times } else { &self.month.old.times };

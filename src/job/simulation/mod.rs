@@ -17,8 +17,7 @@ fn live_through(seed: u64, numbers: Range<u64>) -> Vec<String> {
     for number in numbers.clone() {
         let mut dice = Dice::new(seed, number);
         let month = Month::generate(&mut dice);
-        // Dry runs double the time of a month.
-        let log = Fleet::live_through(&month, dice, number.is_multiple_of(4));
+        let log = Fleet::live_through(&month, dice);
         attempts += log.attempts.len();
         if let Err(fault) = properties::check(&month, &log) {
             faults.push(format!("month {number}: {fault}"));
