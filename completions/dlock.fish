@@ -24,7 +24,7 @@ function __fish_dlock_using_subcommand
     contains -- $cmd[1] $argv
 end
 
-complete -c dlock -n "__fish_dlock_needs_command" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_needs_command" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -79,7 +79,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'E
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start at most N times for one scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l start-within -d 'Start at most DUR after the scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -100,7 +100,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l prefix -d 'Only locks whose names begin with PREFIX' -r
-complete -c dlock -n "__fish_dlock_using_subcommand status" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand status" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -115,7 +115,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand status" -s h -l help -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Only this holder, or remove this waiter: the id of its lease, or at least the first 8 digits' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s w -l wait -d 'Give the holder at most DUR to stop [default: the time until its lease ends]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l note -d 'The reason, shown by history and to the holder' -r
-complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -128,7 +128,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s v -l verbose -d '
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l for -d 'How long, at most 30d' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l note -d 'The reason, shown by status and to all who want the lock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand pause" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand pause" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -138,7 +138,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand pause" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l note -d 'A note for history' -r
-complete -c dlock -n "__fish_dlock_using_subcommand resume" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand resume" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -148,7 +148,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand resume" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s w -l wait -d 'Wait for at most DUR [default: no limit]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand wait" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -158,7 +158,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Prin
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -169,7 +169,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Prin
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -179,7 +179,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l json -d 'Print J
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -189,7 +189,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand forget" -l yes -d 'Do not as
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -208,7 +208,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'Build number: give up if a higher one waits or has had the lock' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Use the lease that acquire takes for NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l while -d 'Renew the lease until the process PID ends, and stop that process if the lease is lost' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -226,7 +226,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -236,7 +236,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand renew" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand release" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand release" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -246,7 +246,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand release" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand check" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand check" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -256,7 +256,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand check" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l fence -d 'The fencing token of the lock that the command runs under [default: DLOCK_FENCE]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand guard" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand guard" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -266,7 +266,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -279,7 +279,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l prefix -d 'Only locks whose names begin with PREFIX' -r
-complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -289,7 +289,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l accept -d 'Accept the finding with this id: it is still shown, but does not change the exit code; can be repeated' -r
-complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -300,7 +300,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s w -l wait -d 'Wait at most DUR for holders whose locks move to another server [default: half of --store-timeout]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand setup" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand setup" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -310,7 +310,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand setup" -l print -d 'Change n
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand completions" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand completions" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -319,7 +319,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand man" -s S -l store -d 'Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand man" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l store-file -d 'Read that URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r

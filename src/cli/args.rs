@@ -34,8 +34,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Where the locks are kept: a URL such as redis://HOST, or a name from the config file (or DLOCK_STORE) [default: a
-    /// directory of this user]
+    /// The store's URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]
     #[arg(short = 'S', long, global = true, value_name = "URL", conflicts_with = "store_file")]
     pub(crate) store: Option<OsString>,
     /// Read that URL from FILE (or DLOCK_STORE_FILE)

@@ -255,7 +255,7 @@ fn a_nested_command_sees_either_the_url_or_the_url_file() {
 fn help_fits_on_a_screen_and_groups_the_options() {
     let help = |args: &[&str]| finish(command(DLOCK).args(args).env("COLUMNS", "80"));
     let done = help(&["--help"]);
-    assert!(done.status.success() && done.stdout.lines().count() <= 40, "{}", done.stdout);
+    assert!(done.status.success() && done.stdout.lines().count() <= 39, "{}", done.stdout);
     let run = help(&["run", "--help"]);
     for group in ["Waiting:", "Lease:", "Command:", "Global options:"] {
         assert!(run.stdout.contains(group), "{group} is missing");
