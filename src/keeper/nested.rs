@@ -53,7 +53,11 @@ impl Nested {
     pub(super) fn note(&mut self, parent: WatchedProcess, command: WatchedProcess, has_trap: bool) {
         let last_seen = BootInstant::now();
         match self.0.iter_mut().find(|wait| wait.command == command) {
-            Some(wait) => wait.last_seen = last_seen,
+            Some(wait) => {
+                wait.last_seen = last_seen;
+                // On a busy machine, the first look may not show how the parent waits.
+                wait.has_trap |= has_trap;
+            }
             None => self.0.push(Wait { command, parent, handle: parent.open(), has_trap, last_seen }),
         }
     }
@@ -101,6 +105,25 @@ impl Nested {
             if counts && !wait.command.has_ended() && !commands.contains(&wait.command) {
                 commands.push(wait.command);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::unistd::Pid;
+
+    use super::{Nested, WatchedProcess};
+
+    #[test]
+    fn a_trap_counts_whichever_look_has_seen_it() {
+        let [parent, command] = [Pid::parent(), Pid::this()].map(|pid| WatchedProcess::find(pid).expect("it runs"));
+        for looks in [[false, true], [true, false], [false, false]] {
+            let mut nested = Nested::default();
+            for has_trap in looks {
+                nested.note(parent, command, has_trap);
+            }
+            assert_eq!(nested.is_beside_trap(command), looks.contains(&true), "{looks:?}");
         }
     }
 }
