@@ -38,7 +38,8 @@ impl Record {
         let now = clock.now();
         if let Some(level) = instead_of {
             self.take_back_sequence(level);
-            let leaves_no_event = self.hold(level).is_some_and(|holder| self.is_last_event(holder));
+            let leaves_no_event =
+                self.hold(level).is_some_and(|holder| holder.ending.is_none() && self.is_last_event(holder));
             let is_freed = self.remove_level(now, level, None, true) == Released::Freed;
             if let Some(event) = self.events.back_mut().filter(|_| is_freed && !leaves_no_event) {
                 event.withdrawn = true;

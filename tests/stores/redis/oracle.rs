@@ -79,17 +79,16 @@ fn agree(program: &'static str) {
     differential::agree(&store, &|now| store.set_clock(Some(now)), &forget, CASES);
 }
 
-fn votes_agree(program: &'static str) {
-    if !has(program) {
+fn votes_agree(sequences: &impl Strategy<Value = (Vec<Terms>, Vec<Poll>)>, cases: u32) {
+    if !has(REDIS) {
         return;
     }
-    let server = Server::start(program, &[]);
+    let server = Server::start(REDIS, &[]);
     let address = Address::parse(&server.url(), "/".as_ref()).expect("a URL");
     let store = RedisStore::voter(&address, "", WITHIN);
     let key = Key::parse("k").expect("a letter is a key");
     let ttl = Duration::from_secs(2);
-    let sequences = (clients(), proptest::collection::vec(poll(), 1..200));
-    let outcome = TestRunner::new(property::config(2 * CASES)).run(&sequences, |(clients, polls)| {
+    let outcome = TestRunner::new(property::config(cases)).run(sequences, |(clients, polls)| {
         let tickets = if clients.iter().any(|terms| terms.ignore_pause) { Tickets::Restored } else { Tickets::Equal };
         harness::finish_round();
         server.ask(&["FLUSHALL"]);
@@ -162,7 +161,22 @@ fn votes_agree(program: &'static str) {
 
 #[test(ci(redis), crowd)]
 fn lua_and_model_agree_on_votes() {
-    votes_agree(REDIS);
+    votes_agree(&(clients(), proptest::collection::vec(poll(), 1..200)), 2 * CASES);
+}
+
+#[test(quick(redis))]
+fn lua_and_model_agree_on_a_pause_in_place_of_a_lease_that_was_used_before() {
+    let vote = |again, min_hold| Poll::Vote { who: 3, off: 2, again, waits: again, min_hold, if_fence: None };
+    let polls = vec![
+        vote(false, true),
+        vote(true, true),
+        Poll::Release(3),
+        Poll::Pass(2_500_000),
+        vote(true, false),
+        Poll::Pass(1_500_000),
+        Poll::Pause(3),
+    ];
+    votes_agree(&Just((vec![Terms::default(); 4], polls)), 1);
 }
 
 #[test(ci(redis), crowd)]
