@@ -4,7 +4,8 @@ use super::lease::script_lease;
 use crate::cli::args;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::log_warn;
-use crate::config::{LeaseName, Settings};
+use crate::config::LeaseName;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::store::OpenMode;
 

@@ -1,7 +1,8 @@
 //! `dlock fence`: prints the fencing token of a key.
 
 use crate::cli::args;
-use crate::config::{self, Settings};
+use crate::config;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Fence;
 use crate::store::OpenMode;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::run::{Plan, Run, RunReport, Stop, Supervision};
 use crate::cli::args;
 use crate::codes::log_error;
-use crate::config::GuardPlan;
+use crate::config::guard::GuardPlan;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Fence, FenceCheck, Key};
 use crate::store::{self, Store};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::view::key_filter::KeyFilter;
 use crate::cli::args;
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::job::{GRACE, JobState};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};

@@ -32,14 +32,15 @@ use std::sync::Arc;
 use crate::cli::args::{self, Subcommand};
 use crate::cli::parser::{self, Parsed};
 use crate::codes::MessageCode;
-use crate::config::{self, Settings};
+use crate::config;
+use crate::config::settings::Settings;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
 use crate::os::{forced_exit, progress};
 use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
-use crate::store::{self, ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
+use crate::store::{ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
 
 /// Runs the subcommand in `args` and returns the exit status of dlock.
 #[must_use]
@@ -153,14 +154,14 @@ fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, Sto
     let timeout = settings.store_timeout.value.min(holder::REQUEST_TIMEOUT);
     // A store with an id exists. If its tables or its bucket are gone, a restore may be about to bring them back.
     let must_exist = settings.store_id.is_some() && settings.store.value.has_tables();
-    let store = store::open(&settings.store.value, if must_exist { OpenMode::Look } else { mode }, timeout)?;
+    let store = settings.store.value.open(if must_exist { OpenMode::Look } else { mode }, timeout)?;
     if settings.store.value.directory().is_some() {
         return Ok(store);
     }
     let settings = settings.clone();
     let identity = settings.store.value.identity();
     // A lock never moves to another store.
-    let read_url = move || settings.read_store_again().ok().filter(|url| url.identity() == identity);
+    let read_url = move || settings.read_store_again().ok()?.url().filter(|url| url.identity() == identity).cloned();
     Ok(Arc::new(RefreshingStore::new(store, Box::new(read_url))))
 }
 

@@ -10,7 +10,8 @@ use super::view::{key_filter::KeyFilter, key_filter::Listed, messages, similar_k
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error, log_warn};
-use crate::config::{self, Settings};
+use crate::config;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::model::{Key, Pause, Record};

@@ -3,7 +3,8 @@
 use super::lease::script_lease;
 use crate::cli::args;
 use crate::codes::log_warn;
-use crate::config::{self, LeaseName, Settings};
+use crate::config::settings::Settings;
+use crate::config::{self, LeaseName};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, RequestLimits};
 use crate::keeper::{kept, release_notice};

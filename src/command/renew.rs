@@ -2,7 +2,8 @@
 
 use super::lease::{acquire, script_lease};
 use crate::cli::args;
-use crate::config::{LeaseName, Settings};
+use crate::config::LeaseName;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;

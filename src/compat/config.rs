@@ -1,10 +1,13 @@
-//! The functions of [`crate::config`] that take a released type of the command line.
+//! The items of [`crate::config`] that take a released type of the command line, or the released settings.
 #![expect(clippy::needless_pass_by_value, reason = "the signatures are released")]
 
+use std::path::PathBuf;
+
 use super::cli::{self, Released as _};
-use crate::config::{self, AcquireOptions, GuardPlan, RunPlan, Settings};
+use super::settings::Settings;
+use crate::config::{self, AcquireOptions, RunPlan, guard};
 use crate::exit::ExitError;
-use crate::model::{Key, LeaseId};
+use crate::model::{Fence, Key, LeaseId};
 use crate::output::{Format, Verbosity};
 
 /// Returns how many messages to print.
@@ -27,14 +30,10 @@ pub fn script_lease(args: &cli::LeaseArgs) -> Result<(Key, LeaseId), ExitError> 
     config::key_and_lease(&args.successor())
 }
 
-impl Settings {
-    /// Resolves the settings: from a flag, else the environment, else the config file, else the default.
-    ///
-    /// # Errors
-    /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
-    pub fn read(global: &cli::Global) -> Result<Self, ExitError> {
-        Self::from_args(&global.successor())
-    }
+/// Returns the files that look like config files of dlock, but that it never reads.
+#[must_use]
+pub fn overlooked(settings: &Settings) -> Vec<PathBuf> {
+    config::overlooked_files(&settings.successor())
 }
 
 impl AcquireOptions {
@@ -48,7 +47,7 @@ impl AcquireOptions {
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
-        Self::from_args(key, terms.successor(), program, settings)
+        Self::from_args(key, terms.successor(), program, &settings.successor())
     }
 }
 
@@ -58,8 +57,21 @@ impl RunPlan {
     /// # Errors
     /// An [`ExitError`] with code 64 if an argument is invalid.
     pub fn read(run: cli::Run, settings: &Settings) -> Result<Self, ExitError> {
-        Self::from_args(run.successor(), settings)
+        Self::from_args(run.successor(), &settings.successor())
     }
+}
+
+/// The parsed arguments and settings of `dlock guard`.
+#[derive(Debug)]
+pub struct GuardPlan {
+    /// How to lock the resource on this machine, and the command to run.
+    pub run: RunPlan,
+    /// The fencing token of the lock that protects the command.
+    pub fence: Fence,
+    /// The directory that stores the highest token of each resource.
+    pub directory: PathBuf,
+    /// The settings that all subcommands share.
+    pub settings: Settings,
 }
 
 impl GuardPlan {
@@ -68,6 +80,8 @@ impl GuardPlan {
     /// # Errors
     /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
     pub fn read(guard: cli::Guard, global: &cli::Global) -> Result<Self, ExitError> {
-        Self::from_args(guard.successor(), &global.successor())
+        let guard::GuardPlan { run, fence, directory, settings } =
+            guard::GuardPlan::from_args(guard.successor(), &global.successor())?;
+        Ok(Self { run, fence, directory, settings: Settings::of(settings)? })
     }
 }

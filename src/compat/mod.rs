@@ -7,3 +7,4 @@ pub(crate) mod cli;
 pub(crate) mod config;
 pub mod message_code;
 pub(crate) mod output;
+pub(crate) mod settings;

@@ -1,6 +1,7 @@
 //! Finds the schedule of a run with `--catch-up`. The stored one wins, because a shell has another zone than the crontab.
 
-use super::{Settings, config, load_zone, once};
+use super::settings::Settings;
+use super::{config, load_zone, once};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::job::{Calendar, Expression, Timetable, Zone};

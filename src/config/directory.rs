@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::pipe::is_process_specific;
 use crate::codes::log_warn;
-use crate::store::StoreUrl;
+use crate::store::{StoreAddress, StoreUrl};
 
 /// The end of each error about a directory: what the user should write instead.
 const REMEDY: &str = "write the whole path and nothing else, as in 'file:/srv/locks'";
@@ -20,10 +20,10 @@ const REMEDY: &str = "write the whole path and nothing else, as in 'file:/srv/lo
 ///
 /// # Errors
 /// The reason, without any part of the URL that may be a password.
-pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreUrl, String> {
+pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreAddress, String> {
     let Some(raw) = text.as_bytes().strip_prefix(b"file:") else {
         let text = text.to_str().ok_or("the URL is not UTF-8")?;
-        return StoreUrl::parse(text, base).map_err(|error| error.to_string());
+        return StoreAddress::parse(text, base).map_err(|error| error.to_string());
     };
     let trimmed = trim(raw);
     if !trimmed.is_empty() && !trimmed.starts_with(b"/") && is_process_specific(base) {
@@ -49,11 +49,11 @@ pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreUrl,
 }
 
 /// Returns the URL of a directory as it is written, without any checks.
-fn directory(path: &[u8], base: &Path) -> Result<StoreUrl, String> {
+fn directory(path: &[u8], base: &Path) -> Result<StoreAddress, String> {
     match str::from_utf8(path) {
-        Ok(path) => StoreUrl::parse(&format!("file:{path}"), base).map_err(|error| error.to_string()),
+        Ok(path) => StoreAddress::parse(&format!("file:{path}"), base).map_err(|error| error.to_string()),
         // The name of a directory need not be UTF-8.
-        Err(_) => Ok(StoreUrl::File(base.join(OsStr::from_bytes(path)))),
+        Err(_) => Ok(StoreUrl::File(base.join(OsStr::from_bytes(path))).into()),
     }
 }
 
@@ -129,7 +129,7 @@ fn starts_specifier(rest: &str) -> bool {
 }
 
 /// Returns the directory that an environment variable names. It is checked like the directory of a `file:` URL.
-pub(super) fn from_variable(name: &str, value: &OsStr) -> Result<StoreUrl, String> {
+pub(super) fn from_variable(name: &str, value: &OsStr) -> Result<StoreAddress, String> {
     // With a home directory of '/', the path begins with two slashes.
     let slashes = value.as_bytes().iter().take_while(|byte| **byte == b'/').count();
     let mut text = OsString::from("file:");

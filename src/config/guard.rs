@@ -5,8 +5,9 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 
 use super::origin::Setting;
+use super::settings::Settings;
 use super::store::default_directory;
-use super::{RunPlan, Settings, config};
+use super::{RunPlan, config};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::Fence;
@@ -17,15 +18,15 @@ const FENCE_VARIABLE: &str = "DLOCK_FENCE";
 
 /// The parsed arguments and settings of `dlock guard`.
 #[derive(Debug)]
-pub struct GuardPlan {
+pub(crate) struct GuardPlan {
     /// How to lock the resource on this machine, and the command to run.
-    pub run: RunPlan,
+    pub(crate) run: RunPlan,
     /// The fencing token of the lock that protects the command.
-    pub fence: Fence,
+    pub(crate) fence: Fence,
     /// The directory that stores the highest token of each resource.
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The settings that all subcommands share.
-    pub settings: Settings,
+    pub(crate) settings: Settings,
 }
 
 impl GuardPlan {
@@ -41,7 +42,7 @@ impl GuardPlan {
                 return Err(config(message));
             }
             // An enclosing run sets the variables to the store of its lock. The resource is on this machine.
-            settings.store = Setting::default(StoreUrl::File(default_directory()?.0));
+            settings.store = Setting::default(StoreUrl::File(default_directory()?.0).into());
         }
         let directory = settings.store.value.directory().map(PathBuf::from).unwrap_or_default();
         let fence = match (guard.fence, env::var_os(FENCE_VARIABLE)) {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::duration::{parse_period, positive};
+use super::settings::Settings;
 use super::spelling::nearest;
-use super::{Origin, Setting, Settings, flag, load_zone};
+use super::{Origin, Setting, flag, load_zone};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::job::{Calendar, Expression, Rule, Timetable};

@@ -5,14 +5,14 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Settings, absolute, config_file};
+use super::settings::Settings;
+use super::{absolute, config_file};
 
 /// The usual extensions of config files. Backups and files that hold a URL have others.
 const EXTENSIONS: [&str; 9] = ["", "toml", "txt", "yaml", "yml", "json", "ini", "conf", "cfg"];
 
 /// Returns the files that look like config files of dlock, but that it never reads.
-#[must_use]
-pub fn overlooked(settings: &Settings) -> Vec<PathBuf> {
+pub(crate) fn overlooked_files(settings: &Settings) -> Vec<PathBuf> {
     let var = |name| absolute(env::var_os(name));
     let home = var("HOME");
     let default_folder = home.as_ref().map(|home| home.join(".config"));

@@ -11,7 +11,7 @@ use super::origin::{Origin, Setting};
 use super::store::{self, StoreName, Variable};
 use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
-use crate::store::StoreUrl;
+use crate::store::StoreAddress;
 
 /// The mode bit that lets all users read a file.
 const OTHERS_READ: u32 = 0o004;
@@ -63,7 +63,7 @@ impl Files {
         named: Option<Setting<StoreName>>,
         current_dir: &Path,
         must_match_pin: bool,
-    ) -> Result<(Setting<StoreUrl>, [Variable; 4]), ExitError> {
+    ) -> Result<(Setting<StoreAddress>, [Variable; 4]), ExitError> {
         let is_unnamed = named.is_none() && self.read.as_ref().is_none_or(|file| file.store.is_none());
         let pinning_file = self.pinning_file();
         let source = pinning_file.filter(|_| is_unnamed).or(self.read.as_ref());
@@ -80,7 +80,7 @@ impl Files {
     }
 
     /// Returns the config file of the machine if its store is not used because another config file is in use.
-    pub(super) fn hidden(&self, store: &Setting<StoreUrl>) -> Option<PathBuf> {
+    pub(super) fn hidden(&self, store: &Setting<StoreAddress>) -> Option<PathBuf> {
         let machine = self.machine.as_ref().filter(|file| file.store.is_some() && store.from == Origin::Default)?;
         let read = self.read.as_ref().filter(|file| !file.is_dev_null())?;
         let (hidden, read) = (machine.path.value.display(), read.path.value.display());

@@ -9,8 +9,9 @@ use std::time::Duration;
 use nix::unistd::{geteuid, gethostname};
 
 use super::duration::{parse_duration, parse_period, positive};
+use super::settings::Settings;
 use super::user_name::user_name;
-use super::{Settings, flag, key, once};
+use super::{flag, key, once};
 use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;

@@ -45,6 +45,7 @@ pub(crate) use self::api::{diagnosis, parallel, retry};
 pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]
 pub use self::multi::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
+pub(crate) use self::registry::address::StoreAddress;
 pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
 pub use self::registry::open::{OpenMode, open, open_guards};
 pub use self::registry::url::{InvalidUrl, StoreUrl};

@@ -15,7 +15,7 @@ use self::bash::{Insertion, Line};
 use crate::cli::args;
 use crate::cli::parser::{self, KeyPlace};
 use crate::clock::BootInstant;
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Key;
 use crate::output;

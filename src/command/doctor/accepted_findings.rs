@@ -2,7 +2,8 @@
 
 use crate::cli::args;
 use crate::codes::{FindingId, StableIds as _, log_warn};
-use crate::config::{self, Settings};
+use crate::config;
+use crate::config::settings::Settings;
 use crate::store::Severity;
 use crate::store::diagnosis::Finding;
 

@@ -1,7 +1,8 @@
 //! Finds mistakes in the configuration that may make two jobs lock in different places.
 
 use crate::codes::FindingId;
-use crate::config::{self, Origin, Settings};
+use crate::config::settings::Settings;
+use crate::config::{self, Origin};
 use crate::store::diagnosis::Finding;
 
 /// The consequence of locks in different places.
@@ -38,7 +39,7 @@ fn unused_stores(settings: &Settings) -> Option<Finding> {
 
 /// Returns a finding about files that the user may mistake for the config file.
 fn overlooked(settings: &Settings) -> Option<Finding> {
-    let files = config::overlooked(settings);
+    let files = config::overlooked_files(settings);
     let names: Vec<String> = files.iter().map(|file| format!("'{}'", file.display())).collect();
     let (verb, be) = if names.len() == 1 { ("exists", "is") } else { ("exist", "are") };
     // If the user named a store or a config file, these files do not matter.

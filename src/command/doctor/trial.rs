@@ -8,7 +8,7 @@ use crate::clock::BootInstant;
 use crate::codes::FindingId;
 use crate::command::lease::acquire;
 use crate::command::retry;
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::holder::{self, REQUEST_TIMEOUT};
 use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
 use crate::store::diagnosis::Finding;

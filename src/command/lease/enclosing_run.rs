@@ -4,7 +4,7 @@
 
 use super::wait_progress;
 use crate::codes::log_warn;
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::holder::WaitProgress;
 use crate::keeper::kept;
 use crate::model::{Holder, Key, LeaseId};

@@ -1,7 +1,8 @@
 //! Finds the lease that a script names for `renew`, `release` and `check`.
 
 use crate::codes::log_warn;
-use crate::config::{LeaseName, Settings};
+use crate::config::LeaseName;
+use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Holder, Record};
 use crate::store::Store;

@@ -16,7 +16,7 @@ use crate::command::open_store;
 use crate::command::view::follow::{Update, follow};
 use crate::command::view::key_filter::KeyFilter;
 use crate::command::view::messages::{self, Wait};
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::holder::WaitProgress;
 use crate::holder::wait::TakenKey;
 use crate::model::{Key, LeaseId, Record, Timestamp};

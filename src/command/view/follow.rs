@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::key_filter::KeyFilter;
 use crate::clock::BootInstant;
 use crate::command::open_store;
-use crate::config::Settings;
+use crate::config::settings::Settings;
 use crate::holder;
 use crate::model::{Key, Record, Timestamp};
 use crate::signal;

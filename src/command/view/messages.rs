@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::codes::{MessageCode, log_error};
-use crate::config::{Origin, Settings};
+use crate::config::Origin;
+use crate::config::settings::Settings;
 use crate::holder::wait::TakenKey;
 use crate::job::JobState;
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};

@@ -6,7 +6,8 @@ use std::sync::Mutex;
 
 use super::key_filter::{Listed, list_records};
 use crate::command::retry;
-use crate::config::{self, Settings};
+use crate::config;
+use crate::config::settings::Settings;
 use crate::exit::ExitError;
 use crate::model::{Key, Record, matches};
 use crate::os::mutex::lock;

@@ -1,7 +1,4 @@
-//! Parses the URL of a store.
-//!
-//! A new backend needs a variant of [`StoreUrl`], a row in the table of schemes, an arm in [`StoreUrl::parse`] and in
-//! `match_url`, and one in [`open()`](super::open()).
+//! Parses the URLs of the stores that version 0.4.0 has. Later stores are in [`super::address`].
 
 use std::ffi::OsString;
 use std::fmt;
@@ -138,74 +135,6 @@ impl StoreUrl {
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         match_url!(self, path => Some(path), _address => None)
-    }
-
-    /// Returns whether the first lock creates tables or a bucket.
-    pub(crate) fn has_tables(&self) -> bool {
-        let scheme = self.identity().split(':').next().and_then(Scheme::named);
-        scheme.is_some_and(|scheme| matches!(scheme.backend, Backend::Postgres | Backend::Mysql | Backend::Nats))
-    }
-
-    /// Returns a URL for each host, if the URL names several that should all lead to the same records.
-    pub(crate) fn each_host(&self) -> Vec<Self> {
-        let urls: Vec<Self> = match self {
-            #[cfg(feature = "redis")]
-            Self::Redis(address) => address.each_host().into_iter().map(Box::new).map(Self::Redis).collect(),
-            #[cfg(feature = "postgres")]
-            Self::Postgres(address) => address.each_host().into_iter().map(Box::new).map(Self::Postgres).collect(),
-            #[cfg(feature = "mysql")]
-            Self::Mysql(address) => address.each_host().into_iter().map(Box::new).map(Self::Mysql).collect(),
-            #[cfg(feature = "nats")]
-            Self::Nats(address) => address.each_host().into_iter().map(Box::new).map(Self::Nats).collect(),
-            #[cfg(feature = "etcd")]
-            Self::Etcd(address) => address.each_host().into_iter().map(Box::new).map(Self::Etcd).collect(),
-            _ => Vec::new(),
-        };
-        if urls.len() > 1 { urls } else { Vec::new() }
-    }
-
-    /// Returns what a nested run needs to find the same server, if the URL leaves that to other programs' settings.
-    ///
-    /// If the URL `is_rewritten` for that run as [`Self::text`], the URL as the user wrote it counts as naming the store anew.
-    #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "other URLs name their servers"))]
-    pub(crate) fn resolved(&self, is_rewritten: bool) -> Option<String> {
-        match self {
-            #[cfg(feature = "s3")]
-            Self::S3(address) => address.resolved(is_rewritten),
-            #[cfg(feature = "kubernetes")]
-            Self::Kubernetes(address) => address.resolved(is_rewritten),
-            _ => None,
-        }
-    }
-
-    /// Takes the server from the text of [`Self::resolved`] of an enclosing run, if that has the same URL.
-    #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "other URLs name their servers"))]
-    pub(crate) fn inherit(&mut self, resolved: &str) {
-        match self {
-            #[cfg(feature = "s3")]
-            Self::S3(address) => address.inherit(resolved),
-            #[cfg(feature = "kubernetes")]
-            Self::Kubernetes(address) => address.inherit(resolved),
-            _ => {}
-        }
-    }
-
-    /// Returns whether [`Store::log_in`](crate::store::Store::log_in) may take time.
-    pub(crate) fn has_plugin(&self) -> bool {
-        match self {
-            #[cfg(feature = "kubernetes")]
-            Self::Kubernetes(address) => address.has_plugin(),
-            _ => false,
-        }
-    }
-
-    /// Returns a URL for each node of a quorum, as a store of its own.
-    pub(crate) fn voters(&self) -> Vec<Self> {
-        match self {
-            #[cfg(feature = "redis")]
-            Self::Quorum(nodes) => nodes.addresses().iter().cloned().map(Box::new).map(Self::Redis).collect(),
-            _ => Vec::new(),
-        }
     }
 
     /// Returns whether a text has the scheme of a store on a server.

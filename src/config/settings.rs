@@ -1,0 +1,172 @@
+//! The settings that all subcommands share.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{env, fmt};
+
+use super::pinned_store::Files;
+use super::{Origin, Setting, config, config_file, duration, flag, store, store_id, time_zone, variables};
+use crate::cli::args;
+use crate::exit::ExitError;
+use crate::store::StoreAddress;
+
+/// The resolved settings.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    /// The store.
+    pub(crate) store: Setting<StoreAddress>,
+    /// The variables that pass the store and the config file on to the command. A variable without a value is removed
+    /// from its environment.
+    pub(crate) handed_on: [(&'static str, Option<OsString>); 4],
+    /// How long to retry an unreachable store.
+    pub(crate) store_timeout: Setting<Duration>,
+    /// The path of the config file, if one is in use.
+    pub(crate) config: Option<Setting<PathBuf>>,
+    /// What determines the default directory: `XDG_STATE_HOME`, `HOME` or `root`. `None` if the user named a store.
+    pub(crate) default_by: Option<&'static str>,
+    /// The config file of the machine, if its store is not used because another config file is in use.
+    pub(crate) hidden: Option<PathBuf>,
+    /// The ids of findings that the config file accepts, each with its path and line number.
+    pub(crate) accept: Vec<(String, String)>,
+    /// The names of the stores in the config file, if dlock uses the default directory nevertheless.
+    pub(crate) unused_stores: Vec<String>,
+    /// The id that the store must have.
+    pub(crate) store_id: Option<Setting<String>>,
+    /// The ttl in the config file.
+    pub(crate) ttl: Option<Setting<Duration>>,
+    /// The time between SIGTERM and SIGKILL in the config file.
+    pub(crate) kill_after: Option<Setting<Duration>>,
+    /// The name of the time zone in the config file. Only a run with a schedule loads the zone.
+    pub(crate) time_zone: Option<Setting<String>>,
+}
+
+impl Settings {
+    /// Resolves the settings: from a flag, else the environment, else the config file, else the default.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
+    pub(crate) fn from_args(global: &args::Global) -> Result<Self, ExitError> {
+        Self::resolve(global, true)
+    }
+
+    /// Resolves the settings for `guard`. It keeps its own records, so it may use another store than the pinned one.
+    pub(super) fn read_for_guard(global: &args::Global) -> Result<Self, ExitError> {
+        Self::resolve(global, false)
+    }
+
+    fn resolve(global: &args::Global, must_match_pin: bool) -> Result<Self, ExitError> {
+        variables::warn_about_misspellings(global);
+        // A deleted directory only matters if the store has a relative path. Opening that store then fails.
+        let current_dir = env::current_dir().unwrap_or_default();
+        let store_timeout = flag("--store-timeout", global.store_timeout.as_deref(), duration::positive)?;
+        let named = global.config.clone().or_else(|| env::var_os(config_file::VARIABLE));
+        if named.is_some_and(|path| store::is_url(&path)) {
+            return Err(config("the config file must be a path, not a URL; use --store to name a store"));
+        }
+        let named = store::named(global)?;
+        let files = Files::find(global.config.as_deref(), &current_dir, named.as_ref())?;
+        let (store, handed_on) = files.store(named, &current_dir, must_match_pin)?;
+        let default_by = match store.from {
+            Origin::Default => Some(store::default_directory()?.1),
+            _ => None,
+        };
+        let hidden = files.hidden(&store);
+        let store_id = store_id::find(files.read.iter().chain(files.pinning_file()))?;
+        let file = files.read;
+        let in_file = |read: fn(&config_file::File) -> Option<Duration>| {
+            let file = file.as_ref()?;
+            Some(Setting { value: read(file)?, from: file.origin() })
+        };
+        let store_timeout = store_timeout.or_else(|| in_file(|file| file.store_timeout));
+        let (ttl, kill_after) = (in_file(|file| file.ttl), in_file(|file| file.kill_after));
+        let accept = |file: &config_file::File| {
+            file.accept.iter().map(|line| (line.value.clone(), file.location(line))).collect::<Vec<_>>()
+        };
+        let accept = file.as_ref().map(accept).unwrap_or_default();
+        let time_zone =
+            file.as_ref().and_then(|file| Some(Setting { value: file.time_zone.clone()?, from: file.origin() }));
+        let time_zone = time_zone.or_else(time_zone::of_crontab);
+        let unused_stores = file.iter().filter(|_| store.from == Origin::Default);
+        let unused_stores = unused_stores.flat_map(|file| file.stores.keys().cloned()).collect();
+        let config = file.map(|file| file.path);
+        Ok(Self {
+            store,
+            handed_on,
+            store_timeout: store_timeout.unwrap_or_else(|| Setting::default(Duration::from_secs(10))),
+            config,
+            default_by,
+            hidden,
+            accept,
+            unused_stores,
+            store_id,
+            ttl,
+            kill_after,
+            time_zone,
+        })
+    }
+
+    /// Reads the URL of the store again. It may have another password by now.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 78 if a file cannot be read or is invalid.
+    pub(crate) fn read_store_again(&self) -> Result<StoreAddress, ExitError> {
+        let mut url = store::read_again(&self.handed_on)?;
+        if let Some(resolved) = self.store.value.resolved(false) {
+            url.inherit(&resolved);
+        }
+        Ok(url)
+    }
+
+    /// Returns all variables that pass the store on to a command. A variable without a value is removed from its environment.
+    pub(crate) fn for_command(&self) -> impl Iterator<Item = (String, Option<OsString>)> {
+        let resolved = store::inheritable_place(&self.store.value, &self.handed_on);
+        self.handed_on.clone().into_iter().chain([resolved]).map(|(name, value)| (name.into(), value))
+    }
+
+    /// Returns the ttl. `arg` is the value of `--ttl`.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64 if `arg` is invalid.
+    pub(crate) fn ttl(&self, arg: Option<&str>) -> Result<Setting<Duration>, ExitError> {
+        let setting = flag("--ttl", arg, duration::parse_ttl)?.or_else(|| self.ttl.clone());
+        Ok(setting.unwrap_or_else(|| Setting::default(Duration::from_secs(30))))
+    }
+
+    /// Returns the time between SIGTERM and SIGKILL for a lease of `ttl`. `arg` is the value of `--kill-after`.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64, or with 78 if both values come from the config file or a default.
+    pub(crate) fn kill_after(
+        &self,
+        arg: Option<&str>,
+        ttl: &Setting<Duration>,
+    ) -> Result<Setting<Duration>, ExitError> {
+        let setting = flag("--kill-after", arg, duration::positive)?.or_else(|| self.kill_after.clone());
+        let setting = setting.unwrap_or_else(|| Setting::default((ttl.value / 3).min(Duration::from_secs(5))));
+        // The rest of the ttl must fit three heartbeats.
+        if setting.value <= ttl.value * 2 / 3 {
+            return Ok(setting);
+        }
+        let describe =
+            |setting: &Setting<Duration>| format!("{} ({})", humantime::format_duration(setting.value), setting.from);
+        let message = format!(
+            "the kill-after of {} must be at most two thirds of the ttl of {}",
+            describe(&setting),
+            describe(ttl)
+        );
+        let is_from_flag = [&setting.from, &ttl.from].iter().any(|from| matches!(from, Origin::Flag(_)));
+        Err(if is_from_flag { ExitError::usage(message) } else { config(message) })
+    }
+}
+
+/// Omits the variables for the command, because one of them may hold a password.
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { store, store_timeout, config, ttl, kill_after, .. } = self;
+        let mut shown = f.debug_struct("Settings");
+        shown.field("store", store).field("store_timeout", store_timeout).field("config", config);
+        shown.field("ttl", ttl).field("kill_after", kill_after);
+        shown.finish_non_exhaustive()
+    }
+}
