@@ -1,17 +1,11 @@
-//! The messages between dlock and the guardian, and the socket that carries them.
+//! The messages between dlock and the guardian.
 
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recv, recvmsg, sendmsg};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Environment;
 use crate::event::{ChildEvent, Fault};
-use crate::sys;
 
 /// A message from dlock to the guardian.
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,73 +36,4 @@ pub(super) enum Report {
     NotStarted(Fault),
     /// The signal with this number has killed background work, which was not being stopped.
     BackgroundKilled(i32),
-}
-
-/// The maximum length of a message in bytes. The environment changes are only a few keys and ids.
-const MAX_MESSAGE: usize = 128 << 10;
-
-/// The maximum number of file descriptors in a message.
-pub const MAX_FDS: usize = 32;
-
-/// Sends a message without blocking, so that a frozen receiver does not freeze the sender.
-pub(super) fn send<T: Serialize>(socket: &OwnedFd, message: &T, fds: &[OwnedFd]) -> io::Result<()> {
-    let bytes = serde_json::to_vec(message)?;
-    if bytes.len() > MAX_MESSAGE {
-        return Err(Errno::E2BIG.into());
-    }
-    let fds: Vec<_> = fds.iter().map(AsRawFd::as_raw_fd).collect();
-    let control: Vec<_> = (!fds.is_empty()).then_some(ControlMessage::ScmRights(&fds)).into_iter().collect();
-    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-    sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&bytes)], &control, flags, None)?;
-    Ok(())
-}
-
-/// Returns whether an error of [`send`] only means that the receiver is dead or reads no messages.
-pub(super) fn is_unheard(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
-}
-
-/// Waits for a message and its file descriptors. Returns `None` if the other end of the socket is closed.
-pub(super) fn receive<T: DeserializeOwned>(socket: &OwnedFd) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
-    // With these flags, this returns the length of the next message and leaves it there. A buffer for the longest message
-    // would cost more time than the start of a short command.
-    let length = retry(|| recv(socket.as_raw_fd(), &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC))?;
-    if length == 0 {
-        return Ok(None);
-    }
-    let mut bytes = vec![0; length];
-    let mut control = nix::cmsg_space!([std::os::fd::RawFd; MAX_FDS]);
-    let fds = retry(|| {
-        let mut buffer = [IoSliceMut::new(&mut bytes)];
-        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-        let message = recvmsg::<()>(socket.as_raw_fd(), &mut buffer, Some(&mut control), flags)?;
-        let fds = message.cmsgs()?.flat_map(|control| match control {
-            ControlMessageOwned::ScmRights(fds) => fds,
-            _ => Vec::new(),
-        });
-        Ok(fds.map(sys::adopt).collect())
-    })?;
-    Ok(Some((serde_json::from_slice(&bytes)?, fds)))
-}
-
-/// Discards all messages until the other end of the socket is closed, or reading fails.
-pub(super) fn await_close(socket: &OwnedFd) {
-    while retry(|| recv(socket.as_raw_fd(), &mut [], MsgFlags::MSG_TRUNC)).is_ok_and(|length| length > 0) {}
-}
-
-/// Returns whether [`receive`] would return at once. This does not need `poll`.
-pub(super) fn is_ready(socket: &OwnedFd) -> bool {
-    recv(socket.as_raw_fd(), &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) != Err(Errno::EAGAIN)
-}
-
-/// Calls `receive` until it neither is interrupted nor reports a reset.
-///
-/// `ECONNRESET` is reported once if the other end was closed with unread messages. Its own messages can still be read.
-fn retry<T>(mut receive: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {
-    loop {
-        match receive() {
-            Err(Errno::EINTR | Errno::ECONNRESET) => {}
-            done => return done,
-        }
-    }
 }

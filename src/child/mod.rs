@@ -27,7 +27,6 @@ use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
 pub(crate) use self::launch::{find_program, places_of_program};
-pub use self::message::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use self::message::{GuardianMessage, Report};
 pub(crate) use self::process_tree::children_of;
 use self::supervise::{Action, State};
@@ -39,6 +38,8 @@ pub use crate::compat::aliases::child::*;
 use crate::event::{ChildEvent, Event, Fault, Status};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
+use crate::os::channel;
+pub use crate::os::channel::MAX_FDS as MAX_SIGNS_OF_LIFE;
 use crate::process;
 use crate::sys::{self, SignalState};
 
@@ -174,7 +175,7 @@ impl Guardian {
     pub fn start(&self, env: Environment, signs_of_life: &[OwnedFd], deadlines: &JointDeadline) -> io::Result<()> {
         self.command_may_run.store(true, Ordering::Relaxed);
         let deadline = deadlines.earliest().map(|(deadline, _)| deadline);
-        message::send(&self.socket, &GuardianMessage::Start(env, self.kill_time(deadline)), signs_of_life)
+        channel::send(&self.socket, &GuardianMessage::Start(env, self.kill_time(deadline)), signs_of_life)
     }
 
     /// Supervises the command until it has ended. If dlock stops it, until all its processes have ended.
@@ -265,7 +266,7 @@ impl Guardian {
     fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>) -> News {
         // The failed call may be the one that would wake dlock.
         if self.has_failed() {
-            if message::is_ready(&self.socket) {
+            if channel::is_ready(&self.socket) {
                 return self.report();
             }
             return events.tick().map_or(News::Time, News::Event);
@@ -280,7 +281,7 @@ impl Guardian {
 
     /// Reads a report of the guardian.
     fn report(&self) -> News {
-        match message::receive(&self.socket) {
+        match channel::receive(&self.socket) {
             Ok(Some((Report::Event(event), _))) => News::Event(Event::Child(event)),
             Ok(Some((Report::Stopping(fault), _))) => News::Fault(fault),
             Ok(Some((Report::NotStarted(fault), _))) => News::NotStarted(fault),
@@ -325,13 +326,13 @@ impl Guardian {
     /// A guardian that is dead or reads no messages is no fault. In the first case its end of the socket closes. In the
     /// second case its earlier deadline still applies, and a stop times out.
     fn send(&self, message: &GuardianMessage) -> Result<(), Fault> {
-        let Err(error) = message::send(&self.socket, message, &[]) else { return Ok(()) };
+        let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
         match (error.kind(), message) {
             (ErrorKind::WouldBlock, GuardianMessage::Pass(number)) => {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
                 Ok(())
             }
-            _ if message::is_unheard(&error) => Ok(()),
+            _ if channel::is_unheard(&error) => Ok(()),
             _ => Err(Fault::new("cannot send a message to the guardian", error)),
         }
     }
@@ -359,7 +360,7 @@ impl Drop for Guardian {
         if !self.command_may_run.load(Ordering::Relaxed) {
             return self.kill();
         }
-        if message::send(&self.socket, &GuardianMessage::Kill, &[]).is_err() {
+        if channel::send(&self.socket, &GuardianMessage::Kill, &[]).is_err() {
             self.hang_up();
         }
         let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());

@@ -19,6 +19,7 @@ use nix::unistd::{ForkResult, Pid, close, dup2_stderr, dup2_stdin, dup2_stdout, 
 use crate::event::{Event, Status};
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::ExitStatus;
+use crate::process::open_descriptors;
 use crate::sys::{self, SignalState, WaitStatus};
 
 /// The result of a fork, in each of the two processes.
@@ -93,15 +94,6 @@ impl BackgroundProcess {
 
 fn file_id(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
-}
-
-/// Returns the open descriptors besides the standard streams.
-fn open_descriptors() -> io::Result<Vec<RawFd>> {
-    let entries = fs::read_dir("/proc/self/fd")?.flatten();
-    let mut found: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    // The list includes the descriptor by which it was read.
-    found.retain(|number| *number > 2 && fs::symlink_metadata(format!("/proc/self/fd/{number}")).is_ok());
-    Ok(found)
 }
 
 /// Waits until the child has detached itself or ended, and forwards the signals that end it.

@@ -1,6 +1,7 @@
 //! What dlock needs from the operating system: time, processes, signals, streams and files.
 
 pub(crate) mod c_library;
+pub(crate) mod channel;
 pub mod clock;
 pub(crate) mod forced_exit;
 pub(crate) mod mutex;

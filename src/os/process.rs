@@ -3,6 +3,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::fd::RawFd;
 use std::str::FromStr;
 use std::sync::{LazyLock, Mutex};
 
@@ -43,6 +44,15 @@ pub(crate) fn read_proc(path: &str) -> Option<String> {
 /// Returns the message for a system without `/proc`, or `None` if it has one.
 pub(crate) fn missing_proc() -> Option<&'static str> {
     fs::read_link("/proc/self").is_err().then_some("dlock needs /proc; mount it with 'mount -t proc proc /proc'")
+}
+
+/// Returns the open descriptors besides the standard streams.
+pub(crate) fn open_descriptors() -> std::io::Result<Vec<RawFd>> {
+    let entries = fs::read_dir("/proc/self/fd")?.flatten();
+    let mut found: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    // The list includes the descriptor by which it was read.
+    found.retain(|number| *number > 2 && fs::symlink_metadata(format!("/proc/self/fd/{number}")).is_ok());
+    Ok(found)
 }
 
 /// Returns the id that the kernel has chosen for this boot.
