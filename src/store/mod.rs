@@ -5,6 +5,7 @@
 //! of [`crate::model`] within [`RecordBackend::transact`].
 
 mod api;
+mod directory;
 #[cfg(feature = "remote")]
 mod engine;
 #[cfg(feature = "etcd")]

@@ -69,6 +69,7 @@ const FOLDERS: &[&str] = &[
     "output",
     "store",
     "store/api",
+    "store/directory",
     "store/engine",
     "store/engine/simulation",
     "store/etcd",

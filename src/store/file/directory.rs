@@ -1,28 +1,25 @@
 //! The directory of the locks: checks whether it can be trusted, and opens the files in it.
 
-use std::borrow::Cow;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, Flock, FlockArg, OFlag, open, openat};
 use nix::sys::stat::{Mode, fchmod, fstat, fstatat, futimens};
-use nix::sys::statfs::{FsType, fstatfs};
+use nix::sys::statfs::fstatfs;
 use nix::sys::statvfs::fstatvfs;
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Uid, UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use sha2::{Digest, Sha256};
+use nix::unistd::{UnlinkatFlags, fchown, fsync, linkat, unlinkat};
 
 use super::format::{self, Content};
 use crate::model::Key;
-use crate::process::missing_proc;
-use crate::store::{ErrorKind, StoreError};
-use crate::sys;
+use crate::store::StoreError;
+use crate::store::directory::names::{LOCK_SUFFIX, file_name, parse_name};
+use crate::store::directory::{FileSystem, Rights, create_directory, io_error, untrusted};
 
 /// The kind of keys in a directory. Stores of different kinds do not see each other's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +42,7 @@ impl Kind {
     /// Returns the extension of the keys' files.
     const fn suffix(self) -> &'static str {
         match self {
-            Self::Locks => ".lock",
+            Self::Locks => LOCK_SUFFIX,
             Self::Guards => ".guard",
         }
     }
@@ -59,30 +56,6 @@ impl Kind {
     }
 }
 
-/// The longest encoded key that is used as a file name as it is. The limit of file systems is 255 bytes.
-const MAX_ENCODED_KEY: usize = 200;
-
-/// The characters that are percent-encoded in file names.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
-
-/// File systems whose byte locks depend on a server or a daemon, by their numbers in statfs(2). The numbers are from
-/// linux/magic.h, or from the file systems themselves if they are not part of the kernel.
-const REMOTE_FILE_SYSTEMS: [(i128, &str); 13] = [
-    (0x6969, "NFS"),
-    (0x517b, "SMB"),
-    (0xff53_4d42, "CIFS"),
-    (0xfe53_4d42, "SMB2"),
-    (0x6573_5546, "FUSE"),
-    (0x0102_1997, "9P"),
-    (0x5346_414f, "AFS"),
-    (0x6b41_4653, "AFS"),
-    (0x00c3_6400, "Ceph"),
-    (0x7375_7245, "Coda"),
-    (0x7461_636f, "OCFS2"),
-    (0x0bd0_0bd0, "Lustre"),
-    (0x4750_4653, "GPFS"),
-];
-
 /// A directory that has passed all checks.
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -90,9 +63,7 @@ pub(super) struct Directory {
     pub(super) fd: Option<OwnedFd>,
     path: PathBuf,
     pub(super) kind: Kind,
-    pub(super) owner: u32,
-    /// The group, if the directory is shared with it.
-    pub(super) group: Option<u32>,
+    pub(super) rights: Rights,
     /// When its time stamp last changed before it was opened, in seconds since 1970.
     pub(super) changed: i64,
 }
@@ -105,7 +76,7 @@ impl Directory {
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let opened = match open(&path, flags, Mode::empty()) {
             Err(Errno::ENOENT) if !create => {
-                return Ok(Self { fd: None, path, kind, owner: 0, group: None, changed: i64::MAX });
+                return Ok(Self { fd: None, path, kind, rights: Rights::default(), changed: i64::MAX });
             }
             Err(Errno::ENOENT) => {
                 create_directory(&path).map_err(|error| {
@@ -125,32 +96,13 @@ impl Directory {
             Err(error) => return Err(io_error("open", &path, &error.into())),
         };
         let stat = fstat(&fd).map_err(|error| io_error("access", &path, &error.into()))?;
-        let set_gid = stat.st_mode & Mode::S_ISGID.bits() != 0;
-        let group_writes = stat.st_mode & Mode::S_IWGRP.bits() != 0;
-        if stat.st_mode & Mode::S_IWOTH.bits() != 0 {
-            // Other programs may need that right, as they do for /tmp. So do not suggest to take it away.
-            let below = path.join("dlock");
-            let reason =
-                format!("all users may write to it; use a directory of your own, such as 'file:{}'", below.display());
-            return Err(untrusted(&path, &reason));
-        }
-        if group_writes && !set_gid {
-            let reason = "its group may write to it; run 'chmod g-w', or 'chmod g+s' to share it with the group";
-            return Err(untrusted(&path, reason));
-        }
-        let own_uid = geteuid().as_raw();
-        let shared = group_writes && set_gid;
-        if stat.st_uid != own_uid && own_uid != 0 && !shared {
-            let reason = format!("it belongs to uid {}, but dlock runs as uid {own_uid}", stat.st_uid);
-            return Err(untrusted(&path, &reason));
-        }
+        let rights = Rights::check(&path, &stat, "file")?;
         let system = fstatfs(&fd).map_err(|error| io_error("access", &path, &error.into()))?.filesystem_type();
-        if let Some(name) = remote_name(magic_number(system)) {
+        if let Some(name) = FileSystem::of(system).remote_name() {
             let reason = format!("{name} does not keep locks when a machine or a daemon fails; use a local directory");
             return Err(untrusted(&path, &reason));
         }
-        let group = shared.then_some(stat.st_gid);
-        Ok(Self { fd: Some(fd), path, kind, owner: stat.st_uid, group, changed: stat.st_mtime })
+        Ok(Self { fd: Some(fd), path, kind, rights, changed: stat.st_mtime })
     }
 
     /// Keeps programs such as systemd-tmpfiles from deleting old files in the directory, until the result is dropped.
@@ -193,17 +145,17 @@ impl Directory {
 
     /// Creates a key's file. Fails with `EEXIST` if another process has just created it.
     fn create_file(&self, folder: &OwnedFd, name: &str, flags: OFlag) -> nix::Result<OwnedFd> {
-        let mode = Mode::from_bits_truncate(if self.group.is_some() { 0o660 } else { 0o600 });
-        let owner = (geteuid().is_root() && self.owner != 0).then(|| Uid::from_raw(self.owner));
+        let mode = self.rights.file_mode();
+        let owner = self.rights.other_owner();
         let set_permissions = |fd: &OwnedFd| {
             if owner.is_some() {
                 // Without this, the owner of the directory could no longer take this lock.
                 fchown(fd, owner, None)?;
             }
             // The umask may have removed the permissions of the group.
-            if self.group.is_some() { fchmod(fd, mode) } else { Ok(()) }
+            if self.rights.group.is_some() { fchmod(fd, mode) } else { Ok(()) }
         };
-        if owner.is_some() || self.group.is_some() {
+        if owner.is_some() || self.rights.group.is_some() {
             // The file gets its name last. Otherwise another user could find it before it is shared, and be refused.
             match openat(folder, ".", OFlag::O_TMPFILE | OFlag::O_RDWR | OFlag::O_CLOEXEC, mode) {
                 Ok(fd) => {
@@ -225,7 +177,6 @@ impl Directory {
         let path = || self.path.join(name);
         let file = File::from(fd);
         let metadata = file.metadata().map_err(|error| io_error("access", &path(), &error))?;
-        let is_trusted = [geteuid().as_raw(), 0, self.owner].contains(&metadata.uid());
         if !metadata.is_file() {
             return Err(untrusted(&path(), "it is not a regular file"));
         }
@@ -233,7 +184,7 @@ impl Directory {
         if metadata.nlink() > 1 {
             return Err(untrusted(&path(), "it has a second name (a hard link)"));
         }
-        if !is_trusted && self.group != Some(metadata.gid()) {
+        if !self.rights.trusts(metadata.uid(), metadata.gid()) {
             return Err(untrusted(&path(), &format!("it belongs to uid {}", metadata.uid())));
         }
         Ok(file)
@@ -270,13 +221,12 @@ impl Directory {
 
     /// Returns the name of a key's file.
     pub(super) fn file_name(&self, key: &Key) -> String {
-        file_name(key, self.kind)
+        file_name(key, self.kind.suffix())
     }
 
     /// Returns the key for a file name, or `None` if the name does not contain the whole key.
     pub(super) fn parse_name(&self, name: &str) -> Option<Key> {
-        let key = percent_decode_str(name.strip_suffix(self.kind.suffix())?).decode_utf8().ok()?;
-        Key::parse(&key).ok().filter(|key| self.file_name(key) == name)
+        parse_name(name, self.kind.suffix())
     }
 
     /// Returns the key in the content of a file.
@@ -318,95 +268,5 @@ impl Directory {
             Err(Errno::ELOOP) => Err(untrusted(&self.path.join(name), "it is a symbolic link")),
             Err(error) => Err(io_error("open", &self.path.join(name), &error.into())),
         }
-    }
-}
-
-/// Returns the name of a key's file, which is the percent-encoded key.
-///
-/// If that is too long, it is the beginning of it with a `+` and the SHA-256 of the key. The encoding never produces a
-/// `+`, so the two forms do not collide.
-fn file_name(key: &Key, kind: Kind) -> String {
-    let encoded: Cow<'_, str> = utf8_percent_encode(key.as_str(), ENCODED).into();
-    let encoded = match encoded.strip_prefix('.') {
-        Some(rest) => Cow::from(format!("%2E{rest}")),
-        None => encoded,
-    };
-    if encoded.len() <= MAX_ENCODED_KEY {
-        return encoded.into_owned() + kind.suffix();
-    }
-    let hash = Sha256::digest(key.as_str());
-    let mut name = format!("{}+", &encoded[..MAX_ENCODED_KEY - 65]);
-    for byte in hash {
-        use std::fmt::Write as _;
-        let _ = write!(name, "{byte:02x}");
-    }
-    name + kind.suffix()
-}
-
-fn create_directory(path: &Path) -> io::Result<()> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
-}
-
-/// Returns the number of a file system as in linux/magic.h. Its type and its sign differ between C libraries and architectures.
-pub(super) fn magic_number(system: FsType) -> i128 {
-    i128::from(system.0) & 0xffff_ffff
-}
-
-fn remote_name(kind: i128) -> Option<&'static str> {
-    REMOTE_FILE_SYSTEMS.iter().find(|(number, _)| *number == kind).map(|(_, name)| *name)
-}
-
-fn untrusted(path: &Path, reason: &str) -> StoreError {
-    StoreError::new(ErrorKind::Untrusted, format!("'{}' cannot be trusted with locks: {reason}", path.display()))
-}
-
-/// Returns the error for a failed access to a file. Its kind tells whether the cause is the machine or the directory.
-pub(super) fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreError {
-    let machine_errors =
-        [Errno::ENOSPC, Errno::EDQUOT, Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::EIO, Errno::EFBIG];
-    let code = error.raw_os_error();
-    if let Some(missing) = missing_proc().filter(|_| error.kind() == io::ErrorKind::NotFound) {
-        return StoreError::new(ErrorKind::Os, missing);
-    }
-    let kind = if machine_errors.iter().any(|known| Some(*known as i32) == code) {
-        ErrorKind::Os
-    } else {
-        ErrorKind::Untrusted
-    };
-    StoreError::new(kind, format!("cannot {action} '{}': {}", path.display(), sys::words(error)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{FsType, Kind, file_name, magic_number, remote_name};
-    use crate::model::Key;
-
-    fn name(key: &str) -> String {
-        file_name(&Key::parse(key).expect("a key"), Kind::Locks)
-    }
-
-    #[test]
-    fn a_key_names_a_file_that_is_inside_the_directory_and_not_hidden() {
-        assert_eq!(name("backup"), "backup.lock");
-        assert_eq!(name("deploy/prod"), "deploy%2Fprod.lock");
-        assert_eq!(name(".."), "%2E..lock");
-        assert_eq!(name("a b%é"), "a%20b%25%C3%A9.lock");
-    }
-
-    #[test]
-    fn different_keys_have_different_files_however_long_their_encoding_is() {
-        let long = name(&"é".repeat(100));
-        assert!(long.len() < 255 && long.contains('+'), "{long}");
-        assert_ne!(long, name(&format!("{}e", "é".repeat(99))));
-        assert!(!name("a+b").contains('+'));
-    }
-
-    #[test]
-    #[cfg_attr(target_env = "gnu", expect(clippy::cast_lossless, reason = "the type is unsigned with musl"))]
-    fn network_file_systems_are_known_by_their_number() {
-        assert_eq!(remote_name(0x6969), Some("NFS"));
-        let signed = FsType(0xff53_4d42_u32.cast_signed() as _);
-        assert_eq!(remote_name(magic_number(signed)), Some("CIFS"));
-        assert_eq!(remote_name(0xef53), None, "ext4");
     }
 }

@@ -1,44 +1,22 @@
 //! Checks for `dlock doctor` whether a directory is fit for locks, beyond what [`Directory::open`] refuses.
 
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
-use nix::sys::stat::fstat;
-use nix::sys::statfs::{FsType, fstatfs, statfs};
-use nix::sys::statvfs::{FsFlags, Statvfs, fstatvfs};
-use nix::unistd::{AccessFlags, Gid, Group, Uid, User, eaccess, faccessat, geteuid};
+use nix::sys::statfs::{fstatfs, statfs};
+use nix::sys::statvfs::{FsFlags, fstatvfs};
+use nix::unistd::{AccessFlags, eaccess, faccessat};
 
-use super::directory::{Directory, io_error};
+use super::directory::Directory;
 use crate::codes::FindingId;
 use crate::process::read_proc;
 use crate::store::StoreError;
 use crate::store::diagnosis::{Diagnosis, Finding};
+use crate::store::directory::doctor::{Space, check_file_system, check_rights, check_space, mount_of};
+use crate::store::directory::{FileSystem, io_error};
 use crate::sys;
-
-/// Local file systems, by their numbers in statfs(2) (linux/magic.h).
-const LOCAL_FILE_SYSTEMS: [(i128, &str); 11] = [
-    (0xef53, "ext4"),
-    (0x5846_5342, "xfs"),
-    (0x9123_683e, "btrfs"),
-    (0x2fc1_2fc1, "zfs"),
-    (0xf2f5_2010, "f2fs"),
-    (0xca45_1a4e, "bcachefs"),
-    (0x794c_7630, "overlay"),
-    (0x0102_1994, TMPFS),
-    (0x8584_58f6, RAMFS),
-    (0x7371_7368, "squashfs"),
-    (0xf15f, "ecryptfs"),
-];
-
-/// The file systems that lose their data when the machine stops.
-const TMPFS: &str = "tmpfs";
-const RAMFS: &str = "ramfs";
-
-/// The limits for a warning, in bytes and in files. A key needs 8 KiB once it was held.
-const MIN_FREE_BYTES: u64 = 16 << 20;
-const MIN_FREE_FILES: u64 = 128;
 
 /// Checks the directory and the files in it, without changing or reading any file.
 pub(super) fn examine(directory: &Directory) -> Result<Diagnosis, StoreError> {
@@ -48,11 +26,11 @@ pub(super) fn examine(directory: &Directory) -> Result<Diagnosis, StoreError> {
         None => check_missing(directory.path(), &mut diagnosis)?,
         Some(fd) => {
             let error = |error: Errno| io_error("access", directory.path(), &error.into());
-            check_file_system(fstatfs(fd).map_err(error)?.filesystem_type(), &mut diagnosis);
+            check_file_system(FileSystem::of(fstatfs(fd).map_err(error)?.filesystem_type()), &mut diagnosis);
             check_mount(fd, &mut diagnosis);
-            check_permissions(directory, fd, &mut diagnosis)?;
+            check_rights(directory.rights, &mut diagnosis);
             let space = fstatvfs(fd).map_err(error)?;
-            check_space(&space, &mut diagnosis);
+            check_space(Space::of(&space), &mut diagnosis);
             if space.flags().contains(FsFlags::ST_RDONLY) {
                 diagnosis.findings.push(Finding::warning(
                     FindingId::ReadOnly,
@@ -72,7 +50,7 @@ pub(super) fn examine(directory: &Directory) -> Result<Diagnosis, StoreError> {
 fn check_missing(path: &Path, diagnosis: &mut Diagnosis) -> Result<(), StoreError> {
     let parent = path.ancestors().skip(1).find(|path| path.is_dir()).unwrap_or(Path::new("/"));
     let file_system = statfs(parent).map_err(|error| io_error("access", parent, &error.into()))?.filesystem_type();
-    check_file_system(file_system, diagnosis);
+    check_file_system(FileSystem::of(file_system), diagnosis);
     if let Err(error) = eaccess(parent, AccessFlags::W_OK | AccessFlags::X_OK) {
         diagnosis.findings.push(Finding::warning(
             FindingId::CannotMakeDirectory,
@@ -95,30 +73,10 @@ fn check_missing(path: &Path, diagnosis: &mut Diagnosis) -> Result<(), StoreErro
     Ok(())
 }
 
-fn check_file_system(file_system: FsType, diagnosis: &mut Diagnosis) {
-    let number = super::directory::magic_number(file_system);
-    let name = LOCAL_FILE_SYSTEMS.iter().find(|(known, _)| *known == number).map(|(_, name)| *name);
-    diagnosis.know("file_system", name.map_or_else(|| format!("0x{number:x}"), String::from));
-    if let Some(name @ (TMPFS | RAMFS)) = name {
-        diagnosis.findings.push(Finding::note(
-            FindingId::InMemory,
-            format!("the directory is on {name}, which loses all files when the machine restarts"),
-            "a restart ends leases of 'dlock acquire' and '--min-hold' and deletes histories; a 'dlock run' ends anyway",
-            "name a directory on a disk if these must survive a restart",
-        ));
-    }
-}
-
 /// Notes a directory that only one container, one unit of systemd or one mount namespace sees.
 fn check_mount(fd: &OwnedFd, diagnosis: &mut Diagnosis) {
-    let mount = || {
-        let about = read_proc(&format!("self/fdinfo/{}", fd.as_raw_fd()))?;
-        let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-        let mounts = read_proc("self/mountinfo")?;
-        mounts.lines().find(|line| line.split(' ').next() == Some(id)).map(str::to_owned)
-    };
     let all = read_proc("1/mountinfo");
-    let Some(viewer) = mount().and_then(|mount| only_viewer(&mount, all.as_deref())) else { return };
+    let Some(viewer) = mount_of(fd).and_then(|mount| only_viewer(&mount, all.as_deref())) else { return };
     diagnosis.findings.push(Finding::note(
         FindingId::PrivateDirectory,
         format!("only this {viewer} sees the directory"),
@@ -146,56 +104,6 @@ fn only_viewer(mount: &str, all: Option<&str>) -> Option<&'static str> {
     let device = fields.get(2);
     let is_shared = |all: &str| all.lines().any(|line| line.split(' ').nth(2) == device.copied());
     all.is_some_and(|all| !is_shared(all)).then_some("mount namespace")
-}
-
-fn check_permissions(directory: &Directory, fd: &OwnedFd, diagnosis: &mut Diagnosis) -> Result<(), StoreError> {
-    let stat = fstat(fd).map_err(|error| io_error("access", directory.path(), &error.into()))?;
-    let owner = user_name(directory.owner);
-    diagnosis.know("owner", &*owner);
-    diagnosis.know("mode", format!("{:04o}", stat.st_mode & 0o7777));
-    if let Some(group) = directory.group {
-        let name = Group::from_gid(Gid::from_raw(group)).ok().flatten();
-        let name = name.map_or_else(|| format!("gid {group}"), |group| group.name);
-        diagnosis.know("group", &*name);
-        diagnosis.findings.push(Finding::note(
-            FindingId::SharedByGroup,
-            format!("the directory is shared with the group '{name}'"),
-            "each member of the group can release or forge the locks of other users",
-            "run 'chmod 700' on the directory, unless you trust all members of the group",
-        ));
-    }
-    if geteuid().is_root() && directory.owner != 0 {
-        diagnosis.findings.push(Finding::note(
-            FindingId::ForeignOwner,
-            format!("the directory belongs to {owner}, but dlock runs as root"),
-            "that user can release or forge the locks of root",
-            "use another directory for root, unless you trust that user",
-        ));
-    }
-    Ok(())
-}
-
-fn user_name(uid: u32) -> String {
-    let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
-    user.map_or_else(|| format!("uid {uid}"), |user| user.name)
-}
-
-#[expect(clippy::useless_conversion, reason = "on machines of 32 bits these numbers are smaller")]
-fn check_space(space: &Statvfs, diagnosis: &mut Diagnosis) {
-    let free = u64::from(space.blocks_available()) * u64::from(space.fragment_size());
-    let (all_files, files) = (u64::from(space.files()), u64::from(space.files_available()));
-    diagnosis.know("free", format!("{} MiB", free >> 20));
-    // File systems that create inodes on demand report a total of zero.
-    let few = all_files > 0 && files < MIN_FREE_FILES;
-    if free < MIN_FREE_BYTES || few {
-        let rest = if few { format!("{files} more files") } else { format!("{} KiB", free >> 10) };
-        diagnosis.findings.push(Finding::warning(
-            FindingId::AlmostFull,
-            format!("the file system has room for only {rest}"),
-            "a new key needs a file of 8 KiB; if dlock cannot create it, 'dlock run' exits with 71",
-            "make room, or name a directory on another file system",
-        ));
-    }
 }
 
 fn check_access(directory: &Directory, fd: &OwnedFd, diagnosis: &mut Diagnosis) -> Result<(), StoreError> {

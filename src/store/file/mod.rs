@@ -31,7 +31,7 @@ use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
 use nix::unistd::{AccessFlags, access};
 
-use self::directory::{Directory, Kind, io_error};
+use self::directory::{Directory, Kind};
 use self::format::{Content, Page};
 use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
@@ -45,6 +45,7 @@ use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
 use crate::store::diagnosis::Diagnosis;
+use crate::store::directory::io_error;
 
 /// How long to wait for another process to finish its change. Changes take microseconds, so a process that takes this
 /// long is stopped, or the machine is overloaded.

@@ -16,11 +16,12 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent};
 
-use super::directory::{Directory, io_error};
+use super::directory::Directory;
 use super::lock;
 use super::wait::{POLL_INTERVAL, poll_timeout};
 use crate::model::{Key, Record, Role};
 use crate::signal;
+use crate::store::directory::io_error;
 use crate::store::{Changed, Observer, StoreError, lock as lock_mutex};
 
 /// How many bytes are watched at once, each by a thread of its own. For any others, the record is read regularly.

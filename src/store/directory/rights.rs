@@ -1,0 +1,62 @@
+//! Decides by its owner and its mode whether a directory can be trusted with locks.
+
+use std::path::Path;
+
+use nix::sys::stat::{FileStat, Mode};
+use nix::unistd::{Uid, geteuid};
+use serde::{Deserialize, Serialize};
+
+use super::untrusted;
+use crate::store::StoreError;
+
+/// The users who may write to a directory.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(in crate::store) struct Rights {
+    pub(in crate::store) owner: u32,
+    /// The group, if the directory is shared with it.
+    pub(in crate::store) group: Option<u32>,
+    pub(super) mode: u32,
+}
+
+impl Rights {
+    /// Fails if other users could forge the locks in a directory. `scheme` is that of its URL.
+    pub(in crate::store) fn check(path: &Path, stat: &FileStat, scheme: &str) -> Result<Self, StoreError> {
+        let set_gid = stat.st_mode & Mode::S_ISGID.bits() != 0;
+        let group_writes = stat.st_mode & Mode::S_IWGRP.bits() != 0;
+        if stat.st_mode & Mode::S_IWOTH.bits() != 0 {
+            // Other programs may need that right, as they do for /tmp. So do not suggest to take it away.
+            let below = path.join("dlock");
+            let reason = format!(
+                "all users may write to it; use a directory of your own, such as '{scheme}:{}'",
+                below.display()
+            );
+            return Err(untrusted(path, &reason));
+        }
+        if group_writes && !set_gid {
+            let reason = "its group may write to it; run 'chmod g-w', or 'chmod g+s' to share it with the group";
+            return Err(untrusted(path, reason));
+        }
+        let own_uid = geteuid().as_raw();
+        let shared = group_writes && set_gid;
+        if stat.st_uid != own_uid && own_uid != 0 && !shared {
+            let reason = format!("it belongs to uid {}, but dlock runs as uid {own_uid}", stat.st_uid);
+            return Err(untrusted(path, &reason));
+        }
+        Ok(Self { owner: stat.st_uid, group: shared.then_some(stat.st_gid), mode: stat.st_mode & 0o7777 })
+    }
+
+    /// Returns whether a file with this owner and group comes from a user of the directory.
+    pub(in crate::store) fn trusts(self, uid: u32, gid: u32) -> bool {
+        [geteuid().as_raw(), 0, self.owner].contains(&uid) || self.group == Some(gid)
+    }
+
+    /// Returns the mode of new files.
+    pub(in crate::store) const fn file_mode(self) -> Mode {
+        Mode::from_bits_truncate(if self.group.is_some() { 0o660 } else { 0o600 })
+    }
+
+    /// Returns the owner if root uses the directory of another user. That user could not use files of root.
+    pub(in crate::store) fn other_owner(self) -> Option<Uid> {
+        (geteuid().is_root() && self.owner != 0).then(|| Uid::from_raw(self.owner))
+    }
+}
