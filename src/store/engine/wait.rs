@@ -203,31 +203,6 @@ pub(in crate::store) struct Sleep<'a, V> {
     pub(in crate::store) is_first: bool,
 }
 
-#[cfg(feature = "http")]
-impl<V> Sleep<'_, V> {
-    /// Returns the time between two reads on a server that has all waiters in the record, and takes `latency` for a request.
-    pub(in crate::store) fn poll_interval(&self, latency: Duration) -> Duration {
-        /// The longest time for a waiter on a slow server.
-        const LONGEST_RELIEF: Duration = Duration::from_secs(8);
-        /// The same on a fast server. An offer lasts longer.
-        const SLOWEST_POLL: Duration = Duration::from_millis(800);
-        /// The time for a holder, which looks for an unlock.
-        const HOLDER_POLL: Duration = Duration::from_secs(1);
-        let me = match self.wait.watch {
-            WaitFor::Hold(_) => return HOLDER_POLL,
-            WaitFor::Ends(_) => return POLL_AT_HEAD,
-            WaitFor::Turn(me) => me,
-        };
-        let crate::model::LevelState::Waiting(ahead) = self.snapshot.current.standing(*me) else {
-            return Duration::ZERO;
-        };
-        let ahead = u32::try_from(ahead).unwrap_or(u32::MAX);
-        // Each waiter ahead needs four requests. So a crowd can read a slow server less often, and leave it to writes.
-        let relief = latency.saturating_mul(ahead).saturating_mul(3);
-        POLL_AT_HEAD.saturating_mul(ahead.saturating_add(1)).min(SLOWEST_POLL).max(relief.min(LONGEST_RELIEF))
-    }
-}
-
 /// A wait on one connection to a server.
 struct OnConnection<'a, S: Waits> {
     server: &'a S,
