@@ -978,7 +978,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__setup)
-            opts="-w -S -q -v -h --wait --print --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-w -S -q -v -h --wait --print --local --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

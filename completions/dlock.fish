@@ -307,6 +307,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand setup" -l store-timeout -d '
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l print -d 'Change nothing; print the commands for an administrator'
+complete -c dlock -n "__fish_dlock_using_subcommand setup" -l local -d 'Make an nfs: store on a local file system, as on the NFS server itself'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s h -l help -d 'Print help'

@@ -11,7 +11,7 @@
 //! | `codes`, [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages and findings, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
 //! | `job` | the rules of a job with `--schedule` or `--once-per`, without any I/O | `model` |
-//! | [`store`] | stores leases: in files, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
+//! | [`store`] | stores leases: in files, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
 //! | [`child`] | runs the command and stops it with all its descendants | foundations |
 //! | [`exit`] | defines the exit codes | foundations |
@@ -23,7 +23,14 @@
 //! | `compat`: [`message_code`], and items that other modules re-export | keeps programs for released versions compiling | all but `command`; no module uses it |
 
 #![cfg_attr(
-    not(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis")),
+    not(all(
+        feature = "etcd",
+        feature = "mysql",
+        feature = "nats",
+        feature = "nfs",
+        feature = "postgres",
+        feature = "redis"
+    )),
     allow(dead_code, unused_imports, reason = "a build with fewer stores needs only a part of what they share")
 )]
 

@@ -167,9 +167,14 @@ pub(crate) fn split_go_login(text: &str) -> Option<(&str, &str)> {
     Some((&text[..at], &text[at + 1..])).filter(|(login, _)| !login.contains("://"))
 }
 
+/// Splits the URL of a directory after the `:` of its scheme. Returns `None` for other URLs.
+pub(crate) fn split_directory(url: &[u8]) -> Option<(&'static str, &[u8])> {
+    ["file:", "nfs:"].into_iter().find_map(|scheme| Some((scheme, url.strip_prefix(scheme.as_bytes())?)))
+}
+
 /// Returns a URL with the scheme that dlock uses. An unknown scheme is only converted to lowercase.
 pub(crate) fn canonical(text: &str) -> Cow<'_, str> {
-    if text.starts_with("file:") {
+    if split_directory(text.as_bytes()).is_some() {
         return text.into();
     }
     // Java may also put a word after the name of the server: 'jdbc:mysql:replication://'.

@@ -279,6 +279,9 @@ pub(crate) struct Setup {
     /// Change nothing; print the commands for an administrator
     #[arg(long)]
     pub(crate) print: bool,
+    /// Make an nfs: store on a local file system, as on the NFS server itself
+    #[arg(long)]
+    pub(crate) local: bool,
 }
 
 /// `dlock keys`.

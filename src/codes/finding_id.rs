@@ -105,4 +105,7 @@ stable_ids! {
     FewMembers "few-members"
     OneHostInUrl "one-host-in-url"
     NeverCompacted "never-compacted"
+    // NFS.
+    GracePeriod "grace-period"
+    MixedDirectory "mixed-directory"
 }

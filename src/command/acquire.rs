@@ -34,7 +34,7 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
-    config::warn_of_lock_file(&acquire.key);
+    config::warn_of_lock_file(&acquire.key, &settings.store.value);
     config::warn_of_descriptor(&acquire.key);
     let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();

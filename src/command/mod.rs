@@ -40,13 +40,22 @@ use crate::holder;
 use crate::os::{forced_exit, progress};
 use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
+#[cfg(feature = "nfs")]
+use crate::store::nfs;
 use crate::store::{ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
 
 /// Runs the subcommand in `args` and returns the exit status of dlock.
 #[must_use]
 pub fn main(args: &[OsString]) -> ExitStatus {
+    #[cfg(feature = "nfs")]
+    if let Some(served) = nfs::serve_if_asked(args) {
+        return served.map_or(Code::Os.into(), |()| ExitStatus::OK);
+    }
     forced_exit::end_process_1_on_request();
-    catch_bugs(|| parse_and_perform(args))
+    let status = catch_bugs(|| parse_and_perform(args));
+    #[cfg(feature = "nfs")]
+    nfs::end_helper();
+    status
 }
 
 /// Runs `work` and turns a panic into one error message and exit code 70.
@@ -113,7 +122,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::History(history) => history::history(&history, &Settings::from_args(&cli.global)?),
         Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &Settings::from_args(&cli.global)?),
         Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &Settings::from_args(&cli.global)?),
-        Subcommand::Setup(setup) => setup::setup(&setup, &Settings::from_args(&cli.global)?),
+        Subcommand::Setup(setup) => setup::setup(&setup, Settings::from_args(&cli.global)?),
         Subcommand::Keys(keys) => complete_keys::keys(&keys),
         Subcommand::Completions(completions) => {
             print(&generate::completions(completions.shell)).map(|()| ExitStatus::OK)

@@ -22,7 +22,15 @@ use crate::sys;
 /// Some stores must be closed for this until the holders of some keys have released them. Requests that find the store
 /// closed are retried for `--store-timeout`. So the default wait for the holders is half of that. A timeout or a signal
 /// ends the wait and reopens the store unchanged.
-pub(super) fn setup(setup: &args::Setup, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitStatus, ExitError> {
+    if setup.local && !settings.store.value.allow_local() {
+        log_warn!(
+            Config,
+            "'--local' has no effect on {}; it is for a store with the URL 'nfs:DIR'",
+            settings.store.value
+        );
+    }
+    let settings = &settings;
     if setup.print {
         return print(settings);
     }

@@ -19,6 +19,7 @@ use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
 use crate::store::StoreUrl;
 use crate::sys;
+use crate::url_scheme::split_directory;
 
 /// The environment variable that names the config file.
 pub(super) const VARIABLE: &str = "DLOCK_CONFIG";
@@ -194,7 +195,7 @@ impl File {
             _ => store,
         };
         pipe::is_own_descriptor(&self.path.value)
-            && url.strip_prefix("file:").is_some_and(|path| !path.starts_with('/'))
+            && split_directory(url.as_bytes()).is_some_and(|(_, path)| !path.starts_with(b"/"))
     }
 
     /// Returns the path and the line number of a value, for messages.

@@ -1,4 +1,4 @@
-//! Parses `file:` URLs and checks the directory that they name.
+//! Parses `file:` and `nfs:` URLs and checks the directory that they name.
 //!
 //! A path with an unexpanded variable or a stray comment would name a directory of its own. Jobs that use it would not
 //! lock each other out, so such a path is an error.
@@ -9,10 +9,8 @@ use std::path::Path;
 
 use super::pipe::is_process_specific;
 use crate::codes::log_warn;
-use crate::store::{StoreAddress, StoreUrl};
-
-/// The end of each error about a directory: what the user should write instead.
-const REMEDY: &str = "write the whole path and nothing else, as in 'file:/srv/locks'";
+use crate::store::StoreAddress;
+use crate::url_scheme::split_directory;
 
 /// Parses the URL of a store.
 ///
@@ -21,19 +19,20 @@ const REMEDY: &str = "write the whole path and nothing else, as in 'file:/srv/lo
 /// # Errors
 /// The reason, without any part of the URL that may be a password.
 pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreAddress, String> {
-    let Some(raw) = text.as_bytes().strip_prefix(b"file:") else {
+    let Some((scheme, raw)) = split_directory(text.as_bytes()) else {
         let text = text.to_str().ok_or("the URL is not UTF-8")?;
         return StoreAddress::parse(text, base).map_err(|error| error.to_string());
     };
+    let invalid = |why: &str| Err(format!("{why}; write the whole path and nothing else, as in '{scheme}/srv/locks'"));
     let trimmed = trim(raw);
     if !trimmed.is_empty() && !trimmed.starts_with(b"/") && is_process_specific(base) {
-        return Err(format!("a relative directory cannot be resolved in a file that was read from a pipe; {REMEDY}"));
+        return invalid("a relative directory cannot be resolved in a file that was read from a pipe");
     }
     let mistake = find_mistake(&String::from_utf8_lossy(trimmed));
     if mistake.is_none() && trimmed == raw {
-        return directory(raw, base);
+        return directory(scheme, raw, base);
     }
-    let verbatim = directory(raw, base);
+    let verbatim = directory(scheme, raw, base);
     if verbatim.as_ref().is_ok_and(|url| url.directory().is_some_and(Path::is_dir)) {
         let mistake = mistake.unwrap_or("begins or ends with a blank or a line end");
         log_warn!(
@@ -43,17 +42,18 @@ pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreAddr
         return verbatim;
     }
     match mistake {
-        Some(mistake) => Err(format!("the directory {mistake}; {REMEDY}")),
-        None => directory(trimmed, base),
+        Some(mistake) => invalid(&format!("the directory {mistake}")),
+        None => directory(scheme, trimmed, base),
     }
 }
 
 /// Returns the URL of a directory as it is written, without any checks.
-fn directory(path: &[u8], base: &Path) -> Result<StoreAddress, String> {
+fn directory(scheme: &str, path: &[u8], base: &Path) -> Result<StoreAddress, String> {
     match str::from_utf8(path) {
-        Ok(path) => StoreAddress::parse(&format!("file:{path}"), base).map_err(|error| error.to_string()),
+        Ok(path) => StoreAddress::parse(&format!("{scheme}{path}"), base).map_err(|error| error.to_string()),
         // The name of a directory need not be UTF-8.
-        Err(_) => Ok(StoreUrl::File(base.join(OsStr::from_bytes(path))).into()),
+        Err(_) => StoreAddress::of_directory(scheme, base.join(OsStr::from_bytes(path)))
+            .ok_or_else(|| "the URL is not UTF-8".into()),
     }
 }
 

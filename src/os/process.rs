@@ -232,7 +232,7 @@ impl FromStr for ProcessIdentity {
 static HELPERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
 /// Starts a helper program, such as one that prints credentials.
-#[cfg(feature = "http")]
+#[cfg(any(feature = "http", feature = "nfs"))]
 pub(crate) fn spawn_helper(command: &mut std::process::Command) -> std::io::Result<std::process::Child> {
     let mut helpers = lock(&HELPERS);
     command.spawn().inspect(|child| helpers.push(child.id()))

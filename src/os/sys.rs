@@ -79,6 +79,11 @@ pub unsafe fn start(count: libc::c_int, arguments: *mut *mut libc::c_char) -> Ve
     (0..count).map(|index| OsStr::from_bytes(argument(index).to_bytes()).to_owned()).collect()
 }
 
+/// Returns whether this process is the dlock command, and not another program that uses the library.
+pub(crate) fn is_dlock() -> bool {
+    ARGUMENT_COUNT.load(Ordering::Relaxed) > 0
+}
+
 /// Overwrites `secret` in the arguments that other users can read.
 ///
 /// The caller must have copied the arguments before, and no other thread may read them.

@@ -1,4 +1,4 @@
-//! Stores that keep leases: directories, Redis, SQL databases, NATS, etcd, S3 and Kubernetes.
+//! Stores that keep leases: directories, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes.
 //!
 //! The lock code uses the [`Store`] trait. Most backends implement [`RecordBackend`] instead: they keep one record for
 //! each key and replace it atomically. [`RecordStore`] turns such a backend into a `Store`. It applies the lock rules
@@ -22,6 +22,8 @@ mod mysql;
 mod nats;
 #[cfg(feature = "remote")]
 mod net;
+#[cfg(feature = "nfs")]
+pub(crate) mod nfs;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]

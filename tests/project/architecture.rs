@@ -84,6 +84,8 @@ const FOLDERS: &[&str] = &[
     "store/nats",
     "store/nats/wire",
     "store/net",
+    "store/nfs",
+    "store/nfs/helper",
     "store/postgres",
     "store/postgres/wire",
     "store/redis",
@@ -94,12 +96,13 @@ const FOLDERS: &[&str] = &[
 ];
 
 /// The types of each backend, which no other backend may use.
-const BACKENDS: [(&str, &str); 8] = [
+const BACKENDS: [(&str, &str); 9] = [
     ("etcd", "EtcdBackend"),
     ("file", "FileBackend"),
     ("kubernetes", "KubernetesBackend"),
     ("mysql", "MysqlBackend"),
     ("nats", "NatsBackend"),
+    ("nfs", "NfsBackend"),
     ("postgres", "PostgresBackend"),
     ("redis", "RedisStore"),
     ("s3", "S3Backend"),

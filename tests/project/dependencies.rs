@@ -32,7 +32,7 @@ fn the_default_build_has_all_stores() {
     let packages = packages("normal");
     let dlock = packages.iter().find(|package| package.starts_with("dlock-cli ")).expect("it is the root");
     let features: Vec<&str> = dlock.rsplit(' ').next().unwrap_or_default().split(',').collect();
-    for store in ["etcd", "kubernetes", "mysql", "nats", "postgres", "redis", "s3"] {
+    for store in ["etcd", "kubernetes", "mysql", "nats", "nfs", "postgres", "redis", "s3"] {
         assert!(features.contains(&store), "{store} is not among {features:?}");
     }
 }

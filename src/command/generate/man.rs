@@ -357,7 +357,9 @@ const DOCTOR: Page = Page {
 const SETUP: Page = Page {
     about: &[
         "Prepares a store for locks. Running it again changes nothing. In PostgreSQL and MySQL it creates the tables, in NATS \
-         the bucket. Other stores need no setup: dlock setup checks that they can be used.",
+         the bucket, and on NFS the directory. Other stores need no setup: dlock setup checks that they can be used.",
+        "Only setup makes an nfs: store, because a share that is not mounted must not become a second store. For the same \
+         reason, it refuses a local file system without --local.",
         "It gives the store a random id if it has none, and prints the id. With that id in DLOCK_STORE_ID, or as store_id in \
          the config file, dlock refuses any other store. With this setting, setup gives that id to a store that has none.",
         "For a ring, setup makes the nodes of the URL the nodes of the ring. It first closes all nodes, old and new, \

@@ -1,8 +1,9 @@
 //! The lists in the man page of dlock itself: stores, variables and files.
 
 /// The forms of URLs, for the page of dlock itself.
-pub(super) const STORES: [(&str, &str); 13] = [
+pub(super) const STORES: [(&str, &str); 14] = [
     ("file:DIR", "a directory of this machine"),
+    ("nfs:DIR", "a directory that many hosts share by NFS. dlock setup makes the store"),
     (
         "redis://USER:PASSWORD@HOST:PORT/DB?prefix=NAME",
         "a Redis or Valkey server. All parts except the host are optional. rediss:// uses TLS, with ?ca=FILE, \

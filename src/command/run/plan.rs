@@ -44,8 +44,8 @@ impl Plan {
         });
         let pool = KeyPool::read(&args)?;
         for key in [&args.key].into_iter().chain(&args.also).chain(&args.or) {
-            config::warn_of_lock_file(key);
-            config::warn_of_own_path(key, &args.command);
+            config::warn_of_lock_file(key, &settings.store.value);
+            config::warn_of_own_path(key, &args.command, &settings.store.value);
         }
         let replace = args.replace;
         let mut options = RunPlan::from_args(args, &settings)?;

@@ -1,6 +1,8 @@
 //! Tells on which kind of file system a directory is.
 
-use nix::sys::statfs::FsType;
+use std::path::Path;
+
+use nix::sys::statfs::{FsType, statfs};
 use serde::{Deserialize, Serialize};
 
 /// File systems whose byte locks depend on a server or a daemon, by their numbers in statfs(2). The numbers are from
@@ -50,6 +52,11 @@ impl FileSystem {
         Self(i128::from(system.0) & 0xffff_ffff)
     }
 
+    /// Returns the file system that has this path, or would have it.
+    pub(in crate::store) fn at(path: &Path) -> Option<Self> {
+        path.ancestors().find_map(|folder| statfs(folder).ok()).map(|found| Self::of(found.filesystem_type()))
+    }
+
     /// Returns the name of a file system that depends on a server or a daemon, and `None` for a local one.
     pub(in crate::store) fn remote_name(self) -> Option<&'static str> {
         self.name_in(&REMOTE_FILE_SYSTEMS)
@@ -59,6 +66,10 @@ impl FileSystem {
     pub(in crate::store) fn name(self) -> String {
         let name = self.remote_name().or_else(|| self.name_in(&LOCAL_FILE_SYSTEMS));
         name.map_or_else(|| format!("0x{:x}", self.0), String::from)
+    }
+
+    pub(in crate::store) fn is_nfs(self) -> bool {
+        self.remote_name() == Some("NFS")
     }
 
     pub(super) fn is_in_memory(self) -> bool {

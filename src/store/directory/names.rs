@@ -10,6 +10,9 @@ use crate::model::Key;
 /// The end of the name of a key in a `file:` store.
 pub(in crate::store) const LOCK_SUFFIX: &str = ".lock";
 
+/// The directory that marks an `nfs:` store.
+pub(in crate::store) const NFS_MARKER: &str = "dlock.nfs";
+
 /// The longest encoded key that is used as a file name as it is. The limit of file systems is 255 bytes.
 const MAX_ENCODED_KEY: usize = 200;
 

@@ -23,6 +23,12 @@ impl RecentWrites {
         Ok(id)
     }
 
+    /// Returns whether a record still names a write after this number of later ones.
+    #[cfg(feature = "nfs")]
+    pub(in crate::store) const fn outlasts(later_writes: u64) -> bool {
+        later_writes < REMEMBERED as u64
+    }
+
     pub(in crate::store) fn contains(&self, id: &str) -> bool {
         self.0.iter().any(|other| other == id)
     }

@@ -17,9 +17,9 @@ use nix::unistd::{UnlinkatFlags, fchown, fsync, linkat, unlinkat};
 
 use super::format::{self, Content};
 use crate::model::Key;
-use crate::store::StoreError;
-use crate::store::directory::names::{LOCK_SUFFIX, file_name, parse_name};
+use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER, file_name, parse_name};
 use crate::store::directory::{FileSystem, Rights, create_directory, io_error, untrusted};
+use crate::store::{ErrorKind, StoreError};
 
 /// The kind of keys in a directory. Stores of different kinds do not see each other's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,13 @@ impl Directory {
         // With a slash at the end, `open` would follow a symbolic link.
         let path: PathBuf = path.components().collect();
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let opened = match open(&path, flags, Mode::empty()) {
+        let opened = open(&path, flags, Mode::empty());
+        if opened.is_err()
+            && let Some(file_system) = FileSystem::at(&path)
+        {
+            check_file_system(&path, file_system, kind)?;
+        }
+        let opened = match opened {
             Err(Errno::ENOENT) if !create => {
                 return Ok(Self { fd: None, path, kind, rights: Rights::default(), changed: i64::MAX });
             }
@@ -96,11 +102,13 @@ impl Directory {
             Err(error) => return Err(io_error("open", &path, &error.into())),
         };
         let stat = fstat(&fd).map_err(|error| io_error("access", &path, &error.into()))?;
-        let rights = Rights::check(&path, &stat, "file")?;
         let system = fstatfs(&fd).map_err(|error| io_error("access", &path, &error.into()))?.filesystem_type();
-        if let Some(name) = FileSystem::of(system).remote_name() {
-            let reason = format!("{name} does not keep locks when a machine or a daemon fails; use a local directory");
-            return Err(untrusted(&path, &reason));
+        check_file_system(&path, FileSystem::of(system), kind)?;
+        let rights = Rights::check(&path, &stat, "file")?;
+        if kind == Kind::Locks && fstatat(&fd, NFS_MARKER, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() {
+            let message =
+                format!("'{0}' is an 'nfs:' store, whose locks 'file:' does not see; use 'nfs:{0}'", path.display());
+            return Err(StoreError::new(ErrorKind::Unfit, message));
         }
         Ok(Self { fd: Some(fd), path, kind, rights, changed: stat.st_mtime })
     }
@@ -269,4 +277,13 @@ impl Directory {
             Err(error) => Err(io_error("open", &self.path.join(name), &error.into())),
         }
     }
+}
+
+fn check_file_system(path: &Path, file_system: FileSystem, kind: Kind) -> Result<(), StoreError> {
+    let Some(name) = file_system.remote_name() else { return Ok(()) };
+    let mut reason = format!("{name} does not keep file locks when a machine or a daemon fails; use a local directory");
+    if file_system.is_nfs() && kind == Kind::Locks {
+        reason += " with '-S file:DIR' to lock on this host, or '-S nfs:DIR' and 'dlock setup' to lock on all hosts";
+    }
+    Err(untrusted(path, &reason))
 }

@@ -4,11 +4,13 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::store::{InvalidUrl, OpenMode, Store, StoreError, StoreUrl, open};
+#[cfg(feature = "nfs")]
+use crate::store::nfs::{NfsAddress, NfsBackend};
+use crate::store::{InvalidUrl, OpenMode, RecordStore, Store, StoreError, StoreUrl, open};
 use crate::url_scheme::{Backend, Scheme};
 
 /// The parsed URL of a store.
@@ -16,26 +18,47 @@ use crate::url_scheme::{Backend, Scheme};
 pub(crate) enum StoreAddress {
     /// A store that version 0.4.0 has, too.
     Url(StoreUrl),
+    /// `nfs:DIR`: a directory that many hosts share.
+    #[cfg(feature = "nfs")]
+    Nfs(NfsAddress),
 }
 
 impl StoreAddress {
     /// Parses a URL like [`StoreUrl::parse`].
     pub(crate) fn parse(text: &str, here: &Path) -> Result<Self, InvalidUrl> {
+        #[cfg(feature = "nfs")]
+        if let Some(rest) = crate::url_scheme::canonical(text).strip_prefix("nfs:") {
+            return Ok(Self::Nfs(NfsAddress::new(&here.join(super::url::mounted_directory(rest)?))));
+        }
         StoreUrl::parse(text, here).map(Self::Url)
+    }
+
+    /// Returns the store in a directory, or `None` if this build lacks the `scheme`.
+    pub(crate) fn of_directory(scheme: &str, path: PathBuf) -> Option<Self> {
+        match scheme {
+            "file:" => Some(StoreUrl::File(path).into()),
+            #[cfg(feature = "nfs")]
+            "nfs:" => Some(Self::Nfs(NfsAddress::new(&path))),
+            _ => None,
+        }
     }
 
     /// Opens the store like [`open()`].
     pub(crate) fn open(&self, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
         match self {
             Self::Url(url) => open(url, mode, timeout),
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => Ok(Arc::new(RecordStore::new(NfsBackend::new(address, timeout)))),
         }
     }
 
     /// Returns the released form of this address, if it has one.
-    #[expect(clippy::unnecessary_wraps, reason = "a later store has none")]
+    #[cfg_attr(not(feature = "nfs"), expect(clippy::unnecessary_wraps, reason = "a later store has none"))]
     pub(crate) const fn url(&self) -> Option<&StoreUrl> {
         match self {
             Self::Url(url) => Some(url),
+            #[cfg(feature = "nfs")]
+            Self::Nfs(_) => None,
         }
     }
 
@@ -48,6 +71,8 @@ impl StoreAddress {
     pub(crate) fn identity(&self) -> String {
         match self {
             Self::Url(url) => url.identity(),
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => address.to_string(),
         }
     }
 
@@ -55,6 +80,20 @@ impl StoreAddress {
     pub(crate) fn text(&self) -> OsString {
         match self {
             Self::Url(url) => url.text(),
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => address.text(),
+        }
+    }
+
+    /// Lets `dlock setup` make an `nfs:` store on a local file system. Returns `false` for other stores.
+    pub(crate) const fn allow_local(&mut self) -> bool {
+        match self {
+            Self::Url(_) => false,
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => {
+                address.may_be_local = true;
+                true
+            }
         }
     }
 
@@ -150,6 +189,8 @@ impl fmt::Display for StoreAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Url(url) => url.fmt(f),
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => address.fmt(f),
         }
     }
 }

@@ -13,7 +13,8 @@ fn built() -> impl Iterator<Item = &'static Scheme> {
 /// Returns the URL forms that this build supports, separated by commas.
 fn forms() -> String {
     let on_servers = built().filter_map(|scheme| Some(format!("'{}://{}'", scheme.name, scheme.form?)));
-    std::iter::once("'file:DIR'".to_owned()).chain(on_servers).collect::<Vec<_>>().join(", ")
+    let on_nfs = cfg!(feature = "nfs").then(|| "'nfs:DIR'".to_owned());
+    std::iter::once("'file:DIR'".to_owned()).chain(on_servers).chain(on_nfs).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns an error message for a text without a scheme. The text may be a password, so the message does not repeat

@@ -93,7 +93,7 @@ impl StoreUrl {
         let text = &*url_scheme::canonical(typed);
         let Some((scheme, rest)) = text.split_once(':') else { return Err(InvalidUrl(scheme::missing_scheme(text))) };
         if scheme == "file" {
-            return Ok(Self::File(here.join(directory(rest)?)));
+            return Ok(Self::File(here.join(directory(scheme, rest)?)));
         }
         let backend = Scheme::named(scheme).filter(|known| known.name == scheme).map(|known| known.backend);
         // Otherwise a '://' in a parameter would be taken for the one before the hosts.
@@ -127,6 +127,10 @@ impl StoreUrl {
             Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
             #[cfg(feature = "nats")]
             Some(Backend::Nats) => on_server(scheme, Self::Nats, NatsAddress::parse(text, here)),
+            #[cfg(feature = "nfs")]
+            None if scheme == "nfs" => {
+                Err(InvalidUrl("'nfs:' is newer than the types of this program; use the dlock command".into()))
+            }
             _ => Err(InvalidUrl(scheme::unknown_scheme(scheme, rest))),
         }
     }
@@ -192,21 +196,38 @@ impl fmt::Display for StoreUrl {
     }
 }
 
-/// Returns the directory in the part of a `file:` URL after the scheme.
-fn directory(rest: &str) -> Result<&str, InvalidUrl> {
+/// Returns the directory in the part of a URL after the scheme.
+fn directory<'a>(scheme: &str, rest: &'a str) -> Result<&'a str, InvalidUrl> {
     let path = rest.strip_prefix("//").filter(|rest| rest.starts_with('/')).unwrap_or(rest);
     if path.is_empty() {
-        return Err(InvalidUrl("'file:' needs a directory".into()));
+        return Err(InvalidUrl(format!("'{scheme}:' needs a directory")));
     }
     if path.starts_with("//") {
-        return Err(InvalidUrl("'file:' has no host: write a directory as 'file:/DIR'".into()));
+        return Err(InvalidUrl(format!("'{scheme}:' has no host: write a directory as '{scheme}:/DIR'")));
     }
     if path.starts_with('~') {
-        let message = "'file:' does not support '~', which a shell expands only at the start of a word; write the full \
-                       path";
-        return Err(InvalidUrl(message.into()));
+        return Err(InvalidUrl(format!(
+            "'{scheme}:' does not support '~', which a shell expands only at the start of a word; write the full path"
+        )));
     }
     Ok(path)
+}
+
+/// Returns the directory after `nfs:`. Other programs have a server there, as in `//HOST/EXPORT` or `HOST:/EXPORT`.
+#[cfg(feature = "nfs")]
+pub(super) fn mounted_directory(rest: &str) -> Result<&str, InvalidUrl> {
+    let first_name = rest.split('/').next().unwrap_or_default();
+    if first_name.ends_with(':') || rest.starts_with("//") && !rest.starts_with("///") {
+        return Err(InvalidUrl(
+            "'nfs:' takes no host: mount the share, and write a directory in it as 'nfs:/DIR'".into(),
+        ));
+    }
+    if rest.split_once('?').is_some_and(|(_, query)| query.contains('=')) {
+        return Err(InvalidUrl(
+            "'nfs:' takes no parameters: for a separate group of locks, name another directory".into(),
+        ));
+    }
+    directory("nfs", rest)
 }
 
 /// Makes a URL of the parsed address of a store on a server, or adds the scheme to the error.

@@ -1,0 +1,50 @@
+//! Describes a share for `dlock doctor`, and names the risks that no client can see.
+
+use std::time::Duration;
+
+use super::NfsAddress;
+use super::protocol::Facts;
+use crate::codes::FindingId;
+use crate::store::diagnosis::{Diagnosis, Finding};
+use crate::store::directory::doctor::{check_file_system, check_rights, check_space};
+
+/// Returns the diagnosis of a store whose holders survive a `silence` of this length.
+pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    diagnosis.know("directory", address.path.display().to_string());
+    check_file_system(facts.file_system, &mut diagnosis);
+    // The type, the source and the options follow the dash; see proc_pid_mountinfo(5).
+    let mount = facts.mount.as_deref().and_then(|line| line.split_once(" - ")).unwrap_or_default().1;
+    if !facts.file_system.is_nfs() {
+        diagnosis.know("server", "this machine; other hosts only share the locks if they mount this directory");
+    } else if let [_, source, options] = mount.split(' ').collect::<Vec<_>>()[..] {
+        diagnosis.know("server", source.replace("\\040", " "));
+        diagnosis.know("mount_options", options);
+    }
+    check_rights(facts.rights, &mut diagnosis);
+    check_space(facts.space, &mut diagnosis);
+    if let Some(name) = &facts.lock_file {
+        diagnosis.findings.push(Finding::warning(
+            FindingId::MixedDirectory,
+            format!("the directory also has '{name}', as a 'file:' store does"),
+            "dlock 0.4.0 accepts 'file:' for this directory on the server, and its jobs do not see the locks of 'nfs:'",
+            "upgrade dlock there, give its jobs the 'nfs:' URL, and remove the files '*.lock'",
+        ));
+    }
+    diagnosis.findings.push(Finding::note(
+        FindingId::UnknownSync,
+        "dlock cannot see whether the server exports the share with 'async'",
+        "such a server can lose confirmed writes in a crash, and two jobs can then hold the same key",
+        "check that 'exportfs -v' on the server shows 'sync'",
+    ));
+    diagnosis.findings.push(Finding::note(
+        FindingId::GracePeriod,
+        "dlock cannot see the grace period of the server, in which clients of NFS 4 wait after a restart",
+        format!(
+            "with the defaults of Linux they wait up to 105s, and a job with this ttl survives {}s",
+            silence.as_secs()
+        ),
+        "use '--ttl 3m' to outlast it, and more to outlast a reboot; a job survives nearly two thirds of its ttl",
+    ));
+    diagnosis
+}

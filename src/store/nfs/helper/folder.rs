@@ -1,0 +1,127 @@
+//! The calls on one open directory, made so that they pass the caches of an NFS client.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+
+use nix::dir::Dir;
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
+use nix::sys::stat::{Mode, UtimensatFlags, mkdirat, utimensat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{UnlinkatFlags, fsync, symlinkat, unlinkat};
+
+use crate::store::directory::Rights;
+
+/// The flags for opening a directory.
+pub(super) const DIRECTORY: OFlag = OFlag::O_DIRECTORY.union(OFlag::O_NOFOLLOW);
+
+/// The most bytes that are read of a record.
+const MAX_RECORD: u64 = 64 << 20;
+
+/// The most bytes that one request reads.
+const READ_SIZE: usize = 64 << 10;
+
+/// An open directory of a store.
+pub(super) struct Folder {
+    pub(super) fd: OwnedFd,
+    /// The rights of the store, which all new files get.
+    pub(super) rights: Rights,
+    pub(super) is_nfs: bool,
+}
+
+/// Returns `None` in place of the error for a file or a directory that does not exist.
+pub(super) fn unless_gone<T>(result: nix::Result<T>) -> nix::Result<Option<T>> {
+    match result {
+        Err(Errno::ENOENT | Errno::ESTALE) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn errno(error: io::Error) -> Errno {
+    Errno::try_from(error).unwrap_or(Errno::EIO)
+}
+
+impl Folder {
+    /// Opens a directory in this one. The answer that it does not exist may come from the cache.
+    pub(super) fn open(&self, name: &str) -> nix::Result<Self> {
+        Ok(Self { fd: openat(&self.fd, name, DIRECTORY, Mode::empty())?, ..*self })
+    }
+
+    /// Returns the names that the server has now.
+    pub(super) fn list(&self) -> nix::Result<Vec<String>> {
+        // The client keeps a listing until the time stamp of the directory changes, and two changes can get the same stamp.
+        if self.is_nfs {
+            posix_fadvise(&self.fd, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        }
+        let mut names = Vec::new();
+        for entry in Dir::openat(&self.fd, ".", DIRECTORY, Mode::empty())? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+        names.retain(|name| name != "." && name != "..");
+        Ok(names)
+    }
+
+    /// Makes a directory. Returns `false` if it exists, and the client then forgets that it was missing.
+    pub(super) fn make(&self, name: &str) -> nix::Result<bool> {
+        let mode = Mode::from_bits_truncate(if self.rights.group.is_some() { 0o770 } else { 0o700 });
+        match mkdirat(&self.fd, name, mode) {
+            Err(Errno::EEXIST) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Removes a directory if it is empty. Returns whether it did.
+    pub(super) fn remove_if_empty(&self, name: &str) -> nix::Result<bool> {
+        match unless_gone(unlinkat(&self.fd, name, UnlinkatFlags::RemoveDir)) {
+            Err(Errno::ENOTEMPTY | Errno::EEXIST) => Ok(false),
+            removed => Ok(removed?.is_some()),
+        }
+    }
+
+    fn open_file(&self, name: &str, mut flags: OFlag) -> nix::Result<File> {
+        // SIGKILL ends direct I/O, and from NFS 4.1 on it gets no delegation. Local file systems would demand aligned blocks.
+        flags.set(OFlag::O_DIRECT, self.is_nfs);
+        let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_NOCTTY;
+        openat(&self.fd, name, flags, self.rights.file_mode()).map(File::from)
+    }
+
+    pub(super) fn read(&self, name: &str) -> nix::Result<String> {
+        let mut file = self.open_file(name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?.take(MAX_RECORD);
+        let mut bytes = Vec::new();
+        let mut buffer = vec![0; READ_SIZE];
+        while let length @ 1.. = file.read(&mut buffer).map_err(errno)? {
+            bytes.extend_from_slice(&buffer[..length]);
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Writes a file with a new name to the disk of the server.
+    pub(super) fn write(&self, name: &str, contents: &str) -> nix::Result<()> {
+        // With `O_EXCL`, a request could fail because the kernel has repeated it.
+        let mut file = self.open_file(name, OFlag::O_WRONLY | OFlag::O_CREAT)?;
+        file.write_all(contents.as_bytes()).map_err(errno)?;
+        fsync(&file)
+    }
+
+    /// Makes a symbolic link with a new name. The link exists already if the kernel has repeated the request.
+    pub(super) fn link(&self, name: &str, target: &str) -> nix::Result<()> {
+        symlinkat(target, &self.fd, name).or_else(|errno| if errno == Errno::EEXIST { Ok(()) } else { Err(errno) })
+    }
+
+    pub(super) fn rename(&self, name: &str, target: &Self, new_name: &str) -> nix::Result<()> {
+        renameat(&self.fd, name, &target.fd, new_name)
+    }
+
+    /// Writes the names to the disk. Only a local directory needs that.
+    pub(super) fn sync(&self) -> nix::Result<()> {
+        fsync(&self.fd)
+    }
+
+    /// Deletes a file. That takes minutes if a host with a delegation of it is cut off.
+    pub(super) fn delete(&self, name: &str) -> nix::Result<()> {
+        // This call waits for the delegations. The next one would block the whole directory on this host while it waits.
+        utimensat(&self.fd, name, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW, UtimensatFlags::NoFollowSymlink)?;
+        unlinkat(&self.fd, name, UnlinkatFlags::NoRemoveDir)
+    }
+}

@@ -1,0 +1,88 @@
+//! Deletes old records, and what killed or slower clients have left behind.
+//!
+//! A deletion can wait for a host that is cut off, so it runs in the background. After an error, the next change tries again.
+
+use std::sync::{Arc, Condvar, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use nix::errno::Errno;
+
+use super::folder::{Folder, unless_gone};
+use super::key::{HEAD, RECORD};
+use super::share::Share;
+use crate::model::Timestamp;
+use crate::store::lock;
+use crate::store::nfs::protocol::Head;
+
+/// After this time, the draft of a key that was never created is deleted. If its client still lives, it begins again.
+const DRAFT_LIFE: Duration = Duration::from_secs(600);
+
+/// The number of sweeps that are running.
+static RUNNING: Mutex<usize> = Mutex::new(0);
+static HAS_ENDED: Condvar = Condvar::new();
+
+/// Starts to clean up after a change of the key whose directory has this name.
+pub(super) fn start(share: Arc<Share>, key: String) {
+    let sweep = move || {
+        let _ = share.top.open(&key).and_then(|folder| delete_records(&folder));
+        let _ = delete_drafts(&share, &key);
+        *lock(&RUNNING) -= 1;
+        HAS_ENDED.notify_all();
+    };
+    let mut running = lock(&RUNNING);
+    *running += usize::from(thread::Builder::new().spawn(sweep).is_ok());
+}
+
+/// Waits until all sweeps have ended, but no longer than `timeout`.
+pub(super) fn await_all(timeout: Duration) {
+    drop(HAS_ENDED.wait_timeout_while(lock(&RUNNING), timeout, |running| *running > 0));
+}
+
+/// Deletes the files that the present head rules out. A failed rename proves nothing, because it may have succeeded before.
+fn delete_records(folder: &Folder) -> nix::Result<()> {
+    let names = folder.list()?;
+    let Some(head) = Head::among(&names) else { return Ok(()) };
+    for name in &names {
+        let is_dead = match Head::parse(name, RECORD).or_else(|| Head::parse(name, HEAD)) {
+            Some(version) => version != head && version.number <= head.number,
+            // A client gives such a name to a deleted file that it has open, and leaves it there in a crash.
+            None => name.starts_with(".nfs"),
+        };
+        if is_dead {
+            let _ = folder.delete(name);
+        }
+    }
+    Ok(())
+}
+
+/// Returns a new name for the draft of a key: `TIME.CHECKSUM.NONCE`.
+pub(super) fn draft_name(key: &str, now: Timestamp) -> nix::Result<String> {
+    Ok(format!("{}.{}.{:016x}", now.micros(), checksum(key), getrandom::u64().map_err(|_| Errno::EIO)?))
+}
+
+fn checksum(key: &str) -> String {
+    format!("{:08x}", crc32fast::hash(key.as_bytes()))
+}
+
+/// Deletes the drafts of this key, which exists by now, and the old drafts of all keys.
+fn delete_drafts(share: &Share, key: &str) -> nix::Result<()> {
+    let marker = &share.marker;
+    let oldest = share.last_stamp()?.before(DRAFT_LIFE).micros();
+    for name in marker.list()? {
+        let [time, of_key, nonce] = name.split('.').collect::<Vec<_>>()[..] else { continue };
+        if of_key != checksum(key) && time.parse().unwrap_or(u64::MAX) >= oldest {
+            continue;
+        }
+        // With its old name, a client could still make a key of the draft, after a part of it has been deleted.
+        let trash = format!("0.{of_key}.{nonce}");
+        if unless_gone(marker.rename(&name, marker, &trash))?.is_some() {
+            let draft = marker.open(&trash)?;
+            for file in draft.list()? {
+                unless_gone(draft.delete(&file))?;
+            }
+            marker.remove_if_empty(&trash)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! A store in a directory that many hosts share by NFS. It needs no file locks.
+//!
+//! | name in the directory | contents |
+//! |---|---|
+//! | `dlock.nfs/` | marks the store, tells the server's time, and has the keys that are being created |
+//! | `KEY.key/h.N.NONCE` | the head, a link whose name says which record is valid. A change renames it |
+//! | `KEY.key/d.N.NONCE` | a record, which never changes |
+//!
+//! No name of a head or a record is used twice, so a stale cache of them can only make a write fail.
+//!
+//! A call on a hard mount waits for as long as the server is silent. So dlock never touches the directory itself. It sends
+//! requests to a [`helper`] process, and stops to wait for them as on any other connection.
+
+mod connection;
+mod doctor;
+mod error;
+mod helper;
+mod protocol;
+mod transact;
+mod url;
+mod watch;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use self::connection::Connection;
+pub(crate) use self::connection::end_helper;
+use self::error::{Reported, RequestError};
+pub(crate) use self::helper::serve_if_asked;
+use self::protocol::Request;
+use self::transact::Version;
+pub(crate) use self::url::NfsAddress;
+use crate::clock::BootInstant;
+use crate::model::{Key, Timestamp};
+use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::{Client, CoarseTime, PollingObserver, Remote, Server as _};
+use crate::store::{ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
+
+/// How far a time stamp with a fraction may lag. It has the time of the last tick of the server's kernel, which can be late.
+const FINE_GRAIN: Duration = Duration::from_millis(100);
+
+/// The records in a shared directory.
+pub(super) struct NfsBackend {
+    address: NfsAddress,
+    client: Client<Connection, Version>,
+    last_time: Mutex<Option<CoarseTime>>,
+}
+
+impl NfsBackend {
+    /// Creates the backend without a request. `timeout` limits the operations that have no timeout of their own.
+    pub(super) fn new(address: &NfsAddress, timeout: Duration) -> Self {
+        let client = Client::new(address.to_string(), address.to_string(), false, timeout);
+        Self { address: address.clone(), client, last_time: Mutex::default() }
+    }
+
+    /// Returns a time of the server. Asks for it unless the last one is younger than `max_age`.
+    fn time(
+        &self,
+        connection: &mut Connection,
+        max_age: Duration,
+        until: BootInstant,
+    ) -> Result<CoarseTime, RequestError> {
+        let sent = BootInstant::now();
+        if let Some(last) = lock(&self.last_time).filter(|last| sent.since(last.sent) < max_age) {
+            return Ok(last);
+        }
+        let shown: Timestamp = connection.ask(&Request::Time, until)?;
+        // Some file systems keep only whole seconds.
+        let grain = if shown.micros().is_multiple_of(1_000_000) { Duration::from_secs(1) } else { FINE_GRAIN };
+        Ok(*lock(&self.last_time).insert(CoarseTime { shown, grain, sent }))
+    }
+}
+
+impl Remote for NfsBackend {
+    type Reported = Reported;
+    type Connection = Connection;
+    type Version = Version;
+
+    const READ_BATCH: usize = 1;
+
+    fn client(&self) -> &Client<Connection, Version> {
+        &self.client
+    }
+
+    fn error(&self, failure: RequestError) -> StoreError {
+        let mut error = error::for_user(failure, &self.address);
+        // A server refuses all clients while it reloads its exports.
+        if error.kind() == ErrorKind::Untrusted && lock(&self.last_time).is_some() {
+            error.trouble = ErrorKind::Unreachable;
+        }
+        error
+    }
+
+    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+        false
+    }
+
+    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+        let until = self.until();
+        self.with_connection(until, |connection| connection.ask(&Request::List, until))
+    }
+
+    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+        let until = self.until();
+        let time = self.with_connection(until, |connection| self.time(connection, Duration::ZERO, until))?;
+        Ok(self.client.clock.note_coarse(time))
+    }
+
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+        let until = self.until();
+        let facts = self.with_connection(until, |connection| connection.ask(&Request::Examine, until))?;
+        Ok(doctor::diagnose(&self.address, &facts, silence))
+    }
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        Ok(match key {
+            Some(_) => Box::new(PollingObserver::new(key)),
+            None => Box::new(watch::Watch::new(Self::new(&self.address, self.until().left()))?),
+        })
+    }
+
+    fn resolution(&self) -> Duration {
+        lock(&self.last_time).map_or(FINE_GRAIN, |time| time.grain)
+    }
+
+    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+        let request = Request::SetUp { may_be_local: self.address.may_be_local };
+        self.with_connection(until, |connection| connection.ask(&request, until)).map(|()| SetupOutcome::Ready)
+    }
+}
