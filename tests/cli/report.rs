@@ -105,6 +105,9 @@ fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
 
 /// Returns a shell command that makes a store lose the lease of `k`.
 fn loss(store: &Store) -> String {
+    if store.is_nfs() {
+        return format!("mv '{}' '{}'$$", store.key_file("k").display(), store.path("lost").display());
+    }
     #[cfg(feature = "kubernetes")]
     if store.url().starts_with("kubernetes") {
         return store.kubernetes().loss("k");

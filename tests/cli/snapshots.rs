@@ -347,7 +347,8 @@ fn findings_of_the_doctor(store: &Store) {
     let (facts, findings) = text.split_once("\n\n").expect("facts and findings");
     let names = facts.lines().map(|line| line.split("  ").next().unwrap_or_default());
     // The findings about a directory depend on the machine.
-    let findings = if store.beats() { findings } else { "" };
+    let is_directory = !store.beats() || store.is_nfs();
+    let findings = if is_directory { "" } else { findings };
     #[cfg(feature = "postgres")]
     if store.is_pooled() {
         // Other tests check the findings about the pooler itself.
@@ -371,12 +372,13 @@ fn findings_of_the_doctor(store: &Store) {
         Some(("nats", _)) => crate::support::nats::set_up().snapshots(),
         Some(("etcd", _)) => "etcd",
         Some(_) => "timed",
+        None if store.is_nfs() => "nfs",
         None => "file",
     };
     assert_matches_snapshot!(@kind kind, "doctor", names.chain(["", findings]).collect::<Vec<_>>().join("\n"));
     let done = store.run(&["doctor", "--json"]);
     let mut report = assert_schema("doctor", &done.stdout);
-    if !store.beats() {
+    if is_directory {
         report["findings"] = Value::Array(Vec::new());
     }
     for name in ["facts", "latency_us"] {

@@ -38,7 +38,7 @@ fn await_entries(store: &Store, count: usize) -> String {
 
 /// Returns whether a hand-over takes so long on this store that a test should make fewer of them.
 fn is_slow(store: &Store) -> bool {
-    ["s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme))
+    ["nfs:", "s3:", "kubernetes:"].iter().any(|scheme| store.url().starts_with(scheme))
 }
 
 #[test(quick(file, redis), ci(each_kind), crowd)]

@@ -252,8 +252,7 @@ fn a_signal_before_the_grant_keeps_the_command_from_starting(store: &Store) {
         let holder = store.hold("k");
         let waiter = store.waiting("k", &[], &journal.visit("waiter", ":"));
         // Others see it in the queue before it has given the file of the key back.
-        // On S3 it polls, and so never rests.
-        if !store.url().starts_with("s3:") {
+        if !store.polls() {
             at_rest(&[waiter.pid().as_raw()]);
         }
         waiter.freeze();

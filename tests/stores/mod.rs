@@ -13,6 +13,8 @@ mod kubernetes;
 mod mysql;
 #[cfg(feature = "nats")]
 mod nats;
+#[cfg(feature = "nfs")]
+mod nfs;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]

@@ -27,6 +27,7 @@ pub(crate) mod mutex;
 pub(crate) mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;
+pub(crate) mod nfs;
 pub(crate) mod night;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
@@ -172,6 +173,11 @@ impl Store {
         !self.url.starts_with("file:")
     }
 
+    /// Returns whether waiters and holders poll, and so never rest.
+    pub(crate) fn polls(&self) -> bool {
+        self.is_nfs() || self.url.starts_with("s3:")
+    }
+
     /// Returns the shortest lease that the store grants. It extends shorter ones to this length.
     pub(crate) fn least_ttl(&self) -> Duration {
         let has_least = ["etcd", "kubernetes", "s3:"].iter().any(|start| self.url.starts_with(start));
@@ -184,7 +190,7 @@ impl Store {
             // A step of its clock, and the grace for that.
             return Duration::from_millis(2250);
         }
-        self.least_ttl() / 2
+        if self.is_nfs() { Duration::from_millis(225) } else { self.least_ttl() / 2 }
     }
 
     /// Returns whether the store is still empty.
@@ -212,6 +218,9 @@ impl Store {
         #[cfg(feature = "redis")]
         if let Some(keys) = self.keys() {
             return keys.is_empty();
+        }
+        if self.is_nfs() {
+            return nfs::names(&self.path("locks")) == ["dlock.nfs"];
         }
         !self.path("locks").exists()
     }
@@ -286,6 +295,9 @@ impl Store {
             };
             return keys.into_iter().filter(|name| !stays(name)).collect();
         }
+        if self.is_nfs() {
+            return self.nfs_leftovers();
+        }
         let entries = fs::read_dir(self.path("locks")).expect("keys were held");
         let names = entries.map(|entry| entry.expect("it can be listed").file_name().to_string_lossy().into_owned());
         names.filter(|name| Path::new(name).extension().is_none_or(|kind| kind != "lock")).collect()
@@ -330,6 +342,9 @@ impl Store {
             }
             None => {}
         }
+        if self.is_nfs() {
+            return self.url.clone();
+        }
         format!("file:{}", self.path("locks").canonicalize().expect("it is there").display())
     }
 
@@ -354,21 +369,19 @@ impl Store {
             "redis+cluster" => format!("redis cluster at {}", rest.split(',').next().unwrap_or_default()),
             "redis+ring" => format!("redis ring at {}", rest.split('/').next().unwrap_or_default()),
             "redis+quorum" => format!("redis quorum at {}", rest.split('/').next().unwrap_or_default()),
+            _ if self.is_nfs() => self.url.clone(),
             _ => format!("redis at {rest}"),
         }
     }
 
     /// Waits until a holder is notified of changes to its lease. It subscribes once its command has run for a while.
-    #[cfg_attr(not(feature = "remote"), expect(clippy::unused_self, reason = "with a server feature, self is used"))]
     pub(crate) fn await_listening(&self, holder: &Running) {
         let listens = || {
             #[cfg(feature = "kubernetes")]
             if let Some(place) = &self.kubernetes {
                 return place.is_asleep(holder);
             }
-            #[cfg(feature = "s3")]
-            if self.s3.is_some() {
-                // It polls.
+            if self.polls() {
                 return true;
             }
             #[cfg(feature = "postgres")]
@@ -401,9 +414,9 @@ impl Store {
         self.dir.path().join(name)
     }
 
-    /// Returns the lock file of a key. The key's name must need no encoding.
+    /// Returns the file or the directory of a key. The key's name must need no encoding.
     pub(crate) fn key_file(&self, key: &str) -> PathBuf {
-        self.path("locks").join(format!("{key}.lock"))
+        self.path("locks").join(format!("{key}.{}", if self.is_nfs() { "key" } else { "lock" }))
     }
 
     /// Returns a dlock command with these arguments that uses this store.

@@ -48,6 +48,7 @@ pub(crate) const NATS: Stores = server!("nats", "nats", super::nats::on_a_share)
 pub(crate) const ETCD: Stores = server!("etcd", "etcd", super::etcd::on_a_share);
 pub(crate) const KUBERNETES: Stores = server!("kubernetes", "kubernetes", super::kubernetes::on_a_share);
 pub(crate) const S3: Stores = server!("s3", "s3", super::s3::on_a_share);
+pub(crate) const NFS: Stores = server!("nfs", "nfs", |test| test(&Store::on_nfs()));
 
 pub(crate) const VALKEY: Stores =
     server!("redis", "valkey", |test| super::redis::on_a_server(super::redis::VALKEY, test));
@@ -71,13 +72,18 @@ pub(crate) const BARE_QUORUM: Stores = server!("redis", "bare_quorum", super::re
 pub(crate) const POOLER: Stores = server!("postgres", "pooler", super::postgres::through_a_pooler);
 
 /// One store of each kind.
-pub(crate) const EACH_KIND: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3]);
+pub(crate) const EACH_KIND: Stores = Stores::Set(&[RELEASED_KINDS, NFS]);
 
 /// The stores that keep the queue in order, and support shared holders and slots.
-pub(crate) const ORDERED_STORES: Stores = Stores::Set(&[EACH_KIND, VALKEY, SENTINEL, CLUSTER, RING]);
+pub(crate) const ORDERED_STORES: Stores = Stores::Set(&[RELEASED_ORDERED, NFS]);
 
 pub(crate) const EVERY_STORE: Stores = Stores::Set(&[ORDERED_STORES, QUORUM]);
 
-/// Every store but the directory.
+/// The parts of these three sets that the last release has.
+pub(crate) const RELEASED_KINDS: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3]);
+pub(crate) const RELEASED_ORDERED: Stores = Stores::Set(&[RELEASED_KINDS, VALKEY, SENTINEL, CLUSTER, RING]);
+pub(crate) const RELEASED_STORES: Stores = Stores::Set(&[RELEASED_ORDERED, QUORUM]);
+
+/// Every store that dlock connects to.
 pub(crate) const EVERY_SERVER: Stores =
     Stores::Set(&[REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3, VALKEY, SENTINEL, CLUSTER, RING, QUORUM]);

@@ -61,6 +61,7 @@ impl<'a> Driver<'a> {
         let url = match store.url() {
             url if url.starts_with("s3:") => url.replacen('?', &format!("/s{group}?"), 1),
             url if url.starts_with("file:") => format!("file:{}", directory.display()),
+            _ if store.is_nfs() => crate::support::nfs::make_store(&directory),
             url if url.contains("prefix=") => url.replace("prefix=", &format!("prefix=s{group}p")),
             url => format!("{url}?prefix=s{group}"),
         };

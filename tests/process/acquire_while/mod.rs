@@ -92,12 +92,21 @@ fn release_ends_the_keeper_and_spares_the_script(store: &Store) {
 fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
     let process = process();
     let id = finish(&mut acquire_for(store, &process, &[])).stdout;
-    let id = dlock::model::LeaseId::parse(id.trim()).expect("a lease id");
-    let url = dlock::store::StoreUrl::parse(store.url(), store.dir.path()).expect("a URL");
-    let timeout = Duration::from_secs(20);
-    let other = dlock::store::open(&url, dlock::store::OpenMode::Look, timeout).expect("a store");
-    let key = dlock::model::Key::parse("k").expect("a key");
-    dlock::holder::release(&*other, &key, id, Some(&dlock::model::CommandExit::default()), timeout).expect("it works");
+    if store.is_nfs() {
+        // The library cannot open this store. The notice to the keeper does not leave a network namespace.
+        if !crate::stores::file::users::may_unshare() {
+            return;
+        }
+        finish(command("unshare").args(["--net", DLOCK, "release", "-S", store.url(), "k", id.trim()])).is(0, "", "");
+    } else {
+        let id = dlock::model::LeaseId::parse(id.trim()).expect("a lease id");
+        let url = dlock::store::StoreUrl::parse(store.url(), store.dir.path()).expect("a URL");
+        let timeout = Duration::from_secs(20);
+        let other = dlock::store::open(&url, dlock::store::OpenMode::Look, timeout).expect("a store");
+        let key = dlock::model::Key::parse("k").expect("a key");
+        dlock::holder::release(&*other, &key, id, Some(&dlock::model::CommandExit::default()), timeout)
+            .expect("it works");
+    }
     wait_for("the end of the keeper", || keepers(store).is_empty());
     process.finish().is(0, "", "");
 }

@@ -15,7 +15,7 @@ fn setup_prints_only_the_id_and_can_be_repeated(store: &Store) {
 
 /// Returns whether the store needs a setup before the first lock.
 fn needs_setup(store: &Store) -> bool {
-    ["redis+ring", "postgres", "mysql", "nats"].iter().any(|kind| store.url().starts_with(kind))
+    ["redis+ring", "postgres", "mysql", "nats", "nfs"].iter().any(|kind| store.url().starts_with(kind))
 }
 
 #[test(quick(file, redis), all(every_store))]

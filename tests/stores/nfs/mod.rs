@@ -1,0 +1,4 @@
+//! The store `nfs:`: its directory, faults of its clients, and a real server.
+
+mod directory;
+mod faults;
