@@ -19,7 +19,7 @@ fn with_nfs(store: &Store, args: &[&str]) -> Done {
     store.run(&[&[&*url("nfs", store)], args].concat())
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn only_setup_makes_a_store_and_a_local_one_only_on_demand() {
     let store = Store::new();
     for exists in [false, true] {
@@ -44,7 +44,7 @@ fn only_setup_makes_a_store_and_a_local_one_only_on_demand() {
     with_nfs(&store, &RUN).is(0, "", "");
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn a_directory_is_a_store_of_only_one_kind(store: &Store) {
     store.run(&[&url("file", store), "run", "k", "--", "true"]).says(78, &["is an 'nfs:' store", store.url()]);
     assert!(store.is_untouched());
@@ -60,7 +60,7 @@ fn a_directory_is_a_store_of_only_one_kind(store: &Store) {
     files.run(&RUN).is(0, "", "");
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn a_url_names_a_mounted_directory(store: &Store) {
     for (url, words) in [
         ("nfs:", "needs a directory"),
@@ -77,7 +77,7 @@ fn a_url_names_a_mounted_directory(store: &Store) {
     finish(outer.current_dir(store.dir.path())).is(0, "inside\n", "");
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn a_directory_that_others_can_change_is_refused(store: &Store) {
     symlink("locks", store.path("link")).expect("a link");
     store.run(&["status", "-S", &format!("nfs:{}/", store.path("link").display())]).says(73, &["symbolic link"]);
@@ -87,7 +87,7 @@ fn a_directory_that_others_can_change_is_refused(store: &Store) {
     }
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn the_owner_and_the_group_can_use_what_root_and_other_members_have_made() {
     if !is_root() {
         return;
@@ -116,7 +116,7 @@ fn the_owner_and_the_group_can_use_what_root_and_other_members_have_made() {
     }
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn a_damaged_key_is_not_granted_and_hides_no_other(store: &Store) {
     let long = "é".repeat(100);
     for key in ["no-head", "no-record", "cut", &long] {

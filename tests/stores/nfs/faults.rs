@@ -40,7 +40,7 @@ fn a_client_that_is_killed_at_any_step_leaves_a_usable_key(store: &Store) {
     }
 }
 
-#[test(quick(nfs))]
+#[test(ci(nfs))]
 fn only_an_old_draft_of_another_key_is_removed(store: &Store) {
     let drafts = ["1.00000000.1", "9000000000000000.00000000.1"];
     for draft in drafts.map(|name| store.path("locks/dlock.nfs").join(name)) {
@@ -78,7 +78,7 @@ fn a_late_write_takes_no_key_from_its_holder(store: &Store) {
     }
 }
 
-#[test(quick(nfs), ci(nfs), calm)]
+#[test(ci(nfs), calm)]
 fn the_helper_holds_no_file_of_the_user_and_a_run_survives_its_death(store: &Store) {
     if !has("pkill") {
         return;
@@ -101,7 +101,7 @@ fn the_helper_holds_no_file_of_the_user_and_a_run_survives_its_death(store: &Sto
     wait_for("the end of the helper", || !is_alive(helper.as_raw()));
 }
 
-#[test(quick(nfs), calm)]
+#[test(ci(nfs), calm)]
 fn a_holder_stops_if_its_path_leads_to_another_store(store: &Store) {
     let mut holder = store.holding("k", &["--ttl", "3s"], HOLD);
     fs::rename(store.path("locks"), store.path("old")).expect("it is ours");
