@@ -77,17 +77,22 @@ impl BackgroundProcess {
         let _ = self.parent.write_all(&[0]);
     }
 
-    /// Opens the caller's stderr again, if `process` still has it and it is not a socket.
-    pub(super) fn reopen_stderr(&self, process: Pid) {
+    /// Returns a function that opens the caller's stderr again, if `process` still has it and it is not a socket.
+    ///
+    /// The function hangs if `process` has a file on a silent NFS server there.
+    pub(super) fn stderr_opener(&self, process: Pid) -> impl FnOnce() + Send + use<> {
         let path = format!("/proc/{process}/fd/2");
+        let stderr = self.stderr;
         // The process may have a file there that it is not allowed to write.
-        let is_same = |metadata: io::Result<Metadata>| metadata.is_ok_and(|found| Some(file_id(&found)) == self.stderr);
-        if is_same(fs::metadata(&path))
-            && let Ok(file) = File::options().append(true).custom_flags(O_NONBLOCK | O_NOCTTY).open(&path)
-            && is_same(file.metadata())
-        {
-            // Without stderr, only the messages are missing.
-            let _ = dup2_stderr(&file);
+        let is_same = move |metadata: io::Result<Metadata>| metadata.is_ok_and(|found| Some(file_id(&found)) == stderr);
+        move || {
+            if is_same(fs::metadata(&path))
+                && let Ok(file) = File::options().append(true).custom_flags(O_NONBLOCK | O_NOCTTY).open(&path)
+                && is_same(file.metadata())
+            {
+                // Without stderr, only the messages are missing.
+                let _ = dup2_stderr(&file);
+            }
         }
     }
 }

@@ -154,8 +154,12 @@ impl Keeper {
     fn stop(&self, work: &Work, held: &LeaseSet, code: MessageCode, why: &str) -> CommandExit {
         let processes = work.processes();
         let Some(pid) = processes.first().map(|process| process.pid()) else { return CommandExit::default() };
-        self.own.reopen_stderr(self.process.pid());
-        let announce = || log::error!(code = code; "{why}; stopping process {pid}");
+        let reopen_stderr = self.own.stderr_opener(self.process.pid());
+        let message = format!("{why}; stopping process {pid}");
+        let announce = move || {
+            reopen_stderr();
+            log::error!(code = code; "{message}");
+        };
         WatchedProcess::stop(processes, self.policy, deadline(held), announce);
         CommandExit { exit: Some(Code::Lost.number().into()), ..CommandExit::default() }
     }

@@ -13,12 +13,16 @@ use rustix::process::{PidfdFlags, pidfd_open};
 
 use crate::child::{Policy, children_of, warn_of_protected};
 use crate::clock::{BootInstant, Deadline};
+use crate::os::tasks::Tasks;
 use crate::process::{self, KEEPER_NAME, Stat};
 use crate::sys;
 use crate::timer::TICK;
 
 /// How often to look for the end of a process that has survived SIGKILL.
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a stop waits for its message.
+const LONGEST_ANNOUNCEMENT: Duration = Duration::from_millis(250);
 
 /// A process. Its start time tells it apart from a later one with the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,16 +80,26 @@ impl WatchedProcess {
 
     /// Stops processes and their descendants, and returns when all of them have ended.
     ///
-    /// They get SIGTERM at once, and SIGKILL after the time of `policy` or shortly before `deadline`. Calls `announce` after
-    /// the first signal.
-    pub(super) fn stop(processes: Vec<Self>, policy: Policy, deadline: Option<Deadline>, announce: impl FnOnce()) {
+    /// They get SIGTERM, and SIGKILL after the time of `policy` or shortly before `deadline`. `announce` comes first, while the
+    /// processes still have their stderr. It may hang, so it runs in a thread.
+    pub(super) fn stop(
+        processes: Vec<Self>,
+        policy: Policy,
+        deadline: Option<Deadline>,
+        announce: impl FnOnce() + Send + 'static,
+    ) {
         let usual = BootInstant::now().after(policy.kill_after);
         let kill_at = deadline.map_or(usual, |deadline| deadline.moment().before(policy.margin()).min(usual));
+        let announcement = Tasks::new();
+        // Without the thread, only the message is missing.
+        if announcement.start("announce", announce).is_ok() {
+            let spare = (kill_at.left() + policy.margin()) / 2;
+            announcement.next(BootInstant::now().after(spare.min(LONGEST_ANNOUNCEMENT)));
+        }
         let mut tree = Tree(processes);
         // Find all descendants before signalling any: a process that ends may take the parent of another one with it.
         tree.update(&[]);
         tree.update(&[SIGTERM, SIGCONT]);
-        announce();
         while !tree.0.is_empty() && !kill_at.left().is_zero() {
             thread::sleep(TICK.min(kill_at.left()));
             tree.update(&[]);
