@@ -363,7 +363,7 @@ impl GuardianLoop<'_> {
                     let _ = send(socket, &Report::Event(ChildEvent::Protected(pid.as_raw())), &[]);
                 }
             };
-            process_tree::kill_all(self.command, &[], refused, |pid, status| {
+            process_tree::kill_all(self.command, &[], None, refused, |pid, status| {
                 if Some(pid) == self.command {
                     end = Some(status);
                 }

@@ -231,11 +231,18 @@ impl Guardian {
                         self.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
                     }
                     self.kill();
-                    process_tree::kill_all(None, &self.previous_children, warn_of_protected, |pid, status| {
-                        if Some(pid) == command {
-                            state.status.get_or_insert(status);
-                        }
-                    });
+                    let give_up_at = state.give_up_at(BootInstant::now());
+                    process_tree::kill_all(
+                        None,
+                        &self.previous_children,
+                        give_up_at,
+                        warn_of_protected,
+                        |pid, status| {
+                            if Some(pid) == command {
+                                state.status.get_or_insert(status);
+                            }
+                        },
+                    );
                 }
                 Action::Finish => {
                     self.command_may_run.store(false, Ordering::Relaxed);

@@ -9,9 +9,10 @@ use nix::sys::signal::Signal::SIGKILL;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
+use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::event::{Fault, Status};
-use crate::process::{Stat, read_proc};
+use crate::process::{self, Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 use crate::timer::TICK;
 
@@ -60,13 +61,17 @@ pub(super) fn descendants(command: Option<Pid>, excluded: &[Pid]) -> Vec<Pid> {
 ///
 /// This repeats until no descendant is left. The process is a subreaper, so orphaned descendants become its children
 /// and cannot escape. While `/proc` cannot be read, it can only kill `command`, a child that has not been waited for.
+///
+/// A killed process can hang in the kernel, say while it closes a file on NFS. From `give_up_at` on, it is left behind.
 pub(super) fn kill_all(
     mut command: Option<Pid>,
     excluded: &[Pid],
+    give_up_at: Option<BootInstant>,
     refused: impl FnOnce(Pid),
     mut ended: impl FnMut(Pid, Status),
 ) {
     let mut times_empty = 0;
+    let mut killed_before = Vec::new();
     let mut refused = Some(refused);
     let mut has_warned = false;
     let mut retry_after = |fault: &Fault| {
@@ -108,17 +113,37 @@ pub(super) fn kill_all(
                 _ => {}
             }
         }
+        let mut wait_flags = WaitPidFlag::__WALL;
+        if let (Some(at), Some(survivor)) = (give_up_at, children_left.first())
+            && refused.is_some()
+        {
+            // A process that is new in this round may have started another one before it was killed.
+            if at.left().is_zero() && killed == killed_before {
+                return warn_of_survivor(*survivor);
+            }
+            killed_before.clone_from(&killed);
+            thread::sleep(TICK);
+            wait_flags |= WaitPidFlag::WNOHANG;
+        }
         // Wait for all killed children before the next search: one search for each child would take quadratic time.
         // Children that appeared since the last search have not been killed yet, so do not wait for those.
         let killed = BTreeSet::from_iter(killed);
         for pid in children_left.into_iter().filter(|pid| killed.contains(pid)) {
-            match sys::wait(Some(pid), WaitPidFlag::__WALL) {
+            match sys::wait(Some(pid), wait_flags) {
                 Ok(Some((pid, WaitStatus::Ended(status)))) => ended(pid, status),
                 Ok(_) | Err(Errno::EINTR | Errno::ECHILD) => {}
                 Err(errno) => retry_after(&Fault::new("cannot wait for the processes of the command", errno)),
             }
         }
     }
+}
+
+fn warn_of_survivor(pid: Pid) {
+    let name = process::program(pid.as_raw()).unwrap_or_else(|| "?".into());
+    log_warn!(
+        NotStopped,
+        "'{name}' (process {pid}) was killed, but hangs in the kernel; its last writes may still arrive"
+    );
 }
 
 /// Returns the children of a process, by their ids in the pid namespace of `/proc`.

@@ -251,6 +251,11 @@ impl State {
         self.status.is_none_or(|status| self.policy.wait_for_background && matches!(status, Status::Exited(_)))
     }
 
+    /// Returns when dlock stops to wait for processes that it kills `now`. With its lease, it keeps the key until they have ended.
+    pub(super) fn give_up_at(&self, now: BootInstant) -> Option<BootInstant> {
+        matches!(self.stop_reason, Some(StopReason::Lost(Some(_), _))).then(|| now.after(GUARDIAN_TIMEOUT))
+    }
+
     fn is_stopping(&self) -> bool {
         self.phase != Phase::Running
     }
