@@ -2,8 +2,11 @@
 //!
 //! A nested run usually finds the lease in its environment and enters it again. `sudo` and `env -i` remove that.
 
+use std::env;
+
 use super::wait_progress;
 use crate::codes::log_warn;
+use crate::config::EnclosingLeases;
 use crate::config::settings::Settings;
 use crate::holder::WaitProgress;
 use crate::keeper::kept;
@@ -57,6 +60,9 @@ pub(in crate::command) fn outlasts_this_process(holders: &[Holder]) -> bool {
 /// Returns how to get a key that only an enclosing run holds, as the end of a message.
 pub(in crate::command) fn way_out(holders: &[Holder]) -> Option<&'static str> {
     holding_run(holders).filter(|run| !run.may_end_first()).map(|_| {
+        if env::var_os(EnclosingLeases::VARIABLE).is_some_and(|held| !held.is_empty()) {
+            return "; that run waits for this command: to enter the lock again, use the same URL and pass on its DLOCK_HELD";
+        }
         "; that run waits for this command, which has lost DLOCK_HELD: pass it on to enter the lock again, say with \
          'sudo --preserve-env=DLOCK_HELD'"
     })
