@@ -91,6 +91,13 @@ fn the_delegation_of_a_host_that_is_cut_off_delays_no_holder() {
 }
 
 #[test(all(nfs), alone)]
+fn jobs_with_open_files_on_a_silent_server_stop_in_time() {
+    for options in [V3, V4] {
+        run_in_guest(Stamps::Fine, &format!("mount_clients 2 {options}; hang_on_own_files"));
+    }
+}
+
+#[test(all(nfs), alone)]
 fn wrong_mounts_exports_and_urls_are_explained() {
     for options in [V3, V4].into_iter().filter(|_| has("bindfs")) {
         run_in_guest(Stamps::Fine, &format!("refuse_mistakes {options}"));

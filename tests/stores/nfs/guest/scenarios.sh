@@ -52,6 +52,25 @@ lose_the_server() { # CLIENT CLIENT
     reconnect "$1"
 }
 
+# Two jobs have files open on the share when client 1 is cut off: a script its log, and a command its input.
+hang_on_own_files() {
+    local holder verb
+    echo text >/mnt/server/input
+    sh -c 'dlock -S nfs:/mnt/1/locks acquire script --ttl 9s --while $$ >lease; while :; do echo >>ticks; sleep 0.2; done' 2>>/mnt/1/log &
+    await test -e ticks
+    expect 76 '*' timeout -s KILL 60 dlock -S nfs:/mnt/1/locks run command --ttl 9s -c 'exec </mnt/1/input >reading 2>&1; sleep 200' &
+    holder=$!
+    await test -e reading
+    # After this time, the client no longer trusts its cache of the log.
+    sleep 3
+    cut_off 1
+    expect 0 '' on 2 run -q script -c 'rm ticks; sleep 1; test ! -e ticks'
+    join "$holder"
+    for verb in 'unlock script --force' 'pause k --for 1h' 'forget k'; do
+        expect 69 '*did not answer in time*' on 1 --store-timeout 1s $verb
+    done
+}
+
 # Clients 1 to 4 take turns, while their holders are killed, frozen and cut off, and the server restarts.
 suffer_faults() {
     local client fault jobs=() dlock command helper fence
@@ -153,7 +172,7 @@ refuse_mistakes() {
     expect 78 'dlock: is the share mounted? *' on 2 run k -- true
     expect 0 '????????????' on 1 setup
     expect 0 '' on 2 run k -- true
-    expect 75 "*'k' is held*" on server run k -- dlock -S nfs:/mnt/2/locks run -n k -- true
+    expect 75 "*'k' is held*use the same URL*" on server run k -- dlock -S nfs:/mnt/2/locks run -n k -- true
     expect 0 "*server*10.0.1.1:/*${1%%,*}*hard*'async'*grace period*--ttl 3m*sound*" on 1 doctor
 
     install -d -o 1000 -m 755 /mnt/server/home
