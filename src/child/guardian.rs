@@ -213,7 +213,7 @@ impl GuardianLoop<'_> {
                 self.signs_of_life = fds;
                 self.deadline = deadline.map(BootInstant::since_boot);
                 self.set_timer()?;
-                self.start(env)?;
+                self.start(env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect())?;
             }
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
             GuardianMessage::Pass(number) => self.forward(number),

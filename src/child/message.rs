@@ -1,10 +1,10 @@
 //! The messages between dlock and the guardian.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Environment;
 use crate::event::{ChildEvent, Fault};
 
 /// A message from dlock to the guardian.
@@ -14,7 +14,7 @@ pub(super) enum GuardianMessage {
     ///
     /// The message may carry file descriptors that show the store that the holder is alive. The guardian keeps them
     /// until all processes of the command have ended.
-    Start(Environment, Option<Duration>),
+    Start(Vec<(String, Option<Value>)>, Option<Duration>),
     /// Kill all processes of the command at this time since boot, or never. This replaces the previous deadline.
     Deadline(Option<Duration>),
     /// Forward the signal with this number to the command.
@@ -23,6 +23,28 @@ pub(super) enum GuardianMessage {
     Stop(Duration),
     /// Kill all processes of the command.
     Kill,
+}
+
+/// The value of a variable. In JSON, an `OsString` is a list of numbers, which takes much longer to write and read than text.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Value {
+    Text(String),
+    Bytes(OsString),
+}
+
+impl From<OsString> for Value {
+    fn from(value: OsString) -> Self {
+        value.into_string().map_or_else(Self::Bytes, Self::Text)
+    }
+}
+
+impl From<Value> for OsString {
+    fn from(value: Value) -> Self {
+        match value {
+            Value::Text(text) => text.into(),
+            Value::Bytes(bytes) => bytes,
+        }
+    }
 }
 
 /// A message from the guardian to dlock.

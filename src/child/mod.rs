@@ -175,6 +175,7 @@ impl Guardian {
     pub fn start(&self, env: Environment, signs_of_life: &[OwnedFd], deadlines: &JointDeadline) -> io::Result<()> {
         self.command_may_run.store(true, Ordering::Relaxed);
         let deadline = deadlines.earliest().map(|(deadline, _)| deadline);
+        let env = env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect();
         channel::send(&self.socket, &GuardianMessage::Start(env, self.kill_time(deadline)), signs_of_life)
     }
 
