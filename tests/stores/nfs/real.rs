@@ -35,9 +35,10 @@ fn run_in_guest(stamps: Stamps, lines: &str) {
 
 #[test(ci(nfs), alone)]
 fn clients_exclude_each_other_despite_stale_caches_lost_replies_and_a_cut() {
+    // The proxy also counts a repeated rename. So a single client loses the replies to grants and to releases in turn.
     let lines = format!(
-        "start_lossy_proxy 3; mount_clients 2 {V3},port=2050; add_client 3 {V4}; add_client 4 {V4}
-        see_each_change 1 2; see_each_change 3 4
+        "start_lossy_proxy 4; mount_clients 2 {V3},port=2050; add_client 3 {V4}; add_client 4 {V4}
+        increment 3 1; see_each_change 1 2; see_each_change 3 4
         increment 4 1 2 3 4 server; grep -q lost lost
         lose_the_server 3 4; lose_the_server 1 2"
     );
