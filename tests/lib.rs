@@ -2,11 +2,11 @@
 //!
 //! # Write a test
 //!
-//! - Name it after the promise that it checks. Add a new promise to `man/promises.md`.
+//! - Name it after the promise that it checks. Add a new promise to `man/contributing/promises.md`.
 //! - Check the lock rules with `Journal`, `Tree`, `Store::alone` and `Done::says`, which tell the harness what they see.
 //!   Use `assert_rule!` for other checks of these rules, `Journal::assert_order` for the order of waiters, and
 //!   `assert_within!` or `assert_shorter!` for a time limit.
-//! - Declare its tiers and stores in its attribute, as `man/tests.md` shows.
+//! - Declare its tiers and stores in its attribute, as `man/contributing/tests.md` shows.
 //! - Use a long lease, unless the end of the lease is the subject of the test.
 //! - Do not depend on the date, the time since boot or the length of the host name. `command` starts programs in UTC and
 //!   the C locale. `WallClock` gives a program a wrong clock.

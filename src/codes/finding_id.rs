@@ -3,7 +3,7 @@
 use super::stable_ids::stable_ids;
 
 stable_ids! {
-    /// The id of a kind of finding. man/doctor.md explains them all.
+    /// The id of a kind of finding. man/reference/doctor.md explains them all.
     FindingId
     // Errors: no lock can be taken.
     Unreachable "unreachable"

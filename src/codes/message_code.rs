@@ -5,7 +5,7 @@ use log::kv::{ToValue, Value};
 use super::stable_ids::stable_ids;
 
 stable_ids! {
-    /// The code of a kind of message. man/messages.md explains them all.
+    /// The code of a kind of message. man/reference/messages.md explains them all.
     MessageCode
     // Why dlock failed, one for each exit code.
     Usage "usage"

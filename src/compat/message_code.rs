@@ -6,7 +6,7 @@ use crate::codes::{self, released_ids};
 use crate::exit::Code;
 
 released_ids! {
-    /// The code of a kind of message. man/messages.md explains them all, and those of later versions.
+    /// The code of a kind of message. man/reference/messages.md explains them all, and those of later versions.
     MessageCode of codes::MessageCode:
     Usage Unreachable Bug SystemError CannotCreate Busy Lost Refused Config MaxRun CannotExecute NotFound Waiting Done
     Superseded Removed Acquired Released NotReleased Revoked Killed GuardianKilled NotStopped RenewalFailed Retry

@@ -22,12 +22,23 @@ pub(crate) fn page(name: &str) -> String {
     fs::read_to_string(root(&format!("man/{name}.md"))).expect("the page is there")
 }
 
+/// Returns the paths of the pages in a folder and below it.
+fn paths_below(folder: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(root(folder)).expect("the folder can be listed") {
+        let path = format!("{folder}/{}", entry.expect("a file").file_name().display());
+        if root(&path).is_dir() {
+            paths.extend(paths_below(&path));
+        } else if Path::new(&path).extension().is_some_and(|extension| extension == "md") {
+            paths.push(path);
+        }
+    }
+    paths
+}
+
 /// Returns README.md and all pages of the manual.
 fn pages() -> Vec<Page> {
-    let names = fs::read_dir(root("man")).expect("man can be listed").map(|entry| entry.expect("a file").file_name());
-    let names = names.map(|name| format!("man/{}", name.to_string_lossy()));
-    let mut paths: Vec<String> =
-        names.filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "md")).collect();
+    let mut paths = paths_below("man");
     paths.sort_unstable();
     paths.insert(0, "README.md".to_owned());
     let read = |path: String| Page { text: fs::read_to_string(root(&path)).expect("the page is text"), path };
@@ -310,8 +321,16 @@ fn stable_ids(source: &str) -> Vec<&str> {
 
 #[test]
 fn all_findings_and_message_codes_are_explained() {
-    assert_explained("doctor", "## Ids of findings", &stable_ids(include_str!("../../src/codes/finding_id.rs")));
-    assert_explained("messages", "# Codes of messages", &stable_ids(include_str!("../../src/codes/message_code.rs")));
+    assert_explained(
+        "reference/doctor",
+        "## Ids of findings",
+        &stable_ids(include_str!("../../src/codes/finding_id.rs")),
+    );
+    assert_explained(
+        "reference/messages",
+        "# Codes of messages",
+        &stable_ids(include_str!("../../src/codes/message_code.rs")),
+    );
 }
 
 /// A new symbol may need a newer glibc than that of the servers on which users copy the binary.
@@ -370,7 +389,7 @@ fn every_test_named_in_the_table_of_promises_exists() {
     }
     let tests = crate::support::runner::all_tests();
     let is_there = |name: &String| tests.iter().any(|test| test.name == *name);
-    let text = page("promises");
+    let text = page("contributing/promises");
     let (introduction, tables) = text.split_once("\n\n**").expect("tables follow");
     assert!(introduction.contains("`lock::crash::name::{file,etcd}`"), "how a name is read");
     let named = tests_named_in(tables);

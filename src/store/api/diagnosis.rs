@@ -138,7 +138,7 @@ impl From<&StoreError> for Finding {
                 FindingId::Refused,
                 NO_LOCK,
                 "check the user, the password, the certificate and the user's rights: for Redis see \
-                 man/store-redis.md, for other servers run 'dlock setup --print'",
+                 man/stores/redis.md, for other servers run 'dlock setup --print'",
             ),
             ErrorKind::Unprepared => (
                 FindingId::NotSetUp,

@@ -8,7 +8,7 @@ use crate::codes::{self, released_ids};
 use crate::store::StoreError;
 
 released_ids! {
-    /// The id of a kind of finding. man/doctor.md explains them all. A finding of a later version has the id `Unfit`.
+    /// The id of a kind of finding. man/reference/doctor.md explains them all. A finding of a later version has the id `Unfit`.
     FindingId of codes::FindingId:
     Unreachable HeldUp Refused NotSetUp Unfit Untrusted SystemError UnreadConfig HiddenStore StateHome ClockOff
     ClockDiffers SlowAnswers UnreadableRecords OldVersion UntestedVersion NotEncrypted AlmostFull InMemory SilentNode

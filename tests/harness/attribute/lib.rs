@@ -17,7 +17,7 @@ pub fn unit_test(arguments: TokenStream, function: TokenStream) -> TokenStream {
 
 /// Declares an end-to-end test to `tests/support/runner`, as in `#[test(quick(file, redis), ci(every_store), calm)]`.
 ///
-/// `man/tests.md` explains the arguments.
+/// `man/contributing/tests.md` explains the arguments.
 #[proc_macro_attribute]
 pub fn test(arguments: TokenStream, function: TokenStream) -> TokenStream {
     let mut declared = Arguments::default();

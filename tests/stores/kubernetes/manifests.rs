@@ -11,7 +11,7 @@ use crate::support::{Running, Store, finish};
 
 /// Returns the manifest of this kind as the server would store it.
 fn accepted(store: &Store, kind: &str) -> Value {
-    let blocks = blocks_in(&page("store-kubernetes"), "yaml");
+    let blocks = blocks_in(&page("stores/kubernetes"), "yaml");
     let manifest = blocks.iter().find(|block| block.contains(&format!("kind: {kind}\n"))).expect(kind);
     fs::write(store.path("manifest.yaml"), manifest).expect("a file");
     let mut kubectl = store.kubernetes().kubectl(&["create", "--dry-run=server", "--validate=strict", "-ojson", "-f"]);

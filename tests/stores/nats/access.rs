@@ -20,7 +20,7 @@ fn printed(store: &Store) -> String {
 
 #[test(all(nats))]
 fn a_user_with_the_printed_permissions_can_use_all_commands_but_create_no_bucket() {
-    let page = include_str!("../../../man/store-nats.md");
+    let page = include_str!("../../../man/stores/nats.md");
     for line in printed(&Store::new().at_url("nats://h")).lines() {
         assert!(page.contains(&format!("\n{line}\n")), "{line}");
     }

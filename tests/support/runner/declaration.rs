@@ -6,7 +6,7 @@ use super::Load;
 use crate::support::Store;
 use crate::support::stores::{Fixture, Stores};
 
-/// A selection of tests. `man/tests.md` says what belongs in each.
+/// A selection of tests. `man/contributing/tests.md` says what belongs in each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Tier {
     Quick,

@@ -142,7 +142,7 @@ impl RedisStore {
                 FindingId::NoPassword,
                 "clients can connect without a password",
                 "any client that can reach the server can release or forge the locks of other clients",
-                "set 'requirepass' or create a user (see man/store-redis.md), and put a URL with the password into a \
+                "set 'requirepass' or create a user (see man/stores/redis.md), and put a URL with the password into a \
                  file for --store-file; use rediss:// to encrypt the password",
             )
         }))

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Measures dlock beside flock on the same mounts, for man/speed.md. As root:
+# Measures dlock beside flock on the same mounts, for man/reference/speed.md. As root:
 #
 #   DLOCK=PROGRAM tests/stores/nfs/guest/boot "$(mktemp -d)" 256 'measure vers=4.2'
 
