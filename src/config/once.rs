@@ -1,4 +1,4 @@
-//! Turns `--once-per`, `--schedule` and their companions into the rule by which a run is left out.
+//! Turns `--once-per`, `--schedule` and their companions into the rule by which a run is skipped.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const PERIODS: [(&str, &str); 6] = [
     ("year", "0 0 1 1 *"),
 ];
 
-/// Parses the options of a run. Returns `None` if the run is never left out.
+/// Parses the options of a run. Returns `None` if the run is never skipped.
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.

@@ -57,7 +57,7 @@ pub struct RunPlan {
     pub also: Vec<Key>,
     /// The command.
     pub program: Program,
-    /// Leave out the command if a run has succeeded within this time.
+    /// Skip the run if a run has succeeded within this time.
     pub once_per: Option<Duration>,
     /// How many nested runs may hold the key besides the outermost one.
     pub max_reentry: u32,

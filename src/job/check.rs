@@ -128,7 +128,7 @@ impl<'a> Check<'a> {
             decision = Decision { warnings: decision.warnings, ..holding };
         }
         if decision.writes.pass.is_some() {
-            decision.verdict = Verdict::LeftOut(Cause::Turn);
+            decision.verdict = Verdict::Skipped(Cause::Turn);
         }
         decision
     }

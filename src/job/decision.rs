@@ -23,12 +23,12 @@ pub(crate) enum Verdict<'a> {
     Due,
     /// The holder records this attempt, and then starts the command.
     Start(Box<Start>),
-    LeftOut(Cause<'a>),
+    Skipped(Cause<'a>),
     /// The scheduled time is far ahead of the store's clock. A success for it would cancel future runs.
     WrongClock,
 }
 
-/// Why a run is left out.
+/// Why a run is skipped.
 #[derive(Clone, Copy)]
 pub(crate) enum Cause<'a> {
     /// The job has succeeded for the scheduled time, and is due again at `next`.
@@ -96,7 +96,7 @@ pub(crate) struct Writes {
     pub(crate) excuse: Option<Mark>,
     /// The mark by which the host asks for its turn.
     pub(crate) ask: Option<Mark>,
-    /// The mark by which the host lets an attempt pass. If this run raises it, [`Cause::Turn`] replaces the verdict.
+    /// The mark by which the host gives another host its turn. If this run raises it, [`Cause::Turn`] replaces the verdict.
     ///
     /// Without the mark, the host would pass again and again, although the other host may be gone.
     pub(crate) pass: Option<Mark>,
@@ -118,7 +118,7 @@ pub(crate) enum Problem<'a> {
     IgnoredSuccess,
     /// The clocks of the host and of the store differ.
     ClockOff,
-    /// Another command has had the success that leaves this one out.
+    /// Another command has had the success that skips this one.
     OtherCommand(Success<'a>),
     /// The shell has emptied the file with the output of the success.
     EmptiedFile,

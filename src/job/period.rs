@@ -1,4 +1,4 @@
-//! The rule of `--once-per DUR`: a run is left out for that time after a success.
+//! The rule of `--once-per DUR`: a run is skipped for that time after a success.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) fn decide(check: Check, period: Duration) -> Decision {
     let is_over = ago >= period + check.clocks.grain * 2;
     let is_of_wrong_clock = success.at.since(now) >= period;
     if !is_over && !is_of_wrong_clock {
-        decision.verdict = Verdict::LeftOut(Cause::DoneWithin { success, ago, left: period.saturating_sub(ago) });
+        decision.verdict = Verdict::Skipped(Cause::DoneWithin { success, ago, left: period.saturating_sub(ago) });
         // Any command counts as this kind of job, so the command gets no warning.
         decision.warnings.extend(warnings::emptied_file(check, success));
     }

@@ -51,7 +51,7 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
         decision.warnings.extend(warnings::ignored_success(check));
         decision.warnings.extend(own.and(warnings::clock_off(check)));
     }
-    if let Verdict::LeftOut(Cause::Done { success, .. }) = decision.verdict {
+    if let Verdict::Skipped(Cause::Done { success, .. }) = decision.verdict {
         decision.warnings.extend(warnings::other_command(check, success));
         decision.warnings.extend(warnings::emptied_file(check, success.end));
     }
@@ -105,7 +105,7 @@ impl<'a> ScheduledRun<'a> {
     /// Returns the verdict, and adds the marks of the turn to `writes`.
     fn verdict(&self, writes: &mut Writes) -> Verdict<'a> {
         if let Some(done) = self.done() {
-            return Verdict::LeftOut(done);
+            return Verdict::Skipped(done);
         }
         let Check { record, stage, .. } = self.check;
         if self.check.line.is_catch_up {
@@ -124,7 +124,7 @@ impl<'a> ScheduledRun<'a> {
         }
         if let Some(limit) = self.exhausted().or_else(|| self.late()) {
             writes.ask = turn.ask();
-            return Verdict::LeftOut(limit);
+            return Verdict::Skipped(limit);
         }
         if stage == Stage::Refused {
             writes.ask = turn.ask();
@@ -132,7 +132,7 @@ impl<'a> ScheduledRun<'a> {
         }
         if let Some(cause) = self.just_failed() {
             writes.ask = turn.ask();
-            return Verdict::LeftOut(cause);
+            return Verdict::Skipped(cause);
         }
         let may_pass = match stage {
             // The run that this one has displaced may be the only other one.
@@ -283,7 +283,7 @@ impl<'a> ScheduledRun<'a> {
     fn next_run(&self, verdict: &Verdict) -> Timestamp {
         let Timetable { calendar, limits } = self.timetable;
         let first = match verdict {
-            Verdict::LeftOut(Cause::Done { next, .. }) => *next,
+            Verdict::Skipped(Cause::Done { next, .. }) => *next,
             _ if self.exhausted().or_else(|| self.late()).is_some() => self.occurrence.next,
             _ => self.occurrence.time,
         };

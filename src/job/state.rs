@@ -36,7 +36,7 @@ pub(crate) enum Attempt<'a> {
     Running(&'a Holder),
     /// The run has ended with this event.
     Ended(&'a Event),
-    /// The run did not get the key, or was left out.
+    /// The run did not get the key, or was skipped.
     Refused(&'a RefusedRun),
 }
 

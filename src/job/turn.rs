@@ -35,7 +35,7 @@ impl<'a> Turn<'a> {
         self.check.new_mark(if self.has_failed() { ASKED } else { UNTRIED_ASKED }, fence.0)
     }
 
-    /// Returns the mark with which the host lets this attempt pass. It does so at most once after each failure.
+    /// Returns the mark with which the host gives another host its turn. It does so at most once after each failure.
     pub(super) fn pass(self) -> Option<Mark> {
         let failure = self.last_failure()?;
         let has_reached = |name| self.check.new_mark(name, failure.fence.0).is_none();

@@ -1,4 +1,4 @@
-//! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is left out.
+//! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is skipped.
 
 use super::state::MAX_AHEAD;
 use super::{Calendar, Check, Clocks, Problem, Success, Warning};

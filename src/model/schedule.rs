@@ -89,7 +89,7 @@ impl Record {
 }
 
 impl Event {
-    /// Returns whether this is the end of a scheduled run that was not left out.
+    /// Returns whether this is the end of a scheduled run that was not skipped.
     pub(crate) fn ends_attempt(&self) -> bool {
         self.info.is_scheduled()
             && (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))

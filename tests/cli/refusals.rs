@@ -21,7 +21,7 @@ fn history_and_metrics_tell_of_the_last_refusal(store: &Store) {
     assert_eq!(history_json["refusals"], count, "{history_json}");
     let table = store.run(&["history", "k"]).stdout;
     let row = table.lines().last().unwrap_or_default();
-    assert!(row.contains("refused: held by ") && row.contains(" nightly "), "{table}");
+    assert!(row.contains("skipped: held by ") && row.contains(" nightly "), "{table}");
     let metrics = store.run(&["metrics"]).stdout;
     assert!(metrics.contains(&format!("dlock_refusals{{key=\"k\"}} {count}\n")), "{metrics}");
     assert!(metrics.contains("program=\"report\",reason=\"held\"} 1"), "{metrics}");

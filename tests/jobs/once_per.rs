@@ -61,14 +61,14 @@ fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     asked_to_end.signal(Signal::SIGTERM);
     asked_to_end.finish().is(0, "", "");
     once("echo done").is(0, "done\n", "");
-    let left_out =
+    let skipped =
         |done: &str| once(done).says(75, &["'k' has succeeded ", " ago, for ", "; the next run is due in 59m "]);
-    left_out("echo again");
+    skipped("echo again");
     // Other runs of the key do not make dlock forget the success.
     for _ in 0..17 {
         store.run(&["run", "k", "--", "false"]).is(1, "", "");
     }
-    left_out("echo again");
+    skipped("echo again");
     store.run(&["run", "-q", "-E", "0", "k", "--once-per", "1h", "--", "echo", "again"]).is(0, "", "");
     // etcd tells the time in whole seconds.
     wait_for("the next period", || {
@@ -110,7 +110,7 @@ fn a_time_that_dlock_cannot_remember_and_an_inner_run_are_refused() {
 }
 
 #[test(quick(file, redis), ci(each_kind, quorum))]
-fn a_run_that_waited_for_a_success_is_left_out(store: &Store) {
+fn a_run_that_waited_for_a_success_is_skipped(store: &Store) {
     let first = store.hold("k");
     let waiter = Running::start(&mut store.dlock(&["run", "k", "--once-per", "1h", "--", "echo", "again"]));
     store.await_waiting("k", 1);

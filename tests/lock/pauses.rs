@@ -39,7 +39,7 @@ fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     }
     // A run that was kept out does not look like one that held the key.
     let history = store.run(&["history", "new/a"]).stdout;
-    assert!(history.contains("refused: paused by ") && !history.contains("released"), "{history}");
+    assert!(history.contains("skipped: paused by ") && !history.contains("released"), "{history}");
     store.run(&["run", "-n", "newer", "--", "echo", "other"]).is(0, "other\n", "");
     let waiter = Running::start(&mut store.dlock(&["run", "new/b", "--", "echo", "waited"]));
     store.await_waiting("new/b", 1);

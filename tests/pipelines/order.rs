@@ -92,7 +92,7 @@ fn a_removed_waiter_says_who_removed_it(store: &Store) {
     }
     all_succeed([holder, b, c, d]);
     assert_eq!(journal.entered().len(), 3);
-    assert!(store.run(&["history", "k"]).stdout.contains("refused: removed from the queue by"));
+    assert!(store.run(&["history", "k"]).stdout.contains("skipped: removed from the queue by"));
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]

@@ -407,7 +407,7 @@ impl Timing {
             Finding::warning(
                 FindingId::SlowAnswers,
                 format!(
-                    "some responses of the store take {}, but an attempt to renew a lease times out after {}",
+                    "some responses of the store take {}, but a renewal times out after {}",
                     millis(slow),
                     millis(limit)
                 ),

@@ -48,7 +48,7 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
         facts.push(format!("{} waiting", record.queue.len()));
     }
     if let Some(run) = past.refused.iter().rfind(|run| run.is_setback()) {
-        facts.push(format!("refused on {}", run.info.host));
+        facts.push(format!("skipped on {}", run.info.host));
     }
     let waits: Vec<Duration> = past_waits(past).map(|wait| wait.end().since(*wait.start())).collect();
     if let Some(longest) = waits.iter().max() {

@@ -1,4 +1,4 @@
-//! Reports a request that is left out whether or not the key is free.
+//! Reports a request that is skipped whether or not the key is free.
 
 use super::acquire;
 use super::reason::Reason;
@@ -8,7 +8,7 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::model::{BuildState, Obstacle};
 use crate::store::Store;
 
-/// Reports why a request is left out. Returns the exit status, the reason and the message.
+/// Reports why a request is skipped. Returns the exit status, the reason and the message.
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if the owner has a lease that a request with `option` cannot join.

@@ -1,9 +1,9 @@
-//! The reasons for which a request is left out. Reports, JSON logs and the record name them.
+//! The reasons for which a request is skipped. Reports, JSON logs and the record name them.
 
 use crate::codes::MessageCode;
 use crate::model::Holder;
 
-/// Why a request was left out.
+/// Why a request was skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum Reason {
     /// The job has succeeded already.

@@ -1,4 +1,4 @@
-//! The third step of a run: waits for all its keys, or for one of its pool, unless its job leaves it out.
+//! The third step of a run: waits for all its keys, or for one of its pool, unless its job skips it.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -107,7 +107,7 @@ impl Run<'_> {
             acquire::note_busy(main, store, &taken.holders);
         }
         self.report.set_holders(&taken.holders, taken.now);
-        self.report.set_left_out(Reason::of(&taken.holders), message);
+        self.report.set_skipped(Reason::of(&taken.holders), message);
         Stop::Status(status)
     }
 }

@@ -4,7 +4,7 @@ use super::{Plan, Run, Stop, confirm};
 use crate::command::store_id;
 
 impl Run<'_> {
-    /// Ends the run if something has happened during the wait that leaves it out.
+    /// Ends the run if something has happened during the wait that skips it.
     pub(super) fn admit(&mut self) -> Result<(), Stop> {
         let Plan { options, settings, job, .. } = &mut self.plan;
         if self.supervision.limit.has_waited() {

@@ -121,7 +121,7 @@ impl Acquisition<'_> {
         let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.build());
         let newer = builds.filter(|other| other.main == own.main && other.number > own.number);
         match newer.map(|other| other.number).max() {
-            Some(number) => Err(self.leave_out(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms)),
+            Some(number) => Err(self.skip(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms)),
             None => Ok(()),
         }
     }
@@ -132,7 +132,7 @@ impl Acquisition<'_> {
             && let Some(record) = self.read(lost.key())?
             && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.replaces())
         {
-            return Err(self.leave_out(&Obstacle::Removed(Box::new(by.clone())), &self.plan.terms));
+            return Err(self.skip(&Obstacle::Removed(Box::new(by.clone())), &self.plan.terms));
         }
         Ok(())
     }
@@ -141,11 +141,11 @@ impl Acquisition<'_> {
         retry(self.settings, &**self.store, || self.store.inspect(key))
     }
 
-    fn leave_out(&mut self, obstacle: &Obstacle, options: &AcquireOptions) -> Stop {
+    fn skip(&mut self, obstacle: &Obstacle, options: &AcquireOptions) -> Stop {
         let option = if self.plan.once_per.is_some() { "--once-per" } else { "--schedule" };
         match obstacle::report(obstacle, options, option, &**self.store) {
             Ok((status, reason, message)) => {
-                self.report.set_left_out(reason, message);
+                self.report.set_skipped(reason, message);
                 Stop::Status(status)
             }
             Err(error) => Stop::Error(error),
@@ -209,7 +209,7 @@ impl Acquisition<'_> {
             }
             Answer::Busy(taken) => return Ok(Waited::Busy(taken)),
             Answer::Obstructed(key, obstacle) => {
-                return Err(self.leave_out(&obstacle, &options_of(&key)));
+                return Err(self.skip(&obstacle, &options_of(&key)));
             }
             Answer::Refused(key, refusal) => {
                 let (status, message) = acquire::report_refusal(&options_of(&key), refusal);

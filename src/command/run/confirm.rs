@@ -56,7 +56,7 @@ pub(super) fn build_number(
     let record = retry(settings, store, || store.inspect_head(key))?;
     if let Some(newer) = record.and_then(|record| record.obstacle(&Request::of(&entry))) {
         let (status, reason, message) = obstacle::report(&newer, &plan.terms, "--sequence", store)?;
-        report.set_left_out(reason, message);
+        report.set_skipped(reason, message);
         return Err(Stop::Status(status));
     }
     Err(report_loss(key, report))

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime};
 
-use super::job_messages::{JobMessages, LeftOut};
+use super::job_messages::{JobMessages, Skipped};
 use super::{RunReport, Stop, confirm};
 use crate::child::Environment;
 use crate::codes::log_info;
@@ -50,7 +50,7 @@ pub(super) struct Job {
 /// The result of a check that has been carried out.
 enum Checked {
     Due,
-    LeftOut(Box<LeftOut>),
+    Skipped(Box<Skipped>),
     WrongClock(ExitError),
 }
 
@@ -91,7 +91,7 @@ impl Job {
         }
     }
 
-    /// Ends the run if the job leaves it out, for a caller that does not hold the key.
+    /// Ends the run if the job skips it, for a caller that does not hold the key.
     ///
     /// This only saves a wait, or gives a better reason. So a problem of the store is left to the next step.
     pub(super) fn check_without_key(
@@ -111,7 +111,7 @@ impl Job {
         }
     }
 
-    /// Ends the run if the job leaves it out, for the holder of the key.
+    /// Ends the run if the job skips it, for the holder of the key.
     pub(super) fn check_as_holder(
         &mut self,
         options: &AcquireOptions,
@@ -154,13 +154,13 @@ impl Job {
             self.raise(store, mark);
         }
         let passes = decision.writes.pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
-        Ok(match if passes { Verdict::LeftOut(Cause::Turn) } else { decision.verdict } {
+        Ok(match if passes { Verdict::Skipped(Cause::Turn) } else { decision.verdict } {
             Verdict::Due => Checked::Due,
             Verdict::Start(start) => {
                 self.start = Some(start);
                 Checked::Due
             }
-            Verdict::LeftOut(cause) => Checked::LeftOut(Box::new(messages.left_out(cause))),
+            Verdict::Skipped(cause) => Checked::Skipped(Box::new(messages.skipped(cause))),
             Verdict::WrongClock => Checked::WrongClock(messages.wrong_clock(clocks)),
         })
     }
@@ -185,7 +185,7 @@ impl Job {
         report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
         match checked {
             Checked::Due => Ok(()),
-            Checked::LeftOut(left_out) => Err(self.leave_out(*left_out, options, store, report)),
+            Checked::Skipped(skipped) => Err(self.skip(*skipped, options, store, report)),
             Checked::WrongClock(error) => {
                 acquire::note_refusal(options, store, "clock", None);
                 Err(error.into())
@@ -193,20 +193,14 @@ impl Job {
         }
     }
 
-    /// Tells the user, the store and the report why the run is left out.
-    fn leave_out(
-        &self,
-        left_out: LeftOut,
-        options: &AcquireOptions,
-        store: &dyn Store,
-        report: &mut RunReport,
-    ) -> Stop {
-        let LeftOut { code, reason, message, by, is_noted } = left_out;
+    /// Tells the user, the store and the report why the run is skipped.
+    fn skip(&self, skipped: Skipped, options: &AcquireOptions, store: &dyn Store, report: &mut RunReport) -> Stop {
+        let Skipped { code, reason, message, by, is_noted } = skipped;
         reason.log(code, &message);
         if is_noted {
             acquire::note_refusal(options, store, reason.name(), by.as_ref());
         }
-        report.set_left_out(reason, message);
+        report.set_skipped(reason, message);
         let done_code = if reason == Reason::Done { self.done_code } else { None };
         Stop::Status(ExitStatus::Code(done_code.unwrap_or(options.conflict)))
     }
@@ -243,8 +237,8 @@ impl Job {
             && host_time() > deadline
         {
             take_back(lease, start);
-            let left_out = self.messages().left_out(Cause::Late(late));
-            return Err(self.leave_out(left_out, options, &**lease.store(), report));
+            let skipped = self.messages().skipped(Cause::Late(late));
+            return Err(self.skip(skipped, options, &**lease.store(), report));
         }
         report.set_attempt(start.starts.count);
         Ok(())

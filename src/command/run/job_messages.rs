@@ -8,8 +8,8 @@ use crate::exit::{Code, ExitError};
 use crate::job::{Calendar, Cause, Check, Clocks, Late, MAX_PASSED_OVER, Problem, Rule, Start};
 use crate::model::{Key, Occurrence, OwnerInfo, Timestamp};
 
-/// The account of a run that is left out.
-pub(super) struct LeftOut {
+/// The account of a run that is skipped.
+pub(super) struct Skipped {
     pub(super) code: MessageCode,
     pub(super) reason: Reason,
     pub(super) message: String,
@@ -28,8 +28,8 @@ pub(super) struct JobMessages<'a> {
 }
 
 impl JobMessages<'_> {
-    /// Returns why the run is left out.
-    pub(super) fn left_out(&self, cause: Cause) -> LeftOut {
+    /// Returns why the run is skipped.
+    pub(super) fn skipped(&self, cause: Cause) -> Skipped {
         let (code, reason, by) = match cause {
             Cause::Done { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.end.info)),
             Cause::DoneWithin { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.info)),
@@ -39,7 +39,7 @@ impl JobMessages<'_> {
             Cause::JustFailed { .. } => (MessageCode::JustFailed, Reason::Turn, None),
         };
         let is_noted = !matches!(cause, Cause::Late(Late { is_explained: true, .. }));
-        LeftOut { code, reason, message: self.describe(cause), by: by.cloned(), is_noted }
+        Skipped { code, reason, message: self.describe(cause), by: by.cloned(), is_noted }
     }
 
     fn describe(&self, cause: Cause) -> String {
@@ -81,7 +81,7 @@ impl JobMessages<'_> {
                 format!("'{key}' has failed on this host while another one asked for it; that one goes next")
             }
             Cause::JustFailed { failure, left } => format!(
-                "'{key}' has just failed ({} on {}); to save its attempts, other hosts are left out for {} more",
+                "'{key}' has just failed ({} on {}); to save its attempts, other hosts skip it for {} more",
                 ending_words(failure),
                 failure.info.host,
                 messages::span(left)
@@ -115,7 +115,7 @@ impl JobMessages<'_> {
             }
             Problem::OtherCommand(success) => log_error!(
                 Done,
-                "'{key}' has succeeded for {} with another command ({} on {}), so this one is left out; give each job a \
+                "'{key}' has succeeded for {} with another command ({} on {}), so this one is skipped; give each job a \
                  key of its own",
                 self.format(success.occurrence.time),
                 success.end.info.program.as_deref().unwrap_or_default(),
@@ -123,7 +123,7 @@ impl JobMessages<'_> {
             ),
             Problem::EmptiedFile => log_error!(
                 Done,
-                "'{key}' is left out as done, but the shell has emptied the file for its output; redirect inside the \
+                "'{key}' is done and this run is skipped, but the shell has emptied the file for its output; redirect inside the \
                  lock: -c 'COMMAND >FILE'"
             ),
         }

@@ -33,7 +33,7 @@ impl Window {
         let message =
             format!("'{}' is outside the window of '--start-within', so this is no error: {:#}", self.key, error.error);
         Reason::Late.log(MessageCode::Busy, &message);
-        report.set_left_out(Reason::Late, message);
+        report.set_skipped(Reason::Late, message);
         Ok(ExitStatus::Code(self.code))
     }
 }

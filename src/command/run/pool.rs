@@ -99,7 +99,7 @@ impl KeyPool {
         run.limit.in_spare_time(|| acquire::note_busy(options, store, &first.holders));
         store.close();
         run.report.set_holders(&first.holders, first.now);
-        run.report.set_left_out(reason, message);
+        run.report.set_skipped(reason, message);
         ExitStatus::Code(options.conflict)
     }
 }

@@ -153,8 +153,8 @@ impl RunReport {
         Stop::Status(ExitStatus::Signal(signal as i32))
     }
 
-    /// Records that the command was left out, and the message that the user saw.
-    pub(super) fn set_left_out(&mut self, reason: Reason, message: String) {
+    /// Records that the command was skipped, and the message that the user saw.
+    pub(super) fn set_skipped(&mut self, reason: Reason, message: String) {
         self.set_outcome(Outcome::Busy, message);
         self.reason = Some(reason);
     }

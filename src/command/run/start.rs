@@ -90,7 +90,7 @@ impl Supervision {
         {
             let message = format!("'{}' was acquired too late; gave up after {}", terms.key, messages::span(wait));
             Reason::Timeout.log(MessageCode::Busy, &message);
-            report.set_left_out(Reason::Timeout, message);
+            report.set_skipped(Reason::Timeout, message);
             return Err(Stop::Status(ExitStatus::Code(terms.conflict)));
         }
         Ok(())

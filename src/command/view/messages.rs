@@ -191,7 +191,7 @@ fn others(holders: &[Holder]) -> String {
     }
 }
 
-/// Returns why a run did not get the key, say `refused: held by web3 pid 4121 (alice)`.
+/// Returns why a run did not get the key, say `skipped: held by web3 pid 4121 (alice)`.
 pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
     let by = run.by.as_ref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
     let why = match &*run.reason {
@@ -209,7 +209,7 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         // A newer version of dlock knows this reason.
         other => other.into(),
     };
-    format!("refused: {why}")
+    format!("skipped: {why}")
 }
 
 /// Reports a success that does not count, because its scheduled time is far ahead of the store's time `now`.

@@ -67,7 +67,7 @@ const SYMBOLS: [Symbol; 12] = [
     Symbol { activity: Activity::Running,   ascii: '>', unicode: '>', colour: "1;36", meaning: "running" },
     Symbol { activity: Activity::Held,      ascii: '+', unicode: '▒', colour: "32",   meaning: "held, no exit code" },
     Symbol { activity: Activity::Waiting,   ascii: '-', unicode: '─', colour: "33",   meaning: "waiting" },
-    Symbol { activity: Activity::Refused,   ascii: 'o', unicode: 'o', colour: "33",   meaning: "refused" },
+    Symbol { activity: Activity::Refused,   ascii: 'o', unicode: 'o', colour: "33",   meaning: "skipped" },
     Symbol { activity: Activity::Paused,    ascii: '=', unicode: '=', colour: "34",   meaning: "paused" },
     Symbol { activity: Activity::Cooling,   ascii: '_', unicode: '_', colour: "2",    meaning: "--min-hold" },
     Symbol { activity: Activity::Idle,      ascii: '.', unicode: '·', colour: "2",    meaning: "idle" },

@@ -15,7 +15,7 @@ use crate::model::{
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) attempts: Vec<Attempt>,
-    /// The runs that were left out for the successes or the attempts of other runs.
+    /// The runs that were skipped for the successes or the attempts of other runs.
     pub(super) omissions: Vec<Omission>,
     /// The moments at which the job was overdue, each with the time since which it was due.
     pub(super) alarms: Vec<(Timestamp, Timestamp)>,
@@ -38,7 +38,7 @@ pub(super) struct Attempt {
     pub(super) missed_since: Option<Timestamp>,
 }
 
-/// A run that was left out.
+/// A run that was skipped.
 pub(super) struct Omission {
     pub(super) time: Timestamp,
     pub(super) is_done: bool,
@@ -76,9 +76,9 @@ enum Event {
 enum Checked {
     Due,
     Start(Occurrence, Box<Start>),
-    /// The run is left out, and so will be all runs with its line until its next scheduled time.
+    /// The run is skipped, and so will be all runs with its line until its next scheduled time.
     Settled,
-    /// The run is left out, and a later one may start.
+    /// The run is skipped, and a later one may start.
     Deferred,
 }
 
@@ -275,12 +275,12 @@ impl<'a> Fleet<'a> {
         let (checked, omission) = match decision.verdict {
             Verdict::Due => (Checked::Due, None),
             Verdict::Start(start) => (Checked::Start(occurrence, start), None),
-            Verdict::LeftOut(Cause::Done { .. }) => (Checked::Settled, Some(omission(true))),
-            Verdict::LeftOut(Cause::Exhausted { .. } | Cause::LaterAttempt) => {
+            Verdict::Skipped(Cause::Done { .. }) => (Checked::Settled, Some(omission(true))),
+            Verdict::Skipped(Cause::Exhausted { .. } | Cause::LaterAttempt) => {
                 (Checked::Settled, Some(omission(false)))
             }
-            Verdict::LeftOut(Cause::Late(_)) => (Checked::Settled, None),
-            Verdict::LeftOut(_) | Verdict::WrongClock => (Checked::Deferred, None),
+            Verdict::Skipped(Cause::Late(_)) => (Checked::Settled, None),
+            Verdict::Skipped(_) | Verdict::WrongClock => (Checked::Deferred, None),
         };
         self.log.omissions.extend(omission);
         let marks: Vec<_> = decision.warnings.into_iter().filter_map(|warning| warning.once).collect();

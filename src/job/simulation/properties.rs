@@ -16,7 +16,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("has two successes", second_success),
         ("has too many starts", start_beyond_attempts),
         ("has a start outside its window", start_outside_window),
-        ("is in both schedules, and is left out for the runs of an earlier time", skipped_time),
+        ("is in both schedules, and is skipped for the runs of an earlier time", skipped_time),
         ("has a success, although the job has only moved there", repeated_run),
         ("has no success, and nothing has reported that", unreported_time),
         ("has no success, although the job has only a hiccup or one broken host", lost_time),

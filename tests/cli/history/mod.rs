@@ -123,7 +123,7 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     wait_for("a free key", || store.status("k")["held"] == false);
     let endings = endings(store, "k");
     assert_eq!(endings[..2], ["expired", "expired"]);
-    assert!(endings.len() == 3 && endings[2].starts_with("refused: still taken by --min-hold of "), "{endings:?}");
+    assert!(endings.len() == 3 && endings[2].starts_with("skipped: still taken by --min-hold of "), "{endings:?}");
     let history = json(store, "k");
     assert_eq!(events(&history)[2..], ["granted", "expired", "cooled"]);
     let held = [3, 4].map(|at| history["events"][at]["held_ms"].as_u64().map(Duration::from_millis).expect("a span"));
@@ -261,6 +261,6 @@ fn runs_that_start_no_command_push_no_run_out_of_the_history(store: &Store) {
     assert_eq!(events(&json(store, "k")), events(&before));
     store.run(&["run", "k", "-c", "exit 16"]).is(16, "", "");
     let mut endings = endings(store, "k");
-    endings.retain(|how| !how.starts_with("refused"));
+    endings.retain(|how| !how.starts_with("skipped"));
     assert_eq!(endings, (1..=16).map(|code| format!("exit {code}")).collect::<Vec<_>>());
 }

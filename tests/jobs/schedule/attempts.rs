@@ -81,7 +81,7 @@ fn a_window_counts_from_the_time_at_which_the_store_knew_the_job() {
     let late = at("02T03:21", "overdue k");
     assert!(late.status.code() == Some(1) && late.stdout.contains("no host has tried"), "{late:#?}");
     at("02T12:00", nightly).says(75, &["had to start"]);
-    assert!(at("03T03:01", "overdue k").stdout.contains("2025-03-02 03:00:00+00  refused: too late to start"));
+    assert!(at("03T03:01", "overdue k").stdout.contains("2025-03-02 03:00:00+00  skipped: too late to start"));
     let next = at("03T03:19", nightly);
     assert!(next.stdout == "ran\n" && next.stderr.contains("'k' has missed 1 scheduled time: "), "{next:#?}");
     at("03T12:00", "overdue k").is(0, "", "");
@@ -103,12 +103,12 @@ fn runs_after_the_window_do_not_hide_what_has_kept_the_job_out() {
         assert!(at(&format!("{day}T08:01"), end).status.success());
         for question in ["overdue k", "history k"] {
             let answer = at(&format!("{day}T08:05"), question);
-            assert!(answer.stdout.contains(&format!("refused: {reason}")), "{answer:#?}");
+            assert!(answer.stdout.contains(&format!("skipped: {reason}")), "{answer:#?}");
         }
     }
     // The reason of one night does not explain the next one.
     at("03T08:00", nightly).is(75, "", "");
-    assert!(at("03T08:05", "overdue k").stdout.contains("refused: too late to start"));
+    assert!(at("03T08:05", "overdue k").stdout.contains("skipped: too late to start"));
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store
     run(3 * 86_400).says(78, &["the clock of this host shows 20", ", and that of the store 20"]);
     // By a clock of whole seconds, the job is not late in the first second of a minute.
     let alarm = || store.run(&["overdue", "--grace", "0"]).stdout;
-    crate::support::wait_for("the alarm", || alarm().contains("refused: its clock is wrong"));
+    crate::support::wait_for("the alarm", || alarm().contains("skipped: its clock is wrong"));
     // The host's minute has just begun. If it ended during the request, the run would also report a missed time.
     let second = jiff::Timestamp::now().as_second() % 60;
     run(-3600 - second).says(0, &["'k' may run at the wrong time: the clock of this host shows"]);

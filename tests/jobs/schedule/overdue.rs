@@ -42,7 +42,7 @@ fn a_job_is_overdue_with_its_last_attempt_until_it_succeeds(store: &Store) {
     ]);
     assert_eq!(overdue(store, &[]), all);
     let text = store.run(&["overdue"]).stdout;
-    assert!(["exit 3", "refused: paused by", "still running"].iter().all(|words| text.contains(words)), "{text}");
+    assert!(["exit 3", "skipped: paused by", "still running"].iter().all(|words| text.contains(words)), "{text}");
     running.signal(Signal::SIGKILL);
     wait_for("the end of the lease", || overdue(store, &["c"]) == json!([["c", "expired", null]]));
     store.run(&["overdue", "--grace", "366d"]).is(0, "", "");

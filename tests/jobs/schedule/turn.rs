@@ -134,9 +134,9 @@ fn a_failure_keeps_other_hosts_out_as_if_it_still_ran(store: &Store) {
         finish(&mut hosts.run(host, &format!("--start-within 400d {options}"), "echo $DLOCK_ATTEMPT; exit 3"))
     };
     run("web1", "-n --attempts 9").is(3, "1\n", "");
-    let left_out = ["\"code\":\"just-failed\"", "\"reason\":\"turn\"", "(exit 3 on web1)"];
+    let skipped = ["\"code\":\"just-failed\"", "\"reason\":\"turn\"", "(exit 3 on web1)"];
     let refused = run("web2", "-n --attempts 9 --done-exit-code 0 --log-format json");
-    assert!(refused.status.code() == Some(75) && left_out.iter().all(|it| refused.stderr.contains(it)), "{refused:#?}");
+    assert!(refused.status.code() == Some(75) && skipped.iter().all(|it| refused.stderr.contains(it)), "{refused:#?}");
     run("web1", "-n --attempts 9").says(75, &[PASSES]);
     run("web1", "-n --attempts 9").is(3, "2\n", "");
     run("web2", "-w 1m --attempts 9").is(3, "3\n", "");

@@ -1,4 +1,4 @@
-//! What a run says even with `-q` if it is left out as done.
+//! What a run says even with `-q` if it is skipped as done.
 
 use std::fs::{self, File};
 use std::time::{Duration, Instant, SystemTime};
