@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use clap::{Args, Parser, ValueEnum};
 use clap_complete::Shell;
 
+use super::help;
 pub(crate) use super::lease_args::{Acquire, AcquireArgs, Guard, LeaseArgs, OnLost, Renew, Run};
 
 /// The command line.
@@ -19,6 +20,7 @@ pub(crate) use super::lease_args::{Acquire, AcquireArgs, Guard, LeaseArgs, OnLos
     max_term_width = 100,
     subcommand_value_name = "VERB",
     subcommand_help_heading = "Verbs",
+    after_help = help::EXAMPLES,
     override_usage = "dlock VERB [OPTIONS]\n       dlock run KEY -- CMD [ARG]..."
 )]
 pub(crate) struct Cli {
@@ -37,7 +39,7 @@ pub(crate) struct Global {
     /// The store's URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]
     #[arg(short = 'S', long, global = true, value_name = "URL", conflicts_with = "store_file")]
     pub(crate) store: Option<OsString>,
-    /// Read that URL from FILE (or DLOCK_STORE_FILE)
+    /// Read the store's URL from FILE (or DLOCK_STORE_FILE)
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) store_file: Option<OsString>,
     /// Read settings from FILE (or DLOCK_CONFIG)
@@ -67,48 +69,53 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The subcommands, which the help calls verbs.
+/// The subcommands, which the help calls verbs. Their order decides their groups in [`help`].
 #[derive(Debug, clap::Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "there is only one value")]
 pub(crate) enum Subcommand {
     /// Run a command while holding a lock
+    #[command(after_help = help::RUN_EXAMPLES)]
     Run(Run),
     /// Show who holds locks and who waits for them
     Status(Status),
-    /// Stop the holder of a lock and free it
+    /// Show the state of all jobs, with problems first
+    Jobs(Jobs),
+    /// Show who held locks and how each run ended
+    History(History),
+    /// List the scheduled jobs that have not succeeded in time
+    Overdue(Overdue),
+
+    /// Stop the holder of a lock, and free the lock
     Unlock(Unlock),
-    /// Keep locks from being acquired, say during maintenance
+    /// Keep all runs from acquiring a lock for some time
     Pause(Pause),
     /// End a pause
     Resume(Resume),
     /// Wait until a lock is free, without taking it
     Wait(Wait),
-    /// Show how all jobs stand, those in trouble first
-    Jobs(Jobs),
-    /// List the jobs that have not succeeded for their schedule
-    Overdue(Overdue),
-    /// Remove the success, schedule, build number and history of a free lock
+    /// Remove the schedule and the past runs of a free lock
     Forget(Forget),
-    /// Print the last fencing token of a lock (0: never held)
-    Fence(Fence),
-    /// Acquire a lock for a script, and print the id of the lease
+
+    /// Acquire a lock, and print the id of the lease
     Acquire(Acquire),
-    /// Renew a lease of a script
+    /// Extend a lease from 'dlock acquire'
     Renew(Renew),
-    /// Release a lease of a script
+    /// End a lease from 'dlock acquire'
     Release(LeaseArgs),
-    /// Print how many seconds a lease of a script is still valid
+    /// Print how many seconds a lease has left
     Check(LeaseArgs),
+    /// Print the last fencing token of a lock, or 0 for a new lock
+    Fence(Fence),
     /// Run a command unless its fencing token is outdated
     Guard(Guard),
-    /// Show who held locks and how each run ended, also as a timeline
-    History(History),
-    /// Print metrics of all locks for Prometheus
-    Metrics(Metrics),
-    /// Check whether the store is safe for locks
-    Doctor(Doctor),
+
     /// Create what a store needs, and print its id
     Setup(Setup),
+    /// Check whether the store is safe for locks
+    Doctor(Doctor),
+    /// Print metrics of all locks for Prometheus
+    Metrics(Metrics),
+
     /// Print the keys that complete the last word of a command line
     #[command(hide = true)]
     Keys(Keys),
@@ -144,13 +151,13 @@ pub(crate) struct Status {
 pub(crate) struct Unlock {
     /// The name of the lock
     pub(crate) key: OsString,
-    /// Only this holder, or remove this waiter: the id of its lease, or at least the first 8 digits
+    /// Stop only this holder, or remove this waiter; status shows the ID under LEASE
     #[arg(long, value_name = "ID")]
     pub(crate) lease: Option<String>,
     /// Give the holder at most DUR to stop [default: the time until its lease ends]
     #[arg(short, long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) wait: Option<String>,
-    /// Do not wait for the holder to stop
+    /// Free the lock at once; the old command may then overlap with the next one
     #[arg(long)]
     pub(crate) force: bool,
     /// The reason, shown by history and to the holder

@@ -30,11 +30,11 @@ pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) terms: AcquireArgs,
 
-    /// For a crontab: short for -n -q -E 0
+    /// Skip silently if the lock is held: short for -n -q -E 0
     #[arg(long, help_heading = "Waiting")]
     pub(crate) cron: bool,
 
-    /// Hold KEY as well, and start only with all; can be repeated
+    /// Hold KEY as well while the command runs; can be repeated
     #[arg(long, value_name = "KEY", help_heading = "Several locks", conflicts_with = "if_fence")]
     pub(crate) also: Vec<OsString>,
     /// Take KEY instead if it is free first; can be repeated
@@ -67,10 +67,11 @@ pub(crate) struct Run {
     #[arg(long, help_heading = "Command")]
     pub(crate) dry_run: bool,
 
-    /// Succeed once for each time of CRON, on any host: '0 3 * * *', @daily
+    /// When the job is due, such as '0 3 * * *'. After a success, all hosts skip it until it is due again. dlock does not wait
+    /// for that time: cron or a timer must start dlock
     #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
     pub(crate) schedule: Option<String>,
-    /// Succeed once in each minute, hour, day, week, month or year, or within DUR
+    /// Skip runs for DUR after a success; or name a period of the calendar: minute, hour, day, week, month or year
     #[arg(
         long,
         value_name = "DUR",
@@ -85,13 +86,13 @@ pub(crate) struct Run {
     /// Exit with N if the job has succeeded already [default: as -E]
     #[arg(long, value_name = "N", help_heading = "Once", allow_negative_numbers = true)]
     pub(crate) done_exit_code: Option<u8>,
-    /// Start at most N times for one scheduled time
+    /// Start the command at most N times for one scheduled time
     #[arg(long, value_name = "N", help_heading = "Once", allow_hyphen_values = true)]
     pub(crate) attempts: Option<String>,
-    /// Start at most DUR after the scheduled time
+    /// Start the command no later than DUR after the scheduled time
     #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
     pub(crate) start_within: Option<String>,
-    /// Run the job by hand for its latest scheduled time, whatever its limits
+    /// Make up for the latest scheduled time now; ignores --attempts and --start-within
     #[arg(long, help_heading = "Once", conflicts_with_all = ["shared", "slots", "or"])]
     pub(crate) catch_up: bool,
 
@@ -125,7 +126,7 @@ pub(crate) struct AcquireArgs {
         allow_hyphen_values = true
     )]
     pub(crate) wait: Option<String>,
-    /// Exit with N if the lock stayed busy [default: 75]
+    /// Exit with N if the run is skipped, as when the lock is held [default: 75]
     #[arg(
         short = 'E',
         long,
@@ -155,10 +156,10 @@ pub(crate) struct AcquireArgs {
     #[arg(long, value_name = "TEXT", help_heading = "Lease")]
     pub(crate) note: Option<String>,
 
-    /// Build number: give up if a higher one waits or has had the lock
+    /// The build number; skip this build if a newer one waits for the lock or has held it
     #[arg(long, value_name = "N", help_heading = "Pipelines", allow_hyphen_values = true)]
     pub(crate) sequence: Option<String>,
-    /// Use the lease that acquire takes for NAME (or DLOCK_OWNER)
+    /// Share a lease of 'dlock acquire' among all commands with this NAME (or DLOCK_OWNER)
     #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
     pub(crate) owner: Option<OsString>,
     /// Queue ahead of all ordinary waiters

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod flock;
+mod help;
 mod lease_args;
 pub(crate) mod parser;
 mod shorthands;

@@ -6,7 +6,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _};
 
 use super::args::{Cli, Global, LogFormat, Run, Subcommand};
-use super::{flock, shorthands, suggestions};
+use super::{flock, help, shorthands, suggestions};
 use crate::exit::ExitError;
 
 /// The parsed command line.
@@ -52,7 +52,7 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
     if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
         return Ok(Parsed::Verb(Box::new(run)));
     }
-    match Cli::command().try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
+    match help::group_verbs(Cli::command()).try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
         Ok(cli) => Ok(Parsed::Verb(Box::new(cli))),
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             Ok(Parsed::Text(error.render().to_string()))

@@ -39,22 +39,24 @@ const RUN: Page = Page {
          If dlock itself is killed, these processes are killed before another holder gets KEY. Background processes \
          that CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
          treats them like CMD. After SIGTERM, SIGHUP, SIGINT or SIGQUIT a run is no success for --schedule and --once-per.",
-        "With --schedule, a run is for the latest scheduled time that is not after now, and is left out if a run for \
-         that time has succeeded. CRON has the five fields of crontab(5). CMD finds the time in DLOCK_SCHEDULED. \
-         --once-per with a word, such as day, schedules the start of each period. --once-per DUR counts from the end of \
-         the last success of any run.",
-        "--attempts limits the starts of CMD for one scheduled time, on all hosts together. CMD finds its number in \
-         DLOCK_ATTEMPT. --start-within leaves a run out that would start later. After a failure, a host lets one attempt \
-         pass if another host has asked for KEY. These runs exit as if KEY were busy.",
-        "--cron is short for -n -q -E 0; -w, --replace, -v and -E override their part. At a terminal, dlock still says why \
+        "--schedule says when the job is due, in the five fields of crontab(5). cron or a timer must start dlock, best every \
+         ten minutes. A run counts for the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the \
+         run if the job has already succeeded for that time.",
+        "--once-per with a word, such as day, makes the job due at the start of each such period. --once-per DUR skips \
+         runs for DUR after the end of the last success.",
+        "An attempt is a start of CMD. --attempts limits the attempts for one scheduled time, on all hosts together. CMD \
+         finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in which an attempt may start. \
+         After a failure, a host skips one run if another host has asked for KEY. A skipped run exits with 75.",
+        "--cron is short for -n -q -E 0. -w and --replace override -n, -v overrides -q, and -E sets another code. \
+         At a terminal, dlock still says why \
          it skips a run. Outside the window of --start-within, an unreachable store is no error.",
         "--dry-run starts and writes nothing. It prints the store, whether CMD would start now, and the next three \
          scheduled times. It exits with 0 if the store and CMD are usable, and otherwise with the code of the fault.",
         "--catch-up runs a job for its latest scheduled time, with the stored schedule and zone. It ignores --attempts, \
          --start-within and --replace, and implies -n. It is skipped if KEY is held or paused, or if the job has succeeded.",
-        "With --sequence, a run is left out if a higher number waits for KEY, holds it or has held it. With --owner, \
-         it enters the lease that dlock acquire has taken for that name, if there is one. Two runs with one name exclude \
-         each other.",
+        "With --sequence, a run is skipped if a higher number waits for KEY, holds it or has held it. With --owner, \
+         it enters the lease that dlock acquire has taken for that name, if there is one. Runs with the same owner \
+         take turns.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
          max-run, signal (received before CMD was started), unreachable, refused or error. reason tells \
@@ -68,7 +70,7 @@ const RUN: Page = Page {
             "0 3 * * * dlock run --cron report -- /usr/local/bin/report",
         ),
         (
-            "In the crontabs of many hosts: succeed once for each night, with up to three attempts before six",
+            "In the crontabs of many hosts: succeed once each night. Start at most three times, and never later than 06:00",
             "*/10 * * * * dlock run --cron --schedule '0 3 * * *' --start-within 3h --attempts 3 nightly -- nightly-report",
         ),
         (
@@ -101,9 +103,9 @@ const UNLOCK: Page = Page {
     about: &[
         "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
          holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
-         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, that leaves the queue.",
+         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, the waiter leaves the queue.",
         "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
-         of dlock acquire is also freed at once: dlock cannot stop the script that holds it.",
+         of dlock acquire without --while is also freed at once: dlock cannot stop the script that holds it.",
     ],
     exit: &[
         ("0", "the lock was freed, or the waiter was removed"),
@@ -158,9 +160,9 @@ const JOBS: Page = Page {
 
 const OVERDUE: Page = Page {
     about: &[
-        "Lists the jobs of dlock run --schedule whose oldest scheduled time without a success has passed by more than \
-         the grace, by the clock of the store. A job without attempts left, or after --start-within, gets no grace. A first \
-         attempt is not overdue within its --max-run. Without --json it prints nothing if all is well.",
+        "Lists the jobs of dlock run --schedule that have been due for longer than --grace, by the clock of the store. A job \
+         is listed at once if its attempts are used up or its window has closed. It is not listed while its first attempt \
+         runs within --max-run. Without --json, dlock prints nothing if all is well.",
     ],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
     examples: &[("In a crontab: get a mail about jobs that did not run", "5 8 * * * dlock overdue nightly")],
@@ -177,7 +179,7 @@ const FORGET: Page = Page {
         ("1", "the store has nothing to remove"),
         ("75", "the lock is held, or the question was answered with no"),
     ],
-    examples: &[("Let the next attempt repeat the last night", "dlock forget nightly --yes")],
+    examples: &[("Retire a job after removing its crontab line", "dlock forget nightly --yes")],
 };
 
 const FENCE: Page = Page {
@@ -198,8 +200,10 @@ const ACQUIRE: Page = Page {
          lease outlives dlock. It ends when its --ttl has passed since it was acquired or last renewed. dlock renew \
          and dlock release need its id.",
         "If a signal arrives before the id is printed, or if nothing reads the id, dlock releases the lease. status \
-         shows the process that called dlock as the holder. dlock does not stop the script when the lease is lost: \
-         the script must call dlock check.",
+         shows the process that called dlock as the holder. Without --while, dlock does not stop the script when the \
+         lease is lost: the script must call dlock check.",
+        "With --while PID, a background process renews the lease until the process PID ends. It stops PID if the lease is \
+         lost.",
         "With --json the output is one object with key, lease, fence and until.",
     ],
     exit: &[
@@ -208,11 +212,7 @@ const ACQUIRE: Page = Page {
         ("128 + n", "signal n arrived before that"),
     ],
     examples: &[
-        (
-            "Hold a lock until the script ends",
-            "export DLOCK_KEY=deploy; DLOCK_LEASE=$(dlock acquire $DLOCK_KEY --ttl 10m) || exit; export DLOCK_LEASE; \
-             trap 'dlock release' EXIT; trap 'exit 130' INT; trap 'exit 143' TERM",
-        ),
+        ("Hold a lock until the script ends", "lease=$(dlock acquire deploy --while $$) || exit"),
         ("Stop before the next step if the lease is lost", "dlock check >/dev/null || exit"),
     ],
 };
@@ -283,14 +283,15 @@ const GUARD: Page = Page {
 
 const HISTORY: Page = Page {
     about: &[
-        "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text; a \
-         name that was used as a key is no pattern. A row tells when the lock was acquired (local time), how long the holder waited, how \
+        "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text. If \
+         a key is really called a*, dlock takes that name literally.",
+        "A row tells when the lock was acquired (local time), how long the holder waited, how \
          long it held the lock, and how that ended. This is exit N or signal N for the command of a dlock run, \
          released for a lease of a script, expired for a holder that died or did not renew its lease, unlocked for \
          dlock unlock, and unlocked at once for dlock unlock --force.",
-        "Rows that begin with 'refused' under HOW are runs that did not get KEY: the last one of each host, with the \
+        "Rows that begin with 'skipped' under HOW show the last skipped run of each host, with the \
          reason.",
-        "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two. If a holder dies, its lease ends by its \
+        "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two events. If a holder dies, its lease ends by its \
          --ttl; in a directory, the end is recorded when another run asks for KEY.",
         "With --timeline it draws a line for each lock, with time from left to right and a legend. A failure is never \
          hidden by a success in the same column. Before its oldest event, a lock has only numbers for each hour or day.",
@@ -339,7 +340,7 @@ const DOCTOR: Page = Page {
          alarms, versions with known faults, compaction) and directories (file system, free space, permissions).",
         "A Redis user needs +info +config|get for doctor, and +cluster|info +cluster|slots on a cluster.",
         "Each finding has an id. A finding that is accepted, with --accept or with 'accept' in the config file, is \
-         still shown but does not change the exit code. Errors cannot be accepted. The manual page doctor.md lists \
+         still shown but does not change the exit code. Errors cannot be accepted. The page man/reference/doctor.md lists \
          all ids. With --json doctor prints one object, whose field names never change, also if the store cannot be \
          used.",
     ],
@@ -383,23 +384,23 @@ const SETUP: Page = Page {
 pub(super) const VERBS: [(&str, Page); 19] = [
     ("run", RUN),
     ("status", STATUS),
+    ("jobs", JOBS),
+    ("history", HISTORY),
+    ("overdue", OVERDUE),
     ("unlock", UNLOCK),
     ("pause", PAUSE),
     ("resume", RESUME),
     ("wait", WAIT),
-    ("jobs", JOBS),
-    ("overdue", OVERDUE),
     ("forget", FORGET),
-    ("fence", FENCE),
     ("acquire", ACQUIRE),
     ("renew", RENEW),
     ("release", RELEASE),
     ("check", CHECK),
+    ("fence", FENCE),
     ("guard", GUARD),
-    ("history", HISTORY),
-    ("metrics", METRICS),
-    ("doctor", DOCTOR),
     ("setup", SETUP),
+    ("doctor", DOCTOR),
+    ("metrics", METRICS),
 ];
 
 /// The exit codes that all subcommands except `run` share. The table of `run` is complete.
