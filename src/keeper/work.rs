@@ -2,6 +2,15 @@
 //!
 //! They go on if the process is killed, and then nothing shows any more whose they were. So the keeper looks at them while the
 //! process lives: whenever one of them ends, and from then on less and less often.
+//!
+//! # Gaps
+//! - During `wait`, only the youngest job of `&` counts as the command, and no job does after a trap. A job with a stdin of its
+//!   own may still count after the `wait`.
+//! - The keeper can miss a command that began in the last 0.1 s before the kill: before Linux 6.15, in some containers, or beside
+//!   a release in a trap.
+//! - Before Linux 6.15, it misses a command that its parent only polls, as with Python's `timeout=`.
+//! - It misses the start of a pipeline whose middle has ended.
+//! - During a trap, it can miss a command that ignores SIGINT and SIGQUIT.
 
 use std::mem;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};

@@ -305,7 +305,7 @@ fn a_standby_outlives_an_outage_of_the_store() {
     if !has(REDIS) {
         return;
     }
-    let unit = blocks_in(&page("ci"), "ini").remove(0);
+    let unit = blocks_in(&page("recipes"), "ini").remove(0);
     let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/dlock ")).expect("a command");
     let mut store = Store::on(Server::start(REDIS, &[]));
     // With these settings, a standby without the option of the unit gives up before the daemon is stopped.

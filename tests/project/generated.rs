@@ -69,9 +69,9 @@ fn man_pages_are_up_to_date_and_complete() {
 
 #[test]
 fn the_manual_has_the_table_of_exit_codes() {
-    let page = fs::read_to_string(root("man/troubleshooting.md")).expect("the page is there");
+    let page = fs::read_to_string(root("man/reference/exit-codes.md")).expect("the page is there");
     for (code, words) in dlock::exit::TABLE {
         let row = format!("| {code} | {words} |");
-        assert!(page.contains(&row), "man/troubleshooting.md lacks the row {row}");
+        assert!(page.contains(&row), "man/reference/exit-codes.md lacks the row {row}");
     }
 }

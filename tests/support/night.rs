@@ -45,9 +45,13 @@ impl Night {
     /// Returns dlock on a host. The words of `line` are separated by blanks, and '_' stands for one.
     pub(crate) fn dlock(&self, host: &str, line: &str) -> Command {
         let mut command = self.store.dlock(&[]);
-        self.clock.attach(&self.store, command.args(line.split(' ').map(|word| word.replace('_', " "))));
-        command.env(WallClock::HOST_NAME, host).env("TZ", self.zone);
+        self.move_to(host, command.args(line.split(' ').map(|word| word.replace('_', " "))));
         command
+    }
+
+    /// Gives a command the name and the clock of a host.
+    pub(crate) fn move_to(&self, host: &str, command: &mut Command) {
+        self.clock.attach(&self.store, command).env(WallClock::HOST_NAME, host).env("TZ", self.zone);
     }
 
     pub(crate) fn run(&self, host: &str, line: &str) -> Done {

@@ -50,7 +50,7 @@ fn the_readme_shows_the_timeline_of_a_night() {
     // The manual explains each symbol.
     let legend = timeline.split("\n\n").nth(1).expect("a legend");
     for entry in legend.lines().filter(|line| !line.starts_with("From")).flat_map(|line| line.split("   ")) {
-        assert!(page("monitoring").contains(&format!("`{}`", &entry[..1])), "{entry}");
+        assert!(page("reference/output").contains(&format!("`{}`", &entry[..1])), "{entry}");
     }
 }
 

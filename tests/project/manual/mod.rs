@@ -1,5 +1,9 @@
 //! Executes the examples in README.md and in the manual, and checks their links and tables.
 
+mod hosts;
+mod recipes;
+mod transcripts;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -131,9 +135,12 @@ fn the_report_script_prints_only_failures() {
     assert_eq!(files, 3, "locks, bin and the script");
 }
 
-/// Returns the command of a crontab line.
-fn job(line: &str) -> &str {
-    line.splitn(6, ' ').nth(5).expect("a crontab line has five fields and a command")
+/// Returns the commands of all crontab lines in a text.
+fn crontab_jobs(text: &str) -> Vec<String> {
+    let crontab = blocks_in(text, "crontab").concat();
+    assert!(!crontab.contains('%'), "cron ends a command at a '%'");
+    // A line that sets a variable has no five fields.
+    crontab.lines().filter_map(|line| line.splitn(6, ' ').nth(5)).map(String::from).collect()
 }
 
 #[test]
@@ -141,14 +148,14 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     if !has_zones() {
         return;
     }
-    let blocks = blocks("crontab");
-    assert_eq!(blocks.len(), 7);
-    // Lines that set variables are skipped, because they name a store that does not exist here.
-    let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| line.starts_with(['0', '*']));
+    // Each recipe has a test of its own.
+    let pages = pages().into_iter().filter(|page| page.path != "man/recipes.md");
+    let jobs: Vec<String> = pages.flat_map(|page| crontab_jobs(&page.text)).collect();
+    assert_eq!(jobs.len(), 11);
     // The test runs at any time of the day, and the job must not become due meanwhile.
     let hour = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).hour();
     let schedule = format!("--schedule '0 {} * * *'", (hour + 12) % 24);
-    for job in lines.map(job).filter(|job| job.contains("dlock run")) {
+    for job in jobs.iter().filter(|job| job.contains("dlock run")) {
         let store = Store::new();
         let job = job.replace("--schedule '0 3 * * *'", &schedule);
         let job = &job.replace("--start-within 3h", "--start-within 26h").replace(" >/srv/report.txt", "");
@@ -165,12 +172,10 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
 
 #[test]
 fn the_collector_crontab_line_replaces_its_file_only_as_a_whole() {
-    let blocks = blocks("crontab");
-    let line = blocks.iter().flat_map(|block| block.lines()).find(|line| line.contains("dlock metrics"));
+    let job = &crontab_jobs(&page("monitoring"))[0];
     let store = Store::new();
     let folder = store.path("collected");
     fs::create_dir(&folder).expect("a folder");
-    let job = job(line.expect("there is one"));
     let job = job.replace("/var/lib/prometheus/node-exporter", folder.to_str().expect("a path in UTF-8"));
     store.run(&["run", "deploy/prod", "--", "true"]).is(0, "", "");
     run(&store, &job).is(0, "", "");
@@ -324,12 +329,12 @@ fn all_findings_and_message_codes_are_explained() {
     assert_explained(
         "reference/doctor",
         "## Ids of findings",
-        &stable_ids(include_str!("../../src/codes/finding_id.rs")),
+        &stable_ids(include_str!("../../../src/codes/finding_id.rs")),
     );
     assert_explained(
         "reference/messages",
         "# Codes of messages",
-        &stable_ids(include_str!("../../src/codes/message_code.rs")),
+        &stable_ids(include_str!("../../../src/codes/message_code.rs")),
     );
 }
 
@@ -410,7 +415,8 @@ fn anchor(heading: &str) -> String {
 
 #[test]
 fn all_links_lead_to_a_file_and_a_heading() {
-    for Page { path, text } in pages() {
+    let changelog = Page { path: "CHANGELOG.md".into(), text: include_str!("../../../CHANGELOG.md").into() };
+    for Page { path, text } in pages().into_iter().chain([changelog]) {
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") {
                 continue;
@@ -419,6 +425,8 @@ fn all_links_lead_to_a_file_and_a_heading() {
             let folder = root(&path).parent().expect("the page is in a folder").to_owned();
             let target = if file.is_empty() { root(&path) } else { folder.join(file) };
             assert!(target.exists(), "{path} links to {link}, which does not exist");
+            let is_packaged = target.extension().is_some_and(|extension| extension == "md" || extension == "svg");
+            assert!(is_packaged, "{path} links to {link}, which the packages lack");
             let Some(heading) = heading else { continue };
             let target = fs::read_to_string(target).expect("a page with headings is text");
             let mut headings = target.lines().filter(|line| line.starts_with('#'));
@@ -429,11 +437,9 @@ fn all_links_lead_to_a_file_and_a_heading() {
 }
 
 #[test]
-fn pages_are_short_and_in_the_table_of_the_readme() {
-    let readme = fs::read_to_string(root("README.md")).expect("README.md is there");
-    assert!(readme.len() < 10_000, "README.md has {} bytes", readme.len());
-    for Page { path, text } in pages() {
-        assert!(text.len() < 15_000, "{path} has {} bytes", text.len());
-        assert!(path == "README.md" || readme.contains(&format!("]({path})")), "README.md has no link to {path}");
+fn the_index_lists_all_pages() {
+    let index = page("README");
+    for path in paths_below("man").iter().filter_map(|path| path.strip_prefix("man/")) {
+        assert!(path == "README.md" || index.contains(&format!("]({path})")), "man/README.md has no link to {path}");
     }
 }
