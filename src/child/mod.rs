@@ -380,8 +380,8 @@ pub(crate) fn warn_of_protected(pid: Pid) {
     let name = process::program(pid.as_raw()).unwrap_or_else(|| "?".into());
     log_warn!(
         NotStopped,
-        "cannot stop '{name}' (process {pid}), which belongs to another user or is protected; the key stays taken until it \
-         has ended, or until the lease ends"
+        "cannot stop '{name}' (process {pid}), which belongs to another user or is protected; the key stays taken \
+         until that process or the lease ends"
     );
 }
 

@@ -79,7 +79,7 @@ fn with_dashes(args: &[OsString]) -> Option<String> {
     let at = args.len() - 1;
     let with_shell = inserted(args, at, "-c");
     if words[at] == "--" && args[at].as_encoded_bytes().contains(&b' ') && is_valid(&with_shell) {
-        return Some(format!("'-c' is missing before the line of shell; write: {}", line(&with_shell)));
+        return Some(format!("'-c' is missing before the shell command; write: {}", line(&with_shell)));
     }
     Some(format!("'--' is missing before the command; write: {}", line(&words)))
 }
@@ -154,7 +154,7 @@ fn with_verb_first(args: &[OsString]) -> Option<String> {
     let mut words = args.to_vec();
     words[1..=at].rotate_right(1);
     let words = if is_valid(&words) { words } else { insert_dashes(&words)? };
-    Some(format!("options of '{}' stand behind it; write: {}", args[at].to_string_lossy(), line(&words)))
+    Some(format!("options of '{}' go after the verb; write: {}", args[at].to_string_lossy(), line(&words)))
 }
 
 /// Suggests `acquire` for a line that locks a file descriptor, as `flock -n 9` does.
@@ -182,7 +182,8 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
         "list" | "ls" | "ps" | "show" | "who" | "holders" => "'dlock status' shows who holds keys",
         "kill" | "steal" | "break" | "force-unlock" => "'dlock unlock KEY' takes a key away from its holder",
         "rm" | "remove" | "delete" | "clear" => {
-            "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the past of a free one"
+            "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the last success, schedule and \
+             history of a free key"
         }
         "log" | "logs" => "'dlock history KEY' shows who held a key",
         "version" => "'dlock --version' prints the version",

@@ -46,7 +46,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         result = result.and(paused.map_err(unfinished)).and(busy);
     }
     if !held.is_empty() {
-        log_warn!(KeysHeld, "{} still held; the present holders go on", messages::held(&held));
+        log_warn!(KeysHeld, "{} still held; a pause does not stop running commands", messages::held(&held));
     }
     result?;
     similar_key::warn_of_typos(&*store, &names);

@@ -25,7 +25,7 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
         let (key, process) = (&name.key, &hold.info);
         log_warn!(
             Lost,
-            "'{key}' is not held for this script, but until the end of {process}; 'dlock unlock' stops that process"
+            "'{key}' is not held for this script, but for {process} until it ends; 'dlock unlock' stops that process"
         );
         return Ok(Code::Lost.into());
     }
@@ -54,7 +54,8 @@ fn is_put_off(notice: &release_notice::Sent, key: &Key) -> bool {
     let Some(command) = notice.awaited else { return false };
     log_warn!(
         NotReleased,
-        "process {command} of this script still runs; '{key}' stays held until it ends, unless the script goes on or exits by itself"
+        "process {command} of this script still runs; '{key}' stays held until that process ends, unless the script \
+         continues or exits by itself"
     );
     true
 }

@@ -74,7 +74,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
         Ok(None) => return Ok(interrupted_or(Code::Busy)),
         // A user may have the right to prepare the store, but not to lock in it.
         Err(error) if error.code == Code::Refused && settings.store_id.is_none() => {
-            log_warn!(Refused, "the store has got no id: {:#}", error.error);
+            log_warn!(Refused, "cannot give the store an id: {:#}", error.error);
         }
         Err(error) => return Err(error),
     }

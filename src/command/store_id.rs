@@ -93,9 +93,9 @@ impl Found {
         let Setting { value, from } = wanted;
         let lacks = if self.id().is_some() { "has a node that lacks" } else { "lacks" };
         let message = format!(
-            "{store} {lacks} the id '{value}' ({from}), so it is another store, or has lost its data; correct the store. \
-             Only after a loss, run 'dlock setup' to give it this id; finished jobs then run again, unless their \
-             '--start-within' is over"
+            "{store} {lacks} the id '{value}' ({from}), so it is another store, or has lost its data; correct the \
+             store's URL. Only if the data was lost, run 'dlock setup' to give it this id; finished jobs then run \
+             again, unless their '--start-within' is over"
         );
         Err(StoreError::new(ErrorKind::Unfit, message))
     }

@@ -128,7 +128,7 @@ fn remove_waiter(
         log_info!(Unlocked, "{who} was removed from the queue of '{key}'");
         return Ok(ExitStatus::OK);
     }
-    log_warn!(StillHeld, "lease {lease} has got '{key}' meanwhile; repeat this command to stop its holder");
+    log_warn!(StillHeld, "lease {lease} has acquired '{key}' in the meantime; repeat this command to stop its holder");
     Ok(Code::Busy.into())
 }
 

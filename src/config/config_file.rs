@@ -384,7 +384,8 @@ impl Reader<'_> {
         self.error_at(
             key.span(),
             format_args!(
-                "'{name}' stands below a table, and so is a part of it; move it up, above the first '[stores' line"
+                "'{name}' comes after a table header, so TOML reads it as part of that table; move it up, above the \
+                 first '[stores' line"
             ),
         )
     }

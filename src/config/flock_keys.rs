@@ -49,8 +49,8 @@ fn names_file(key: &str, store: &StoreAddress, is_such: impl Fn(&Metadata) -> bo
 fn warn_of_file(key: &str) {
     log_warn!(
         OddKey,
-        "the key '{key}' is only a name: dlock does not lock this file, and excludes neither flock nor users of \
-         another store; choose a name that is no file"
+        "the key '{key}' is only a name: dlock does not lock this file, so it does not keep out flock or users of \
+         another store; choose a key that is not a file name"
     );
 }
 
@@ -63,8 +63,8 @@ pub(crate) fn warn_of_descriptor(key: &OsStr) {
     if fs::metadata(format!("/proc/self/fd/{number}")).is_ok_and(|file| file.is_file() || file.is_dir()) {
         log_warn!(
             OddKey,
-            "the key '{number}' is a name, not the file descriptor, and closing that releases nothing; to hold a lock \
-             until the script ends, write: lease=$(dlock acquire NAME --while $$)"
+            "the key '{number}' is a name, not the file descriptor, and closing the descriptor releases nothing; to \
+             hold a lock until the script ends, write: lease=$(dlock acquire NAME --while $$)"
         );
     }
 }

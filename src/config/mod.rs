@@ -115,7 +115,7 @@ pub fn key(text: &OsStr) -> Result<Key, ExitError> {
     } else if let Some(word) = mixed_word(text) {
         log_warn!(
             OddKey,
-            "'{word}' in the key '{key}' mixes two alphabets; the same word in one of them is another lock"
+            "'{word}' in the key '{key}' mixes two alphabets; the same word in a single alphabet is another lock"
         );
     }
     Ok(key)

@@ -95,7 +95,10 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
     }
     Ok(result.unwrap_or_else(|error| {
         if error.kind() == ErrorKind::Crowded {
-            let (why, remedy) = ("runs wait for room, in no order", "raise the limits of the server, or use a pooler");
+            let (why, remedy) = (
+                "runs wait for a free connection, and not in the order of their arrival",
+                "raise the limits of the server, or use a pooler",
+            );
             return Some(Finding::warning(FindingId::FewConnections, error.message(), why, remedy));
         }
         let Finding { id, remedy, .. } = Finding::from(&error);

@@ -147,8 +147,8 @@ fn report_nothing(names: &[Key], is_single: bool, span: Option<Duration>, store:
     messages::report_nothing(&match span {
         Some(span) => format!("no key{keys} was held in {store} in the last {}", messages::span(span)),
         None if is_single => {
-            format!("'{}' was never held in {store}, or so long ago that its history is gone", names[0])
+            format!("'{}' was never held in {store}, or its history has expired", names[0])
         }
-        None => format!("no key{keys} was ever held in {store}, or so long ago that its history is gone"),
+        None => format!("no key{keys} was ever held in {store}, or its history has expired"),
     });
 }

@@ -127,7 +127,7 @@ pub(in crate::command) fn report_busy(
     let own = [options.info.pid.cast_signed(), getppid().as_raw()];
     if holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid))) {
         // The script may take this for another instance of itself, and end.
-        message.push_str("; that is this very process, which has the lock already, also after 'exec'");
+        message.push_str("; that is this very process, which already holds the lock and keeps it after 'exec'");
         log_error!(Busy, "{message}");
     } else {
         Reason::of(holders).log(MessageCode::Busy, &message);
@@ -159,7 +159,7 @@ pub(in crate::command) fn note_refusal(
     }
     let run = RefusedRun::new(reason, &options.info, by);
     if let Err(error) = store.note_refusal(&options.key, &run, NOTE_TIMEOUT) {
-        log_info!(NotNotified, "cannot note that '{}' was refused: {error}", options.key);
+        log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", options.key);
     }
 }
 

@@ -28,7 +28,10 @@ pub(in crate::command) fn start_wait(
             return None;
         }
         let pid = run.dlock.pid();
-        log_warn!(Waiting, "'{key}' is held by the dlock run that started this job (pid {pid}); waiting for its end");
+        log_warn!(
+            Waiting,
+            "'{key}' is held by the dlock run that started this job (pid {pid}); waiting for that run to end"
+        );
     }
     Some(wait_progress::show(settings, std::slice::from_ref(key), lease))
 }

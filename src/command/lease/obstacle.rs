@@ -47,16 +47,16 @@ pub(in crate::command) fn describe(
             Ok(format!("'{key}': build {own} is superseded by build {number}, which {state}"))
         }
         Obstacle::Removed(by) if by.replaces() => {
-            Ok(format!("'{key}': superseded by a later run with '--replace', of {}", by.with_note()))
+            Ok(format!("'{key}': superseded by a later run with '--replace', started by {}", by.with_note()))
         }
         Obstacle::Removed(by) => Ok(format!("'{key}': removed from the queue by {}", by.with_note())),
         Obstacle::Owned(_) if option == "--while" => {
-            let remedy = "leave out that option, or release it first";
+            let remedy = "leave out '--while', or release that lease first";
             Err(ExitError::usage(format!("the owner of '{key}' has a lease without '--while' already; {remedy}")))
         }
         Obstacle::Owned(_) => {
             let problem = format!("'{option}' has no effect inside the lease of the owner of '{key}'");
-            Err(ExitError::usage(format!("{problem}; leave out one of them")))
+            Err(ExitError::usage(format!("{problem}; leave out that option or the owner")))
         }
     }
 }

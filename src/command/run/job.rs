@@ -267,6 +267,10 @@ fn start_note(lease: &Lease, start: &Start, count: u32) -> JobNote {
 fn take_back(lease: &Lease, start: &Start) {
     let note = start_note(lease, start, start.starts.count - 1);
     if let Err(error) = lease.store().note_job(lease.key(), &note, TAKE_BACK_TIMEOUT) {
-        log_info!(NotNotified, "cannot take back the attempt of '{}': {error}", lease.key());
+        log_info!(
+            NotNotified,
+            "cannot take back the attempt of '{}', which counts although the command did not start: {error}",
+            lease.key()
+        );
     }
 }

@@ -69,7 +69,10 @@ impl JobMessages<'_> {
                 )
             }
             Cause::LaterAttempt => {
-                format!("'{key}' has had an attempt for a later time than {}", own(|occurrence| occurrence.time))
+                format!(
+                    "'{key}' has had an attempt for a later time than {}, so this run is skipped",
+                    own(|occurrence| occurrence.time)
+                )
             }
             Cause::Late(late) => format!(
                 "'{key}' had to start within {} after {}; the next run is due at {}",
@@ -78,7 +81,10 @@ impl JobMessages<'_> {
                 own(|occurrence| occurrence.next)
             ),
             Cause::Turn => {
-                format!("'{key}' has failed on this host while another one asked for it; that one goes next")
+                format!(
+                    "'{key}' has failed on this host while another one asked for it; this run is skipped so that the \
+                     other host goes next"
+                )
             }
             Cause::JustFailed { failure, left } => format!(
                 "'{key}' has just failed ({} on {}); to save its attempts, other hosts skip it for {} more",
@@ -115,16 +121,16 @@ impl JobMessages<'_> {
             }
             Problem::OtherCommand(success) => log_error!(
                 Done,
-                "'{key}' has succeeded for {} with another command ({} on {}), so this one is skipped; give each job a \
-                 key of its own",
+                "'{key}' has succeeded for {} with another command ({} on {}), so this run is skipped; give each job \
+                 a key of its own",
                 self.format(success.occurrence.time),
                 success.end.info.program.as_deref().unwrap_or_default(),
                 success.end.info.host
             ),
             Problem::EmptiedFile => log_error!(
                 Done,
-                "'{key}' is done and this run is skipped, but the shell has emptied the file for its output; redirect inside the \
-                 lock: -c 'COMMAND >FILE'"
+                "'{key}' is done and this run is skipped, but the shell has emptied the file that the output is \
+                 redirected to; redirect inside the lock: -c 'COMMAND >FILE'"
             ),
         }
     }
@@ -147,7 +153,7 @@ impl JobMessages<'_> {
     fn compare(&self, clocks: Clocks) -> String {
         let host = self.format(clocks.host);
         let store = self.format(clocks.store);
-        format!("the clock of this host shows {host}, and that of the store {store}; correct the wrong one")
+        format!("the clock of this host shows {host}, and that of the store {store}; correct the clock that is wrong")
     }
 
     /// Formats a time in the zone of the schedule.

@@ -30,8 +30,10 @@ impl Window {
         if error.code != Code::Unreachable || !self.line.is_outside_window(self.began..host_time()) {
             return Err(error);
         }
-        let message =
-            format!("'{}' is outside the window of '--start-within', so this is no error: {:#}", self.key, error.error);
+        let message = format!(
+            "'{}' is outside the window of '--start-within', so the run is skipped, and this is no error: {:#}",
+            self.key, error.error
+        );
         Reason::Late.log(MessageCode::Busy, &message);
         report.set_skipped(Reason::Late, message);
         Ok(ExitStatus::Code(self.code))

@@ -69,7 +69,7 @@ fn not_found(name: &str, why: &str) -> String {
     } else if !name.contains('/') && Path::new(name).is_file() {
         format!("; for the file in this directory, write './{name}'")
     } else if SHELL_WORDS.contains(&name) || name.contains([' ', '=', ';', '|', '&', '>']) {
-        "; for a line of shell, write: dlock run KEY -c 'LINE'".into()
+        "; for a shell command, write: dlock run KEY -c 'LINE'".into()
     } else {
         String::new()
     };

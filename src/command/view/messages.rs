@@ -64,7 +64,7 @@ pub(in crate::command) fn taken(key: &Key, holders: &[Holder], waiting: usize, n
     };
     if first.is_cooling() {
         let left = first.hold_until.map_or(Duration::ZERO, |until| until.since(now));
-        return format!("'{key}' stays taken for {} more by --min-hold, for {}", span(left), first.info);
+        return format!("'{key}' stays taken for {} more by --min-hold, last held by {}", span(left), first.info);
     }
     let others = others(holders);
     let since = span(now.since(first.granted_at));
@@ -153,7 +153,7 @@ impl Wait<'_> {
         let OwnerInfo { note, program, .. } = &first.info;
         if first.is_cooling() {
             let left = span(first.hold_until.map_or(Duration::ZERO, |until| until.since(now)));
-            let taken = format!("stays taken for {left} more by --min-hold, for {}", first.info);
+            let taken = format!("stays taken for {left} more by --min-hold, last held by {}", first.info);
             return fitting([format!("{taken}; {long}"), format!("{taken}; {short}"), taken], room);
         }
         let who = format!("held by {}", first.info);

@@ -261,8 +261,8 @@ impl Goal for Claim {
             if self.terms.replace {
                 log_warn!(
                     Waiting,
-                    "'--replace' stops nothing in the lease of its own owner '{owner}', and waits for '{key}'; give each \
-                     run another owner"
+                    "'--replace' stops nothing in the lease of its own owner '{owner}', and waits for '{key}'; give \
+                     each run a different owner"
                 );
             } else if self.joining == Joining::Enter {
                 log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{key}'");

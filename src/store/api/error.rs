@@ -103,7 +103,10 @@ pub(in crate::store) fn shown(message: &str) -> String {
 pub(in crate::store) fn no_record(key: &Key, place: &str, why: &RecordError) -> String {
     match why {
         RecordError::Newer(layout) => {
-            format!("the record of '{key}' was written by a newer version of dlock (layout {layout}); use that one")
+            format!(
+                "the record of '{key}' was written by a newer version of dlock (layout {layout}); upgrade dlock on \
+                 this host"
+            )
         }
         RecordError::Corrupt(why) => format!("the record of '{key}'{place} is not a valid dlock record: {why}"),
     }

@@ -72,7 +72,8 @@ impl EtcdBackend {
         if !self.knows_time() {
             diagnosis.know(
                 Diagnosis::UNKNOWN_CLOCK,
-                "unknown, because this port tells no date: '--once-per' and revoked leases go by the clock of each host",
+                "unknown, because this port does not report the time: '--once-per' and revoked leases go by the clock \
+                 of each host",
             );
         }
         facts.report(&mut diagnosis);

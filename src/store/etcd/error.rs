@@ -253,7 +253,9 @@ impl ClassifyError for ServerError {
             Self::NotAccepted => (ErrorKind::Unreachable, "it accepts no requests (REFUSED_STREAM or GOAWAY)".into()),
             Self::Http(_, text) if is_about_common_name(&text) => (
                 ErrorKind::Refused,
-                "its gateway refuses client certificates with a CommonName: use one without it, or none".into(),
+                "its gateway refuses client certificates with a CommonName: use a certificate without a CommonName, \
+                 or no certificate"
+                    .into(),
             ),
             Self::AllFailed(why) => {
                 (ErrorKind::Unreachable, format!("the request failed on all members: {}", why.join("; ")))
@@ -277,7 +279,9 @@ fn describe_status(status: u16, body: &str) -> (ErrorKind, String) {
         _ if DENIALS.contains(&status) => {
             (ErrorKind::Refused, format!("{answer}; allow this client in the proxy in front of etcd"))
         }
-        502..=504 => (ErrorKind::Unreachable, format!("{answer}; the proxy in front of etcd may reach no member")),
+        502..=504 => {
+            (ErrorKind::Unreachable, format!("{answer}; the proxy in front of etcd may be unable to reach any member"))
+        }
         _ => (ErrorKind::Unreachable, answer),
     }
 }

@@ -177,7 +177,7 @@ impl Swaps<'_> {
                 && let Err(failure) = backend.refill(connection, key, me, until)
             {
                 // The oldest waiter moves itself.
-                log_info!(NotNotified, "'{key}': no waiter has moved up: {}", backend.error(failure));
+                log_info!(NotNotified, "'{key}': cannot move waiters up in the queue: {}", backend.error(failure));
                 self.is_usable = false;
             }
             return Ok(Attempt::Done(answer));

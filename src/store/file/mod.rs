@@ -124,7 +124,10 @@ impl FileBackend {
             let Some(file) = self.directory.open_file(key, create)? else { return Ok(None) };
             let Some(file) = lock::take_mutex(file, is_newcomer, MUTEX_TIMEOUT).map_err(lock_error)? else {
                 let path = self.directory.file_path(key);
-                let message = format!("'{}' is kept locked by another dlock, which may be stopped", path.display());
+                let message = format!(
+                    "'{}' is kept locked by another dlock, which may be stopped (state T in ps)",
+                    path.display()
+                );
                 return Err(StoreError::new(ErrorKind::Stuck, message));
             };
             let locked = LockedFile::new(file).map_err(|error| self.key_error("access", key, &error))?;

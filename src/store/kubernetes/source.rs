@@ -54,7 +54,11 @@ impl Source {
     /// The first call fixes the choice, so that `kubectl config use-context` moves no running dlock.
     pub(super) fn read(&mut self) -> Result<(Cluster, Namespace), String> {
         if self.paths.iter().any(|path| path.as_os_str().len() > MAX_PATH && !path.exists()) {
-            return Err("KUBECONFIG has to name a file, and not to hold its contents; save them in one".into());
+            return Err(
+                "KUBECONFIG has to name a file, not hold its contents; save them in a file, and set KUBECONFIG to its \
+                 path"
+                    .into(),
+            );
         }
         if !self.is_named && self.pod.is_some() {
             // The user of a pod may have a home directory that it may not enter.

@@ -101,8 +101,8 @@ impl Address {
             _ if self.cluster.as_ref().is_ok_and(is_same) => {}
             _ => {
                 self.cluster = Err(format!(
-                    "the enclosing run locks at {server}, to which its kubeconfig no longer leads; restore the file, or name \
-                     the store with --store"
+                    "the enclosing run locks at {server}, but its kubeconfig no longer leads there; restore the file, \
+                     or name the store with --store"
                 ));
             }
         }

@@ -345,8 +345,8 @@ fn shares_its_database(facts: &Facts) -> Option<Finding> {
     Some(Finding::note(
         FindingId::HeldUp,
         format!("the locks share their database with {}", facts.foreign_tables.as_ref()?),
-        "a dump of that database locks the tables of dlock, which stops running commands, also the dump's own; a migration \
-         tool may propose to drop them",
+        "a dump of that database locks the tables of dlock, which stops running commands, including a dump that runs \
+         under dlock; a migration tool may propose to drop these tables",
         "give dlock a database of its own, and run mysqldump with '--single-transaction'",
     ))
 }
@@ -357,7 +357,7 @@ fn stops_for_schema_changes(facts: &Facts) -> Option<Finding> {
             FindingId::HeldUp,
             "the server is a node of a Galera cluster",
             "an ALTER TABLE in any database holds up all writes of the cluster, so a long schema change stops running \
-             commands, also the one that makes it",
+             commands, including the command that changes the schema",
             "give such jobs a --ttl of twice the longest schema change, or keep the locks on another server",
         )
     })

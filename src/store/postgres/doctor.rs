@@ -316,8 +316,8 @@ fn shares_its_schema(facts: &Facts) -> Option<Finding> {
     Some(Finding::note(
         FindingId::HeldUp,
         format!("the locks share their schema with {}", facts.foreign_tables.as_ref()?),
-        "a restore or a VACUUM FULL locks the tables of dlock, which stops running commands, also its own; a migration tool \
-         may propose to drop them",
+        "a restore or a VACUUM FULL locks the tables of dlock, which stops running commands, including a restore or \
+         VACUUM that runs under dlock; a migration tool may propose to drop these tables",
         "give dlock a database of its own",
     ))
 }

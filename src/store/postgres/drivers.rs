@@ -132,7 +132,7 @@ impl Translation {
                 }
                 None => {
                     let known = USED.map(|(name, _)| name).join(", ");
-                    return Err(format!("dlock knows no '{name}' behind the '?'; it knows {known}"));
+                    return Err(format!("unknown parameter '{name}' after the '?'; dlock knows {known}"));
                 }
             },
         }

@@ -257,9 +257,10 @@ impl ClassifyError for ServerError {
         match self {
             Self::Refused(error) => classify(&error, address),
             Self::Standby => (ErrorKind::Unreachable, STANDBY.into()),
-            Self::ReadOnly => {
-                (ErrorKind::Unreachable, "it is read-only, and 'target_session_attrs' asks for one that is not".into())
-            }
+            Self::ReadOnly => (
+                ErrorKind::Unreachable,
+                "it is read-only, and 'target_session_attrs' asks for a server that takes writes".into(),
+            ),
             Self::Subscriber => {
                 (ErrorKind::Unreachable, "it is a read-only subscriber; name its publisher first in the URL".into())
             }

@@ -179,7 +179,7 @@ fn split(hosts: &str) -> Result<(Vec<&str>, Vec<&str>), String> {
         };
         match host.as_bytes().get(end) {
             None | Some(b':') => Ok((end, (end + 1).min(host.len()))),
-            Some(_) => Err("behind an IPv6 address there is ':' and a port, or nothing".into()),
+            Some(_) => Err("only ':PORT' may follow an IPv6 address".into()),
         }
     };
     let mut names = Vec::new();

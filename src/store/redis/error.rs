@@ -113,8 +113,9 @@ impl ClassifyError for ServerError {
                 (ErrorKind::Unreachable, message.into())
             }
             Self::ClosedInHandshake => {
-                let message = "it closed the connection during the TLS handshake, as it does at 'maxclients', and as a proxy \
-                               without a server does; if it does not use TLS, write 'redis' instead of 'rediss' in the URL";
+                let message = "it closed the connection during the TLS handshake: it may be at 'maxclients', or be a \
+                               proxy without a server; if it does not use TLS, write 'redis' instead of 'rediss' in \
+                               the URL";
                 (ErrorKind::Crowded, message.into())
             }
             Self::NotMaster(role) => (ErrorKind::Unreachable, format!("it is a {}, not a master", role_name(&role))),

@@ -153,7 +153,7 @@ impl State {
         let Some(left) = time_left(credential, now).filter(|left| !left.is_zero() && *left <= limit) else { return };
         if !std::mem::replace(&mut self.has_warned, true) {
             let left = humantime::format_duration(left);
-            log_warn!(Refused, "the credentials for S3 end in {left}, and so does each lease of this process: {why}");
+            log_warn!(Refused, "the credentials for S3 end in {left}, and this process then loses its leases: {why}");
         }
     }
 }

@@ -58,7 +58,11 @@ impl S3Backend {
         }
         diagnosis.know("conditions", "obeyed, also in a race");
         if address.server.endpoint.is_some() {
-            diagnosis.know("time", "from the header 'Date'; a proxy that writes its own needs the clock of the server");
+            diagnosis.know(
+                "time",
+                "from the header 'Date'; a proxy that writes its own 'Date' must keep its clock in sync with the \
+                 server",
+            );
         }
         diagnosis.findings.extend(self.with_connection(self.until(), |connection| self.compare_clocks(connection))?);
         if address.server.base.starts_with("http:") && address.server.address().is_some_and(|it| !it.is_local()) {

@@ -125,7 +125,7 @@ impl ClassifyError for Reported {
             Self::Status { status, code, action, region, .. } => (status, code, action, region),
             Self::Skew(skew) => {
                 let minutes = (skew.as_secs() + 30) / 60;
-                let why = "a signature allows 15; set the clock of this host";
+                let why = "a signature allows 15 minutes; set the clock of this host";
                 return (
                     ErrorKind::Unfit,
                     format!("its clock and that of this host are {minutes} minutes apart, and {why}"),

@@ -241,8 +241,8 @@ impl Membership {
     pub(in crate::store) fn kind_and_message(&self) -> (ErrorKind, String) {
         if let Some(list) = self.left_for() {
             let message = format!(
-                "it was removed from its ring, whose nodes are now '{list}'; name these, or run 'dlock setup' to add \
-                 it again"
+                "it was removed from its ring, whose nodes are now '{list}'; name these in the URL, or run 'dlock \
+                 setup' to add it again"
             );
             return (ErrorKind::Unfit, message);
         }
@@ -255,7 +255,8 @@ impl Membership {
             Some(list) => (
                 ErrorKind::Unfit,
                 format!(
-                    "its ring has other nodes, '{list}'; name these, or run 'dlock setup' to install those of the URL"
+                    "its ring has other nodes, '{list}'; name these in the URL, or run 'dlock setup' to change the \
+                     ring to the nodes of the URL"
                 ),
             ),
         }

@@ -115,7 +115,7 @@ impl Ring {
             if ids.is_empty() { Ok(()) } else { node.revoke(&key, &ids, true, &OwnerInfo::default()).map(drop) }
         });
         if let Err(error) = taken {
-            log_info!(NotNotified, "cannot take the id of the ring from a node that has left it: {error}");
+            log_info!(NotNotified, "cannot remove the id of the ring from a node that has left it: {error}");
         }
     }
 

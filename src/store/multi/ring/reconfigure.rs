@@ -134,8 +134,10 @@ impl<'a> Reconfiguration<'a> {
         if self.list.has(name) || error.kind() != ErrorKind::Unreachable {
             return error;
         }
-        let message =
-            format!("{error}; clients may hold keys there: if it is lost for good, start an empty server in its place");
+        let message = format!(
+            "{error}; clients may hold keys there: if the node is lost for good, start an empty server in its \
+                 place"
+        );
         StoreError { words: message, ..error }
     }
 

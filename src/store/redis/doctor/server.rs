@@ -301,9 +301,9 @@ fn evicts(info: &ServerInfo) -> Option<Finding> {
             return Finding::note(
                 FindingId::EvictsFreeKeys,
                 format!("maxmemory-policy is '{policy}': Redis may evict the records of free keys ({when})"),
-                "an evicted record takes its successes with it, so jobs can run twice; Redis evicts no held locks, except \
-                 those that an older dlock renewed last; when nothing is left to evict, dlock cannot acquire locks \
-                 (exit code 69)",
+                "an eviction deletes the recorded successes of a key, so jobs can run twice; Redis evicts no held \
+                 locks, except those that an older dlock renewed last; when nothing is left to evict, dlock cannot \
+                 acquire locks (exit code 69)",
                 "run 'CONFIG SET maxmemory-policy noeviction', or use a separate server for locks; upgrade dlock on \
                  all machines",
             );
