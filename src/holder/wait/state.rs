@@ -189,7 +189,7 @@ impl State {
             _ if self.limit.is_only_crowded => {
                 let error = StoreError::new(
                     ErrorKind::Crowded,
-                    "the store had too many clients, and then too slow to grant the key",
+                    "the store was out of connections, and then too slow to grant the key",
                 );
                 End::Failed(timed_out(&error, wait))
             }

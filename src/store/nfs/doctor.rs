@@ -41,7 +41,7 @@ pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -
         FindingId::GracePeriod,
         "dlock cannot see the grace period of the server, in which clients of NFS 4 wait after a restart",
         format!(
-            "with the defaults of Linux clients wait up to 105s, and a job with this ttl survives {}s",
+            "with the defaults of Linux, clients wait up to 105s, and a job with this ttl survives {}s",
             silence.as_secs()
         ),
         "use '--ttl 3m' to outlast the grace period, and more to outlast a reboot; a job survives an outage of nearly \

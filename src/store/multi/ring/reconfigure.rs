@@ -135,8 +135,7 @@ impl<'a> Reconfiguration<'a> {
             return error;
         }
         let message = format!(
-            "{error}; clients may hold keys there: if the node is lost for good, start an empty server in its \
-                 place"
+            "{error}; clients may hold keys there: if the node is lost for good, start an empty server in its place"
         );
         StoreError { words: message, ..error }
     }
