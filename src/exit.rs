@@ -45,7 +45,7 @@ pub const TABLE: [(&str, &str); 14] = [
     ("the command's", "the command ended by itself"),
     (
         "128 + n",
-        "signal n ended the command, or dlock before the command started; dlock ends with signal n, which \
+        "signal n ended the command, or arrived before the command started; dlock ends with signal n, which \
          shells show as 128 + n",
     ),
     ("64", "invalid arguments or an invalid key"),

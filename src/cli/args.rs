@@ -130,7 +130,7 @@ pub(crate) enum Subcommand {
 /// `dlock status`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct Status {
-    /// The locks to show; '*' stands for any text [default: all that are held]
+    /// The locks to show; '*' stands for any text [default: all that are held or waited for]
     pub(crate) keys: Vec<OsString>,
     /// Only locks whose names begin with PREFIX
     #[arg(long, value_name = "PREFIX")]
@@ -154,7 +154,7 @@ pub(crate) struct Unlock {
     /// Stop only this holder, or remove this waiter; status shows the ID under LEASE
     #[arg(long, value_name = "ID")]
     pub(crate) lease: Option<String>,
-    /// Give the holder at most DUR to stop [default: the time until its lease ends]
+    /// Give the holder at most DUR to stop [default: the time until its lease ends, or 30s in a directory]
     #[arg(short, long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) wait: Option<String>,
     /// Free the lock at once; the old command may then overlap with the next one
@@ -272,7 +272,7 @@ pub(crate) struct Doctor {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
-    /// Accept the finding with this id: it is still shown, but does not change the exit code; can be repeated
+    /// Accept the warning with this id: it is still shown, but does not change the exit code; can be repeated
     #[arg(long, value_name = "ID")]
     pub(crate) accept: Vec<String>,
 }

@@ -45,7 +45,7 @@ pub(crate) struct Run {
         conflicts_with_all = ["also", "if_fence", "schedule", "once_per", "sequence", "first"]
     )]
     pub(crate) or: Vec<OsString>,
-    /// Let runs inside this one enter the same lock up to N levels deep [default: 16]
+    /// Let the command call 'dlock run' with the same KEY, up to N levels deep [default: 16]
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
     pub(crate) max_reentry: Option<u32>,
     /// Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]
@@ -71,7 +71,7 @@ pub(crate) struct Run {
     /// for that time: cron or a timer must start dlock
     #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
     pub(crate) schedule: Option<String>,
-    /// Skip runs for DUR after a success; or name a period of the calendar: minute, hour, day, week, month or year
+    /// Skip runs for DUR after a success. With minute, hour, day, week, month or year, the job is due at the start of that period
     #[arg(
         long,
         value_name = "DUR",
@@ -92,7 +92,7 @@ pub(crate) struct Run {
     /// Start the command no later than DUR after the scheduled time
     #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
     pub(crate) start_within: Option<String>,
-    /// Make up for the latest scheduled time now; ignores --attempts and --start-within
+    /// Run a job now that has failed or missed its time; ignores --attempts and --start-within
     #[arg(long, help_heading = "Once", conflicts_with_all = ["shared", "slots", "or"])]
     pub(crate) catch_up: bool,
 
@@ -126,7 +126,7 @@ pub(crate) struct AcquireArgs {
         allow_hyphen_values = true
     )]
     pub(crate) wait: Option<String>,
-    /// Exit with N if the run is skipped, as when the lock is held [default: 75]
+    /// Exit with N if the lock stays busy or the run is skipped [default: 75]
     #[arg(
         short = 'E',
         long,
@@ -149,7 +149,7 @@ pub(crate) struct AcquireArgs {
     /// Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]
     #[arg(long, value_name = "DUR", help_heading = "Lease", allow_hyphen_values = true)]
     pub(crate) ttl: Option<String>,
-    /// Keep the lock for at least DUR, even if the command ends sooner
+    /// Keep the lock for at least DUR, even if it is released sooner
     #[arg(long, value_name = "DUR", help_heading = "Lease", allow_hyphen_values = true)]
     pub(crate) min_hold: Option<String>,
     /// A note for others, shown by status (or DLOCK_NOTE)
@@ -162,7 +162,7 @@ pub(crate) struct AcquireArgs {
     /// Share a lease of 'dlock acquire' among all commands with this NAME (or DLOCK_OWNER)
     #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
     pub(crate) owner: Option<OsString>,
-    /// Queue ahead of all ordinary waiters
+    /// Queue ahead of all waiters without this option
     #[arg(long, help_heading = "Pipelines", conflicts_with = "if_fence")]
     pub(crate) first: bool,
     /// Get the lock although it is paused
@@ -198,7 +198,7 @@ pub(crate) struct Acquire {
         value_parser = clap::value_parser!(i32).range(1..)
     )]
     pub(crate) while_pid: Option<i32>,
-    /// Print key, lease, fence and end as JSON
+    /// Print JSON with the fields key, lease, fence and until
     #[arg(long)]
     pub(crate) json: bool,
     /// Stop the holders, and go first in the queue
@@ -212,7 +212,7 @@ pub(crate) struct Renew {
     /// The lease.
     #[command(flatten)]
     pub(crate) mine: LeaseArgs,
-    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]
+    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with --owner, the --ttl of acquire]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) ttl: Option<String>,
 }

@@ -117,7 +117,7 @@ fn report_end(name: &Key, keys: &[Key], others: &[&Pause]) {
         |pause: &&Pause| name.is_pattern() && keys.iter().chain([name]).any(|key| matches(&pause.pattern, key));
     match &others.iter().copied().filter(overlaps).collect::<Vec<_>>()[..] {
         [] => messages::report(MessageCode::Resumed, &format!("'{name}' is no longer paused")),
-        others => log_warn!(Resumed, "the pause of '{name}' has ended, but these go on: {}", quoted(others)),
+        others => log_warn!(Resumed, "the pause of '{name}' has ended, but these pauses remain: {}", quoted(others)),
     }
 }
 

@@ -151,7 +151,7 @@ pub(super) fn check_pin(pin: &File, store: &Setting<StoreAddress>) -> Result<(),
         Origin::File(_) | Origin::Default => "remove 'store' from it",
     };
     let (from, pin) = (&store.from, pin.path.value.display());
-    Err(config(format!("{from} names another store than '{pin}', which pins one for all users; {remedy}")))
+    Err(config(format!("{from} names another store than '{pin}', which pins the store for all users; {remedy}")))
 }
 
 /// Returns the store that a flag or a variable names.

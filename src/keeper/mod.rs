@@ -238,10 +238,10 @@ fn find_process(pid: Pid) -> Result<WatchedProcess, ExitError> {
         None => format!("there is no process {pid}"),
         Some(_) if pid == Pid::this() => format!("process {pid} is this dlock itself; call dlock without 'exec'"),
         Some(process) if process.is_protected() => {
-            format!("dlock could not stop process {pid} if the lease were lost; run dlock as the user of that process")
+            format!("if the lease were lost, dlock could not stop process {pid}; run dlock as the user of that process")
         }
         Some(_) if pid.as_raw() == 1 => {
-            "dlock could not stop process 1 if the lease were lost; use 'dlock run', or start \
+            "if the lease were lost, dlock could not stop process 1; use 'dlock run', or start \
              the container with an init process ('docker run --init')"
                 .into()
         }

@@ -229,7 +229,7 @@ fn every_user_uses_the_store_pinned_in_the_machine_config() {
     run("\"$1\" --config /dev/null fence k").is(0, &fence, "");
     run("DLOCK_STORE=file:$PWD/locks \"$1\" fence k").is(0, &fence, "");
     run("\"$1\" run other -- sh -c 'cd /; [ $(\"$0\" fence other) = $DLOCK_FENCE ]' \"$1\"").is(0, "", "");
-    let words = "names another store than '/etc/dlock.toml', which pins one for all users";
+    let words = "names another store than '/etc/dlock.toml', which pins the store for all users";
     for (script, source, remedy) in [
         ("\"$1\" -S file:x fence k", "--store", "leave it out"),
         ("rm home/.config/dlock/config.toml; \"$1\" -S file:x fence k", "--store", "leave it out"),

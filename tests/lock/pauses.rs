@@ -220,7 +220,7 @@ fn resume_does_not_claim_to_end_a_part_of_a_pause(store: &Store) {
     store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
     store.run(&["resume", "night/*"]).says(1, &["'night/*' is not paused; these are paused: '*'"]);
     store.run(&["pause", "night/*", "--for", "1h"]).is(0, "", "");
-    store.run(&["resume", "night/*"]).says(0, &["the pause of 'night/*' has ended, but these go on: '*'"]);
+    store.run(&["resume", "night/*"]).says(0, &["the pause of 'night/*' has ended, but these pauses remain: '*'"]);
     store.run(&["run", "-n", "night/a", "--", "true"]).says(75, &["is paused"]);
 }
 

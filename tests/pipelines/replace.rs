@@ -111,7 +111,7 @@ fn a_run_says_that_it_does_not_replace_its_own_owner(store: &Store) {
     assert!(store.run(&["acquire", "k", "--owner", "pr"]).status.success());
     let step = store.holding("k", &["--owner", "pr"], STAY);
     let mut next = Running::start(&mut store.dlock(&["run", "k", "--owner", "pr", "--replace", "--", "true"]));
-    next.await_message("'--replace' stops nothing in the lease of its own owner 'pr'");
+    next.await_message("'--replace' does not end the lease of its own owner 'pr'");
     all_succeed([step]);
     assert!(next.finish().status.success());
 }

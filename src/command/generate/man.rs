@@ -34,34 +34,37 @@ const RUN: Page = Page {
          in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. A dlock run of the same KEY inside CMD does not wait: it enters \
          the lock again. The options -x, -e, -o, --exclusive, --close, --nb, --nonblocking and --timeout of flock(1) \
          are accepted, too.",
-        "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, \
-         dlock stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. \
-         If dlock itself is killed, these processes are killed before another holder gets KEY. Background processes \
-         that CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
-         treats them like CMD. After SIGTERM, SIGHUP, SIGINT or SIGQUIT a run is no success for --schedule and --once-per.",
+        "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, dlock \
+         stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. If \
+         dlock itself is killed, these processes are killed before another holder gets KEY. Background processes that \
+         CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
+         treats them like CMD. If dlock receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, it records no success, even if \
+         CMD exits with 0.",
         "--schedule says when the job is due, in the five fields of crontab(5). cron or a timer must start dlock, best every \
          ten minutes. A run counts for the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the \
          run if the job has already succeeded for that time.",
-        "--once-per with a word, such as day, makes the job due at the start of each such period. --once-per DUR skips \
-         runs for DUR after the end of the last success.",
-        "An attempt is a start of CMD. --attempts limits the attempts for one scheduled time, on all hosts together. CMD \
-         finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in which an attempt may start. \
-         After a failure, a host skips one run if another host has asked for KEY. A skipped run exits with 75.",
+        "An attempt is a start of CMD for a scheduled time. --attempts limits the attempts for one scheduled time, on \
+         all hosts together. CMD finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in \
+         which an attempt may start. If other hosts also run the job, a host whose attempt has failed skips its next \
+         run. By default, a skipped run exits with 75.",
         "--cron is short for -n -q -E 0. -w and --replace override -n, -v overrides -q, and -E sets another code. \
          At a terminal, dlock still says why \
-         it skips a run. Outside the window of --start-within, an unreachable store is no error.",
+         it skips a run. Outside the window of --start-within, it also skips the run if the store is unreachable.",
         "--dry-run starts and writes nothing. It prints the store, whether CMD would start now, and the next three \
          scheduled times. It exits with 0 if the store and CMD are usable, and otherwise with the code of the fault.",
-        "--catch-up runs a job for its latest scheduled time, with the stored schedule and zone. It ignores --attempts, \
-         --start-within and --replace, and implies -n. It is skipped if KEY is held or paused, or if the job has succeeded.",
+        "--catch-up runs a job for its latest scheduled time, with the stored schedule and zone. It ignores \
+         --attempts, --start-within and --replace, and waits only with -w. It is skipped if KEY is held or paused, or \
+         if the job has succeeded.",
         "With --sequence, a run is skipped if a higher number waits for KEY, holds it or has held it. With --owner, \
          it enters the lease that dlock acquire has taken for that name, if there is one. Runs with the same owner \
          take turns.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
-         max-run, signal (received before CMD was started), unreachable, refused or error. reason tells \
-         why a run was busy: done, attempts, late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock ends, command_exit and command_signal how CMD ended. Unknown values \
-         are null. If dlock is killed, the old FILE stays.",
+         max-run, signal (received before CMD was started), unreachable, refused or error. busy means that the run was \
+         skipped, and refused that the store denied access. reason tells why the run was skipped: done, attempts, \
+         late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock \
+         ends, command_exit and command_signal how CMD ended. Unknown values are null. If dlock is killed, the old \
+         FILE stays.",
     ],
     exit: &TABLE,
     examples: &[
@@ -80,7 +83,7 @@ const RUN: Page = Page {
         ("Make up for a night that has failed", "dlock run --catch-up nightly -- nightly-report"),
         ("Run at most three at once", "dlock run --slots 3 convert -- ffmpeg -i in.mov out.mp4"),
         (
-            "Run only if the lock was not held since it was looked at",
+            "Run only if no other run has held the lock since dlock fence",
             "F=$(dlock fence state); dlock run --if-fence $F state -- ./update",
         ),
     ],
@@ -89,7 +92,7 @@ const RUN: Page = Page {
 const STATUS: Page = Page {
     about: &[
         "Shows who holds each KEY, since when, and how many runs wait for it. Without KEY it shows all locks that are \
-         held or waited for. A KEY with '*' also shows the locks in use that match it, and with --all the free ones. \
+         held or waited for. A KEY with '*' selects the matching locks. --all includes those that are free. \
          With --json it prints one object, whose field names never change.",
     ],
     exit: &[("0", "at least one of the locks shown is held"), ("1", "none of them is held")],
@@ -103,7 +106,8 @@ const UNLOCK: Page = Page {
     about: &[
         "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
          holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
-         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, the waiter leaves the queue.",
+         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, the \
+         waiter leaves the queue.",
         "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
          of dlock acquire without --while is also freed at once: dlock cannot stop the script that holds it.",
     ],
@@ -118,8 +122,8 @@ const UNLOCK: Page = Page {
 const PAUSE: Page = Page {
     about: &[
         "Keeps KEY from being acquired on any host until the time of --for is over, say during maintenance. In KEY, '*' \
-         stands for any text. Locks that are used for the first time later are included. Present holders go on, and \
-         waiting runs go on waiting. A run that does not wait exits with 75, and says who has paused the lock and why.",
+         stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
+         waiting runs go on waiting. A run that does not wait is skipped.",
         "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
     ],
     exit: &[
@@ -149,9 +153,10 @@ const WAIT: Page = Page {
 
 const JOBS: Page = Page {
     about: &[
-        "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each of \
-         its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, paused, due, \
-         running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it.",
+        "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each \
+         of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, paused, \
+         due, running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it. A new \
+         job waits for its first scheduled time.",
         "With --json it prints one object with a list 'jobs', whose field names never change.",
     ],
     exit: &[("0", "always, unless the store fails")],
@@ -160,9 +165,9 @@ const JOBS: Page = Page {
 
 const OVERDUE: Page = Page {
     about: &[
-        "Lists the jobs of dlock run --schedule that have been due for longer than --grace, by the clock of the store. A job \
-         is listed at once if its attempts are used up or its window has closed. It is not listed while its first attempt \
-         runs within --max-run. Without --json, dlock prints nothing if all is well.",
+        "Lists the jobs of dlock run --schedule that have been due for longer than --grace, by the clock of the store. \
+         A job that is not running is listed at once if its attempts are used up or its window has closed. It is not \
+         listed while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well.",
     ],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
     examples: &[("In a crontab: get a mail about jobs that did not run", "5 8 * * * dlock overdue nightly")],
@@ -170,12 +175,13 @@ const OVERDUE: Page = Page {
 
 const FORGET: Page = Page {
     about: &[
-        "Removes the last success, the schedule, the attempts and the history of KEY, so that its job runs again or is no longer \
-         overdue. The fencing token, the counters, pauses and what dlock guard remembers stay. It asks for confirmation \
-         unless --yes is given. It warns if the job will not run again, because its --start-within is over.",
+        "Removes the last success, the schedule, the attempts, the build number and the history of KEY, so that its \
+         job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
+         guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
+         because its --start-within is over.",
     ],
     exit: &[
-        ("0", "the past of the lock is removed"),
+        ("0", "the data of the lock was removed"),
         ("1", "the store has nothing to remove"),
         ("75", "the lock is held, or the question was answered with no"),
     ],
@@ -198,13 +204,12 @@ const ACQUIRE: Page = Page {
     about: &[
         "Acquires the lock KEY for a script that cannot be started by dlock run, and prints the id of the lease. The \
          lease outlives dlock. It ends when its --ttl has passed since it was acquired or last renewed. dlock renew \
-         and dlock release need its id.",
-        "If a signal arrives before the id is printed, or if nothing reads the id, dlock releases the lease. status \
+         and dlock release need its id or its owner.",
+        "If a signal arrives before the id is printed, or if dlock cannot write the id, dlock releases the lease. status \
          shows the process that called dlock as the holder. Without --while, dlock does not stop the script when the \
          lease is lost: the script must call dlock check.",
         "With --while PID, a background process renews the lease until the process PID ends. It stops PID if the lease is \
          lost.",
-        "With --json the output is one object with key, lease, fence and until.",
     ],
     exit: &[
         ("0", "the lock was acquired, and the id of its lease was printed"),
@@ -213,7 +218,7 @@ const ACQUIRE: Page = Page {
     ],
     examples: &[
         ("Hold a lock until the script ends", "lease=$(dlock acquire deploy --while $$) || exit"),
-        ("Stop before the next step if the lease is lost", "dlock check >/dev/null || exit"),
+        ("Release it earlier", "DLOCK_LEASE=$lease dlock release deploy"),
     ],
 };
 
@@ -223,14 +228,14 @@ const RENEW: Page = Page {
          renew a lease that has ended.",
     ],
     exit: &[("0", "the lease was renewed"), ("76", "the lease no longer holds the lock")],
-    examples: &[("Ten more minutes", "dlock renew --ttl 10m || exit")],
+    examples: &[("Ten more minutes, with DLOCK_KEY and DLOCK_LEASE exported", "dlock renew --ttl 10m || exit")],
 };
 
 const RELEASE: Page = Page {
-    about: &["Releases a lease of dlock acquire. A dlock run releases its lock itself; dlock unlock ends it early."],
+    about: &["Releases a lease of dlock acquire. A dlock run releases its lock itself. To stop it, use dlock unlock."],
     exit: &[("0", "the lease was released"), ("76", "the lease no longer held the lock")],
     examples: &[(
-        "Release the lock at the end of a script, also after a signal",
+        "Release the lock at the end of a script that exports DLOCK_KEY and DLOCK_LEASE",
         "trap 'dlock release' EXIT; trap 'exit 130' INT; trap 'exit 143' TERM",
     )],
 };
@@ -238,12 +243,12 @@ const RELEASE: Page = Page {
 const CHECK: Page = Page {
     about: &[
         "Asks the store whether the lease still holds the lock, and prints for how many more whole seconds it is \
-         valid. The possible difference between the clocks is already subtracted. The output is inf for the lease of \
-         a dlock run in a directory of this machine: it lasts as long as that run.",
+         valid. The possible difference between the clocks is already subtracted. In a local directory, the lease of \
+         dlock run does not expire, so check prints inf.",
     ],
     exit: &[("0", "the lease holds the lock"), ("76", "the lease is lost, or its holder was asked to release it")],
     examples: &[
-        ("Before each step of a script", "dlock check >/dev/null || exit"),
+        ("Before each step of a script that exports DLOCK_KEY and DLOCK_LEASE", "dlock check >/dev/null || exit"),
         ("Stop a step before the lease ends", "timeout \"$(dlock check)\" ./step"),
     ],
 };
@@ -276,7 +281,7 @@ const GUARD: Page = Page {
         ("In a job that runs under a lock", "dlock guard db -- psql -f update.sql"),
         (
             "The same for a database on another machine",
-            "ssh dbhost dlock guard db --fence $DLOCK_FENCE -- psql -f update.sql",
+            "ssh dbhost dlock -S file:/srv/guards guard db --fence $DLOCK_FENCE -- psql -f update.sql",
         ),
     ],
 };
@@ -291,12 +296,13 @@ const HISTORY: Page = Page {
          dlock unlock, and unlocked at once for dlock unlock --force.",
         "Rows that begin with 'skipped' under HOW show the last skipped run of each host, with the \
          reason.",
-        "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two events. If a holder dies, its lease ends by its \
-         --ttl; in a directory, the end is recorded when another run asks for KEY.",
+        "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two \
+         events. On a server, a dead holder's lease expires after --ttl. In a directory, the next run records that the \
+         holder died.",
         "With --timeline it draws a line for each lock, with time from left to right and a legend. A failure is never \
-         hidden by a success in the same column. Before its oldest event, a lock has only numbers for each hour or day.",
-        "With --daily it lists the last 35 days in UTC: the good, failed and lost runs, the scheduled times without a \
-         success, and the longest good run. With --json they are in the list 'days'.",
+         hidden by a success in the same column. For older runs, the store keeps only counts for each hour or day.",
+        "With --daily it lists the last 35 days in UTC: the successful, failed and lost runs, the scheduled times without a \
+         success, and the longest successful run. With --json they are in the list 'days'.",
         "With --json it prints one object with all events, in UTC. For several keys or a pattern, its list 'keys' has \
          such an object for each lock. The field names never change.",
     ],
@@ -330,19 +336,14 @@ const METRICS: Page = Page {
 
 const DOCTOR: Page = Page {
     about: &[
-        "Checks whether the store is safe for locks. On a server it tries a lock on a key of its own. It prints the settings in use and where \
-         they come from, the latency of the store, the difference between its clock and that of this machine, and the \
-         version and configuration of the store. Then it prints each problem (finding) with its consequence for locks \
-         and a remedy.",
-        "The findings cover Redis and Valkey (eviction, persistence, replication, access without a password, \
-         versions), sentinels and clusters (failover, slots without a server, replicas), PostgreSQL and MySQL (durability, \
-         standbys, poolers, missing tables and privileges), NATS (replicas, storage, sync interval), etcd (members, \
-         alarms, versions with known faults, compaction) and directories (file system, free space, permissions).",
+        "Checks whether the store is safe for locks. On a server it tries a lock on a key of its own. It prints the \
+         settings in use and where they come from, the latency of the store, the difference between its clock and that \
+         of this machine, and the version and configuration of the store. Then it prints each problem (finding) with \
+         its consequence for locks and a remedy.",
         "A Redis user needs +info +config|get for doctor, and +cluster|info +cluster|slots on a cluster.",
         "Each finding has an id. A finding that is accepted, with --accept or with 'accept' in the config file, is \
          still shown but does not change the exit code. Errors cannot be accepted. The page man/reference/doctor.md lists \
-         all ids. With --json doctor prints one object, whose field names never change, also if the store cannot be \
-         used.",
+         all ids. With --json doctor prints one object, even if the store is unusable. Its field names never change.",
     ],
     exit: &[
         ("0", "no problems; there may be notes and accepted warnings"),
@@ -350,7 +351,7 @@ const DOCTOR: Page = Page {
     ],
     examples: &[
         ("Check a store before using it for the first time", "dlock doctor -S redis://redis.example"),
-        ("Accept that a cache is the only server", "dlock doctor --accept evicts-keys --accept not-persistent"),
+        ("Accept a Redis server that may lose locks", "dlock doctor --accept evicts-keys --accept not-persistent"),
         ("Print the findings for a program", "dlock doctor --json | jq -r '.findings[] | .severity + \": \" + .what'"),
     ],
 };
@@ -358,15 +359,15 @@ const DOCTOR: Page = Page {
 const SETUP: Page = Page {
     about: &[
         "Prepares a store for locks. Running it again changes nothing. In PostgreSQL and MySQL it creates the tables, in NATS \
-         the bucket, and on NFS the directory. Other stores need no setup: dlock setup checks that they can be used.",
-        "Only setup makes an nfs: store, because a share that is not mounted must not become a second store. For the same \
+         the bucket, and on NFS the directory. In other stores it checks the access.",
+        "Only setup makes an nfs: store. Otherwise a host without the mount would create its own locks. For the same \
          reason, it refuses a local file system without --local.",
         "It gives the store a random id if it has none, and prints the id. With that id in DLOCK_STORE_ID, or as store_id in \
-         the config file, dlock refuses any other store. With this setting, setup gives that id to a store that has none.",
-        "For a ring, setup makes the nodes of the URL the nodes of the ring. It first closes all nodes, old and new, \
-         and waits for the holders of locks that move to another node. Then it opens the ring with the new list of \
-         nodes, and refuses clients that still use the old URL. If such a lock is held for longer than --wait, \
-         nothing changes. If setup is killed, the next setup completes its work.",
+         the config file, dlock refuses any other store. If DLOCK_STORE_ID is set, setup uses that id in place of a random one.",
+        "A ring spreads locks over several Redis nodes. setup changes the ring to the nodes in the URL. It first \
+         blocks new runs on all nodes, and waits for the holders of locks that move to another node. Then it opens the \
+         ring with the new list of nodes, and refuses clients that still use the old URL. If such a lock is held for \
+         longer than --wait, nothing changes. If setup is killed, the next setup completes its work.",
         "With --print it changes nothing. It prints the commands that an administrator can run instead, or says that \
          none are needed. For etcd these create the role that a user needs.",
     ],

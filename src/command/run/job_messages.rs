@@ -53,7 +53,7 @@ impl JobMessages<'_> {
                 self.format(next)
             ),
             Cause::DoneWithin { success, ago, left } => format!(
-                "'{key}' has succeeded {} ago, for {}; the next run is due in {}",
+                "'{key}' has succeeded {} ago, for the run of {}; the next run is due in {}",
                 messages::span(ago),
                 success.info,
                 messages::span(left)
@@ -63,8 +63,8 @@ impl JobMessages<'_> {
                 let time = own(|occurrence| occurrence.time);
                 let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
                 format!(
-                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up', which \
-                     unlike 'dlock forget' keeps its history",
+                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up' \
+                     ('dlock forget' would delete its history)",
                     failure.unwrap_or_default()
                 )
             }
@@ -82,7 +82,7 @@ impl JobMessages<'_> {
             ),
             Cause::Turn => {
                 format!(
-                    "'{key}' has failed on this host while another one asked for it; this run is skipped so that the \
+                    "'{key}' has failed on this host while another host asked for it; this run is skipped so that the \
                      other host goes next"
                 )
             }
@@ -153,7 +153,9 @@ impl JobMessages<'_> {
     fn compare(&self, clocks: Clocks) -> String {
         let host = self.format(clocks.host);
         let store = self.format(clocks.store);
-        format!("the clock of this host shows {host}, and that of the store {store}; correct the clock that is wrong")
+        format!(
+            "the clock of this host shows {host}, but the store's clock shows {store}; correct the clock that is wrong"
+        )
     }
 
     /// Formats a time in the zone of the schedule.

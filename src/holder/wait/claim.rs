@@ -261,7 +261,7 @@ impl Goal for Claim {
             if self.terms.replace {
                 log_warn!(
                     Waiting,
-                    "'--replace' stops nothing in the lease of its own owner '{owner}', and waits for '{key}'; give \
+                    "'--replace' does not end the lease of its own owner '{owner}', and waits for '{key}'; give \
                      each run a different owner"
                 );
             } else if self.joining == Joining::Enter {

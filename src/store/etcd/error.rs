@@ -312,7 +312,9 @@ fn describe(refusal: &Refusal, address: &Address) -> (ErrorKind, String) {
         code::INVALID if contains("user name is empty") => {
             let advice = "write 'USER:PASSWORD@' before the host in the URL";
             let words = if address.tls.identity.is_some() {
-                format!("it requires a login, and takes no certificate for one without '--client-cert-auth': {advice}")
+                format!(
+                    "it requires a login, and accepts a certificate as a login only with '--client-cert-auth': {advice}"
+                )
             } else {
                 format!("it requires a login: {advice}")
             };

@@ -142,7 +142,7 @@ fn another_schedule_or_zone_is_reported_once(store: &Store) {
 fn a_host_whose_clock_is_ahead_is_refused_and_one_that_is_behind_is_warned(store: &Store) {
     let clock = WallClock::new(store);
     let run = |shift| finish(clock.shift(&mut store.dlock(&["run", "k", "--once-per", "minute", "--", "true"]), shift));
-    run(3 * 86_400).says(78, &["the clock of this host shows 20", ", and that of the store 20"]);
+    run(3 * 86_400).says(78, &["the clock of this host shows 20", ", but the store's clock shows 20"]);
     // By a clock of whole seconds, the job is not late in the first second of a minute.
     let alarm = || store.run(&["overdue", "--grace", "0"]).stdout;
     crate::support::wait_for("the alarm", || alarm().contains("skipped: its clock is wrong"));

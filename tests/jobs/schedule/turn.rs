@@ -6,7 +6,7 @@ use super::job;
 use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{Running, Store, finish};
 
-const PASSES: &str = "'k' has failed on this host while another one asked for it";
+const PASSES: &str = "'k' has failed on this host while another host asked for it";
 
 /// The hosts that try the job `k`.
 struct Hosts<'a> {

@@ -42,20 +42,21 @@ fn a_monitor_gets_one_ping_and_only_after_a_success() {
 fn one_message_is_sent_for_each_night_without_a_success() {
     let hosts = Hosts::new();
     let [job, alarm] = &crontab_jobs(&recipe("Send one message"))[..] else { panic!("two lines") };
-    hosts.install("notify", r#"echo "message: $1""#);
+    hosts.install("notify", r#"[ $DLOCK_ATTEMPT = 2 ] && echo "message: $1""#);
+    hosts.at("03-01 12:00").run("web1", "dlock pause 'alarm/*' --for 30d").is(0, "", "");
     for (day, good_attempt, messages) in [(2, 3, 0), (3, 4, 1), (4, 4, 1), (5, 1, 0)] {
         hosts.install("nightly-report", &format!("[ $DLOCK_ATTEMPT = {good_attempt} ]"));
         for minute in ["00", "10", "20", "30"] {
             hosts.cron(&[&format!("03-0{day} 03:{minute}")], job);
         }
-        let mail = hosts.cron(&[&format!("03-0{day} 08:05")], alarm);
+        let mail = hosts.cron(&[&format!("03-0{day} 08:10"), &format!("03-0{day} 08:20")], alarm);
         assert_eq!([mail.matches("message: ").count(), mail.matches("3 of 3").count()], [messages; 2], "{mail}");
     }
 }
 
 #[test]
 fn job_b_runs_only_after_job_a_has_succeeded() {
-    for limits in ["", "--attempts 9 --start-within 3h "] {
+    for limits in ["", "--attempts 9 "] {
         let hosts = Hosts::new();
         let line = &crontab_jobs(&recipe("Run job B"))[0].replace("--schedule", &format!("{limits}--schedule"));
         assert_eq!(hosts.cron(&["03-01 03:00"], line), "imported\nreport written\n");
@@ -93,11 +94,11 @@ fn a_host_that_is_taken_out_finishes_its_job_and_starts_no_other() {
     let recipe = recipe("Take a host");
     let line = &crontab_jobs(&recipe)[0];
     let job = start(hosts.at(NIGHT[0]), "nightly-report", line);
-    let steps = &blocks_in(&recipe, "sh")[0];
-    hosts.run("web1", &steps.replace("wait", "wait -w 0")).says(75, &["nightly"]);
+    let names_host = || hosts.run("web1", &blocks_in(&recipe, "shell")[0]).stdout.contains("web1");
+    assert!(names_host());
     job.finish().is(0, "", "");
-    hosts.run("web1", steps).is(0, "", "");
-    hosts.at("03-03 03:00").run("web1", line).is(0, "", "");
+    assert!(!names_host());
+    hosts.at("03-03 03:00").run("web1", &format!("{line} && echo a second job")).is(0, "", "");
     hosts.run("web2", &format!("HOME=/nonexistent; {line}")).is(0, "ready\n", "");
 }
 

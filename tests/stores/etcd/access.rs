@@ -224,7 +224,7 @@ fn the_name_in_a_client_certificate_is_a_login_if_the_server_demands_certificate
         drop(server);
         let (_server, url) = certificates.start_with_users(program, false);
         let done = Store::new().at_url(&url).run(&["run", "k", "--", "true"]);
-        done.says(77, &["takes no certificate for one without '--client-cert-auth'", "'USER:PASSWORD@'"]);
+        done.says(77, &["accepts a certificate as a login only with '--client-cert-auth'", "'USER:PASSWORD@'"]);
     });
 }
 

@@ -184,8 +184,8 @@ fn every_demand_for_tls_is_followed_or_refused() {
         ("tls-version=TLSv1.2,TLSv1.3", None),
         ("tls-version=TLSv1.3", Some((77, "tls alert"))),
         ("tls-version=TLSv1.1", Some((78, "must include TLSv1.2"))),
-        ("loose-ssl-fp=00:11", Some((78, "'ssl-fp' is a demand on TLS"))),
-        ("ssl-cipher=AES128-SHA", Some((78, "'ssl-cipher' is a demand on TLS"))),
+        ("loose-ssl-fp=00:11", Some((78, "'ssl-fp' is a TLS setting"))),
+        ("ssl-cipher=AES128-SHA", Some((78, "'ssl-cipher' is a TLS setting"))),
         ("ssl-cipher=AES128-SHA\n[dlock]\nssl-cipher=", None),
         ("loose-get-server-public-key\nenable-cleartext-plugin\nssl-fips-mode=OFF", None),
     ] {

@@ -148,7 +148,7 @@ fn refuse_other_demands(options: &Options) -> Result<(), String> {
     };
     let Some(name) = options.in_effect().find(is_other) else { return Ok(()) };
     let why =
-        "is a demand on TLS that dlock cannot follow; remove it, or give it an empty value in a later group [dlock]";
+        "is a TLS setting that dlock does not support; remove it, or give it an empty value in a later group [dlock]";
     let message = options.fault(name, why);
     Err(if REFUSED.contains(&name) { message } else { message.replace(&format!("'{name}'"), "the option") })
 }
