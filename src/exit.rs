@@ -53,7 +53,7 @@ pub const TABLE: [(&str, &str); 14] = [
     ("70", "a bug in dlock"),
     ("71", "the operating system refused a request, such as fork"),
     ("73", "the lock directory cannot be created or trusted, or the file of --report cannot be written"),
-    ("75", "busy: the key could not be acquired in time (-E changes this code)"),
+    ("75", "busy: the key could not be acquired in time, or the run was skipped (-E changes this code)"),
     (
         "76",
         "the lease was lost or revoked while the command ran; overrides 124, which overrides the command's own code",

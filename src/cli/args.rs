@@ -93,7 +93,7 @@ pub(crate) enum Subcommand {
     Resume(Resume),
     /// Wait until a lock is free, without taking it
     Wait(Wait),
-    /// Remove the schedule and the past runs of a free lock
+    /// Remove the schedule, build number and past runs of a free lock
     Forget(Forget),
 
     /// Acquire a lock, and print the id of the lease

@@ -162,7 +162,7 @@ pub(crate) struct AcquireArgs {
     /// Share a lease of 'dlock acquire' among all commands with this NAME (or DLOCK_OWNER)
     #[arg(long, value_name = "NAME", help_heading = "Pipelines")]
     pub(crate) owner: Option<OsString>,
-    /// Queue ahead of all waiters without this option
+    /// Queue ahead of all waiters without --first or --replace
     #[arg(long, help_heading = "Pipelines", conflicts_with = "if_fence")]
     pub(crate) first: bool,
     /// Get the lock although it is paused

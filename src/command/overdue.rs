@@ -24,7 +24,7 @@ const COLUMNS: [Column; 7] = [
     Column::fixed("DUE"),
     Column::elastic("RESULT"),
     Column::fixed("ATTEMPTS"),
-    Column::fixed("LAST ATTEMPT"),
+    Column::fixed("LAST RUN"),
     Column::elastic("WHO"),
     Column::elastic("SCHEDULE"),
 ];

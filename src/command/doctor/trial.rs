@@ -96,7 +96,7 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
     Ok(result.unwrap_or_else(|error| {
         if error.kind() == ErrorKind::Crowded {
             let (why, remedy) = (
-                "runs wait for a free connection, and not in the order of their arrival",
+                "runs wait until the store has room, and then get their keys in any order",
                 "raise the limits of the server, or use a pooler",
             );
             return Some(Finding::warning(FindingId::FewConnections, error.message(), why, remedy));

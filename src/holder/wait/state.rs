@@ -187,10 +187,8 @@ impl State {
             Some(crowd) if !self.was_taken => End::Failed(timed_out(&crowd.error, wait)),
             // An earlier wait of the run has used up the time.
             _ if self.limit.is_only_crowded => {
-                let error = StoreError::new(
-                    ErrorKind::Crowded,
-                    "the store was out of connections, and then too slow to grant the key",
-                );
+                let error =
+                    StoreError::new(ErrorKind::Crowded, "the store was overloaded, and then too slow to grant the key");
                 End::Failed(timed_out(&error, wait))
             }
             _ => End::GaveUp,

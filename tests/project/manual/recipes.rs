@@ -79,12 +79,13 @@ fn the_loop_of_a_container_keeps_the_schedule_and_passes_a_stop_on() {
     hosts.install("nightly-report", job);
     let mut container = Running::start(&mut hosts.at(NIGHT[0]).shell("web1", &script));
     container.await_line("first");
-    hosts.run("web2", "dlock wait -q nightly").is(0, "", "");
+    let history = || hosts.run("web2", "dlock history nightly").stdout;
+    wait_for("a skipped run", || history().contains("skipped: done"));
     hosts.at("03-03 03:00");
-    container.await_line("second");
+    assert_eq!(container.read_line().as_deref(), Some("second"));
     container.signal(Signal::SIGTERM);
     wait_for("the end of the container", || container.has_ended());
-    assert!(hosts.run("web2", "dlock history nightly").stdout.contains("signal 15"));
+    assert!(history().contains("signal 15"));
     assert_eq!(container.finish().status.code(), Some(143));
 }
 
@@ -134,6 +135,7 @@ fn a_restored_directory_repeats_no_job() {
     fs::remove_dir_all(hosts.night.store.path("locks")).expect("it is ours");
     // By the clock of these hosts, the files are from the future.
     hosts.run("web1", &format!("{} --touch", step("tar -x"))).is(0, "", "");
+    assert!(hosts.run("web1", "dlock history nightly").stdout.contains("2026-03-01 03:00"));
     hosts.run("web1", step("--catch-up")).is(0, "", "");
     assert_eq!(hosts.cron(&LATER, JOB), "");
     assert_eq!(hosts.cron(&["03-03 03:00"], JOB), "ready\n");
