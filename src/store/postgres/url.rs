@@ -290,7 +290,7 @@ mod tests {
             ("postgres://u:12/cret@h/db", "%2F"),
             ("postgres://u:se@it/cret@h/db", "%2F"),
             ("postgres://u@h?password=se&cret", "%26"),
-            ("postgres://u:secret@h?sslmod=require", "no 'sslmod'"),
+            ("postgres://u:secret@h?sslmod=require", "unknown parameter 'sslmod'"),
             ("postgres://u:secret@h?sslmode=on", "'sslmode' must be"),
             ("postgres://u:secret@h?sslcert=c", "must be used together"),
             ("postgres://u:secret@h:x", "port"),

@@ -422,10 +422,6 @@ fn doctor_finds_a_server_that_is_too_slow_for_renewals() {
         // A third of the renewal interval is 2.8 s with this TTL.
         assert_eq!(read(&asked("30s"))["findings"], Value::Array(Vec::new()));
         // With this TTL it is 222 ms.
-        finds(
-            &asked("3s"),
-            "warning",
-            &["some responses of the store take ", "an attempt to renew a lease times out after 222.2ms"],
-        );
+        finds(&asked("3s"), "warning", &["some responses of the store take ", "a renewal times out after 222.2ms"]);
     });
 }
