@@ -43,7 +43,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "unlock" -d 'Stop the ho
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep all runs from acquiring a lock for some time'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
-complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the schedule and the past runs of a free lock'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the schedule, build number and past runs of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock, and print the id of the lease'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Extend a lease from \'dlock acquire\''
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "release" -d 'End a lease from \'dlock acquire\''
@@ -56,24 +56,24 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "metrics" -d 'Print metr
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "completions" -d 'Print a completion script for a shell'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "man" -d 'Print a man page'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s E -l conflict-exit-code -d 'Exit with N if the run is skipped, as when the lock is held [default: 75]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l slots -d 'Let up to N holders have the lock at once' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number; skip this build if a newer one waits for the lock or has held it' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold KEY as well while the command runs; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l or -d 'Take KEY instead if it is free first; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let runs inside this one enter the same lock up to N levels deep [default: 16]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let the command call \'dlock run\' with the same KEY, up to N levels deep [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-run -d 'Stop the command after DUR, and exit with 124' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l on-lost -d 'If the lock is lost, stop the command or let it continue: stop, continue [default: stop]' -r -f -a "stop\t'Stop it'
 continue\t'Let it continue. dlock still exits with 76'"
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l report -d 'Write a JSON report of the run to FILE' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l schedule -d 'When the job is due, such as \'0 3 * * *\'. After a success, all hosts skip it until it is due again. dlock does not wait for that time: cron or a timer must start dlock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Skip runs for DUR after a success; or name a period of the calendar: minute, hour, day, week, month or year' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Skip runs for DUR after a success. With minute, hour, day, week, month or year, the job is due at the start of that period' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zone of the schedule, such as Europe/Berlin [default: the local one]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start the command at most N times for one scheduled time' -r
@@ -87,12 +87,12 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l log-format -d 'Print
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s n -l nonblock -d 'Do not wait if the lock is held'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s s -l shared -d 'Share the lock with other --shared holders'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all ordinary waiters'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all waiters without --first or --replace'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l cron -d 'Skip silently if the lock is held: short for -n -q -E 0'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l dry-run -d 'Start nothing: check this line, and tell what it would do now'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Make up for the latest scheduled time now; ignores --attempts and --start-within'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run a job now that has failed or missed its time; ignores --attempts and --start-within'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
@@ -148,7 +148,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Stop only this holder, or remove this waiter; status shows the ID under LEASE' -r
-complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s w -l wait -d 'Give the holder at most DUR to stop [default: the time until its lease ends]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s w -l wait -d 'Give the holder at most DUR to stop [default: the time until its lease ends, or 30s in a directory]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l note -d 'The reason, shown by history and to the holder' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
@@ -203,11 +203,11 @@ complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s E -l conflict-exit-code -d 'Exit with N if the run is skipped, as when the lock is held [default: 75]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up to N holders have the lock at once' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if the command ends sooner' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number; skip this build if a newer one waits for the lock or has held it' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
@@ -220,16 +220,16 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l log-format -d 'P
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s n -l nonblock -d 'Do not wait if the lock is held'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s s -l shared -d 'Share the lock with other --shared holders'
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l first -d 'Queue ahead of all ordinary waiters'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l first -d 'Queue ahead of all waiters without --first or --replace'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ignore-pause -d 'Get the lock although it is paused'
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print key, lease, fence and end as JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print JSON with the fields key, lease, fence and until'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with an owner, its own ttl]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with --owner, the --ttl of acquire]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -290,7 +290,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand setup" -l local -d 'Make an 
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Print only errors'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l accept -d 'Accept the finding with this id: it is still shown, but does not change the exit code; can be repeated' -r
+complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l accept -d 'Accept the warning with this id: it is still shown, but does not change the exit code; can be repeated' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
