@@ -63,8 +63,7 @@ impl JobMessages<'_> {
                 let time = own(|occurrence| occurrence.time);
                 let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
                 format!(
-                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up' \
-                     ('dlock forget' would delete its history)",
+                    "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up'",
                     failure.unwrap_or_default()
                 )
             }
@@ -87,7 +86,8 @@ impl JobMessages<'_> {
                 )
             }
             Cause::JustFailed { failure, left } => format!(
-                "'{key}' has just failed ({} on {}); to save its attempts, other hosts skip it for {} more",
+                "'{key}' has just failed ({} on {}); other hosts skip it for {} more, so that they do not use up all \
+                 attempts at once",
                 ending_words(failure),
                 failure.info.host,
                 messages::span(left)

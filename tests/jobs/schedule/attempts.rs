@@ -19,7 +19,7 @@ fn the_command_starts_as_often_as_attempts_allows(store: &Store) {
     run_job(store, "k", "--attempts 2", FAIL).is(3, "2\n", "");
     let report = store.path("report");
     let options = format!("--attempts 2 --done-exit-code 0 --report {}", report.display());
-    run_job(store, "k", &options, FAIL).says(75, &["'k' has had 2 attempts for 20", "(exit 3 on ", "'dlock forget'"]);
+    run_job(store, "k", &options, FAIL).says(75, &["'k' has had 2 attempts for 20", "(exit 3 on ", "'--catch-up'"]);
     assert_eq!(assert_schema("report", &fs::read_to_string(report).expect("a report"))["reason"], "attempts");
     let late = alarm();
     assert!(late.status.code() == Some(1) && late.stdout.contains("exit 3  2 of 2"), "{late:#?}");
