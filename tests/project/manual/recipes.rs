@@ -130,6 +130,7 @@ fn a_restored_directory_repeats_no_job() {
     let step = |words| recipe.split(['`', '\n']).find(|span| span.contains(words)).expect("the step");
     assert_eq!(hosts.cron(&["03-01 03:00"], JOB), "report written\n");
     let job = start(hosts.at(NIGHT[0]), "nightly-report", JOB);
+    hosts.run("web1", "dlock pause -q nightly --for 7d").is(0, "", "");
     hosts.run("web1", step("tar -c")).is(0, "", "");
     job.finish().is(0, "", "");
     fs::remove_dir_all(hosts.night.store.path("locks")).expect("it is ours");
@@ -137,6 +138,7 @@ fn a_restored_directory_repeats_no_job() {
     hosts.run("web1", &format!("{} --touch", step("tar -x"))).is(0, "", "");
     assert!(hosts.run("web1", "dlock history nightly").stdout.contains("2026-03-01 03:00"));
     hosts.run("web1", step("--catch-up")).is(0, "", "");
+    hosts.run("web1", "dlock resume -q nightly").is(0, "", "");
     assert_eq!(hosts.cron(&LATER, JOB), "");
     assert_eq!(hosts.cron(&["03-03 03:00"], JOB), "ready\n");
 }
@@ -168,4 +170,15 @@ fn a_script_that_locks_itself_is_locked_again_when_its_daemon_calls_it() {
     hosts.install("report", r#"export -p >inherited; dlock status job >/dev/null && printf '[%s]' "$@""#);
     hosts.run("web1", "job --dry-run 'a b'").is(0, "[--dry-run][a b]", "");
     hosts.run("web1", ". ./inherited; job later").is(0, "[later]", "");
+}
+
+#[test]
+fn a_script_that_is_converted_from_flock_cannot_be_entered_by_its_own_programs() {
+    let hosts = Hosts::new();
+    let advice = page("flock");
+    let options = advice.split('`').find(|span| span.starts_with("-n -q -E 1")).expect("the options");
+    hosts
+        .install("job", &blocks_in(&page("scripts"), "shell")[0].replace("dlock run", &format!("dlock run {options}")));
+    hosts.install("report", "echo $1; [ $1 = inner ] || setsid -w job inner 2>/dev/null || echo kept out");
+    hosts.run("web1", "job outer").is(0, "outer\nkept out\n", "");
 }
