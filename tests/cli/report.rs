@@ -92,6 +92,24 @@ fn a_busy_run_reports_the_holders_of_the_key(store: &Store) {
     }
 }
 
+#[cfg(feature = "redis")]
+#[test(quick(redis))]
+fn the_reported_wait_includes_a_slow_check_of_the_store_id() {
+    use crate::support::redis::{REDIS, Server};
+    if !crate::support::has(REDIS) {
+        return;
+    }
+    let store = Store::on(Server::start(REDIS, &[]));
+    let id = store.run(&["setup", "-q"]).store_id().to_owned();
+    let _holder = store.holding("k", &[], "echo ready; cat >/dev/null");
+    let file = store.path("report.json");
+    store.server().ask(&["CLIENT", "PAUSE", "500", "ALL"]);
+    let mut run = store.dlock(&["run", "-q", "-w", "2", "--report", path(&file), "k", "--", "true"]);
+    finish(run.env("DLOCK_STORE_ID", id)).is(75, "", "");
+    let report = read(&file);
+    assert!(report["waited_ms"].as_u64() >= Some(2000), "{report:#}");
+}
+
 #[test(quick(file, redis))]
 fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
     let (done, report) = reported(store, &["k", "--if-fence", "7", "--", "true"]);

@@ -29,6 +29,7 @@ pub(in crate::command) struct Supervision {
 impl<'a> Run<'a> {
     /// Starts the guardian and opens the store, unless a signal arrives first.
     pub(super) fn open(plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
+        let asked = BootInstant::now();
         let mut supervision = Supervision::start(&plan)?;
         let key = &plan.options.terms.key;
         let only_key = (plan.options.also.is_empty() && plan.pool.is_none()).then_some(key);
@@ -37,7 +38,7 @@ impl<'a> Run<'a> {
             ControlFlow::Continue(store) => store,
             ControlFlow::Break(signal) => return Err(report.end_by(signal)),
         };
-        report.set_store(store.identity());
+        report.set_store(store.identity(), asked);
         plan.check_nesting(&*store)?;
         Ok(Self::new(plan, supervision, store, report))
     }

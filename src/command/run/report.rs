@@ -117,10 +117,10 @@ impl RunReport {
         self.key = Some(key.clone());
     }
 
-    /// Records the store and the start of the wait.
-    pub(super) fn set_store(&mut self, store: &str) {
+    /// Records the store and the start of the wait. Like `-w`, the wait includes opening the store.
+    pub(super) fn set_store(&mut self, store: &str, asked: BootInstant) {
         self.store = Some(store.to_owned());
-        self.asked = Some(BootInstant::now());
+        self.asked = Some(asked);
     }
 
     /// Records the leases of all keys. The first key of the command line is `key`.
