@@ -18,7 +18,7 @@
 //!
 //! # After a release
 //!
-//! 1. Name its commit in `tests/released/build`, and empty the list in `tests/released/changed`.
+//! 1. Name its commit in `tests/released/build`, and empty the lists `changed` and `reworded.sed` beside it.
 //! 2. Run `tests/released/write-api`. Do that only while today's `api.rs` compiles.
 //! 3. Add its new kinds of data to `tests/released/data/write.rs`, and its version to `tests/released/data.rs`. Then run
 //!    `DLOCK_RELEASED=$(tests/released/build) tests/run write_dumps --ignored`.
