@@ -160,7 +160,7 @@ fn a_missing_double_dash_shows_the_corrected_line() {
         done.says(64, &[]);
         assert!(!done.stderr.contains("is missing; write"), "{done:#?}");
     }
-    store.run(&["run", "k", "--", "-w", "5", "true"]).says(127, &["options of dlock stand before '--'"]);
+    store.run(&["run", "k", "--", "-w", "5", "true"]).says(127, &["put dlock's options before '--'"]);
     std::fs::remove_dir_all(store.path("locks")).expect("that run has created it");
     // An unknown option is not taken for the beginning of the command.
     for args in [["run", "k", "--fly", "true"], ["run", "k", "-9", "true"]] {

@@ -62,7 +62,7 @@ fn a_success_keeps_later_runs_out_and_a_failure_does_not(store: &Store) {
     asked_to_end.finish().is(0, "", "");
     once("echo done").is(0, "done\n", "");
     let skipped =
-        |done: &str| once(done).says(75, &["'k' has succeeded ", " ago, for ", "; the next run is due in 59m "]);
+        |done: &str| once(done).says(75, &["'k' has succeeded ", " ago on ", "; the job is due again in 59m "]);
     skipped("echo again");
     // Other runs of the key do not make dlock forget the success.
     for _ in 0..17 {

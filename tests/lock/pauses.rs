@@ -20,7 +20,7 @@ fn a_pause_lets_holders_finish_and_keeps_newcomers_out_until_it_is_ended(store: 
     store.run(&["pause", "job/*", "--for", "1h", "--note", "INC-42"]).says(0, &["'job/a' is still held"]);
     store
         .run(&["run", "-n", "job/a", "--", "true"])
-        .says(75, &["'job/a' is paused for 59m ", " more by ", " 'INC-42'"]);
+        .says(75, &["'job/a' is paused for 59m ", " more, by ", " 'INC-42'"]);
     holder.finish().is(0, "inner\n", "");
     store.run(&["run", "-w", "0.3", "job/a", "--", "true"]).says(75, &["is paused", "gave up after 300ms"]);
     store.run(&["resume", "job/*"]).is(0, "", "");

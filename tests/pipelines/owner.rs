@@ -67,7 +67,7 @@ fn runs_of_one_owner_enter_one_at_a_time(store: &Store) {
     let journal = Journal::new(store);
     acquire(store, "1h");
     let first = store.holding("k", &["--owner", "pr"], STAY);
-    as_owner(store, "run", &["-n", "--", "true"]).says(75, &["only one run of an owner has it at a time"]);
+    as_owner(store, "run", &["-n", "--", "true"]).says(75, &["two runs of the same owner cannot hold it at once"]);
     as_owner(store, "run", &["-w", "0.3", "--", "true"]).says(75, &["gave up after 300ms"]);
     let run = |number: usize| {
         let script = journal.visit(&number.to_string(), "sleep 0.05");

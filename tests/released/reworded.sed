@@ -7,3 +7,10 @@ s/an attempt to renew a lease times out/a renewal times out/
 s/stops nothing in the lease/does not end the lease/
 s/while another one asked/while another host asked/
 s/"'dlock forget'"/"'--catch-up'"/
+s/has succeeded for 20/has succeeded for the scheduled time 20/
+s/" ago, for "/" ago on "/
+s/the next run is due/the job is due again/
+s/use the same on all hosts/give all hosts the same schedule and zone/
+s/" more by "/" more, by "/
+s/only one run of an owner has it at a time/two runs of the same owner cannot hold it at once/
+s/options of dlock stand before/put dlock's options before/

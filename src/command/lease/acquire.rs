@@ -117,7 +117,7 @@ pub(in crate::command) fn report_busy(
     let terms = options.info.parse_terms();
     let mut taken = messages::taken(key, holders, *waiting, *now);
     if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(&terms)) {
-        taken.push_str(", and only one run of an owner has it at a time");
+        taken.push_str(", and two runs of the same owner cannot hold it at once");
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
     }

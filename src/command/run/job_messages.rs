@@ -47,13 +47,13 @@ impl JobMessages<'_> {
         let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map(time).unwrap_or_default());
         match cause {
             Cause::Done { success, next } => format!(
-                "'{key}' has succeeded for {}, on {}; the next run is due at {}",
+                "'{key}' has succeeded for the scheduled time {}, on {}; the job is due again at {}",
                 self.format(success.occurrence.time),
                 success.end.info,
                 self.format(next)
             ),
             Cause::DoneWithin { success, ago, left } => format!(
-                "'{key}' has succeeded {} ago, for the run of {}; the next run is due in {}",
+                "'{key}' has succeeded already, {} ago on {}; the job is due again in {}",
                 messages::span(ago),
                 success.info,
                 messages::span(left)
@@ -74,7 +74,7 @@ impl JobMessages<'_> {
                 )
             }
             Cause::Late(late) => format!(
-                "'{key}' had to start within {} after {}; the next run is due at {}",
+                "'{key}' had to start within {} after {}; the job is due again at {}",
                 messages::span(late.window),
                 own(|occurrence| occurrence.time),
                 own(|occurrence| occurrence.next)
@@ -107,13 +107,14 @@ impl JobMessages<'_> {
         match problem {
             Problem::OtherSchedule { stored, next_run } => log_error!(
                 OtherSchedule,
-                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; use the same on all hosts{}",
+                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; give all hosts the same schedule \
+                 and zone{}",
                 self.calendar().map(Calendar::expression).unwrap_or_default(),
                 self.calendar().map(Calendar::zone).unwrap_or_default(),
                 stored.expression,
                 stored.zone,
                 stored.host,
-                next_run.map(|time| format!("; the next run is due at {}", self.format(time))).unwrap_or_default()
+                next_run.map(|time| format!("; the job is due again at {}", self.format(time))).unwrap_or_default()
             ),
             Problem::IgnoredSuccess => messages::report_ignored_success(check.record, check.clocks.store),
             Problem::ClockOff => {
@@ -121,8 +122,8 @@ impl JobMessages<'_> {
             }
             Problem::OtherCommand(success) => log_error!(
                 Done,
-                "'{key}' has succeeded for {} with another command ({} on {}), so this run is skipped; give each job \
-                 a key of its own",
+                "'{key}' has succeeded for the scheduled time {} with another command ({} on {}), so this run is \
+                 skipped; give each job a key of its own",
                 self.format(success.occurrence.time),
                 success.end.info.program.as_deref().unwrap_or_default(),
                 success.end.info.host

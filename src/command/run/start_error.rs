@@ -65,7 +65,7 @@ fn not_found(name: &str, why: &str) -> String {
     let folder = env::current_dir().ok().filter(|_| name.contains('/') && !name.starts_with('/'));
     let place = folder.map_or_else(String::new, |folder| format!(" in '{}'", folder.display()));
     let hint = if name.starts_with('-') {
-        "; options of dlock stand before '--'".into()
+        "; put dlock's options before '--'".into()
     } else if !name.contains('/') && Path::new(name).is_file() {
         format!("; for the file in this directory, write './{name}'")
     } else if SHELL_WORDS.contains(&name) || name.contains([' ', '=', ';', '|', '&', '>']) {

@@ -64,7 +64,11 @@ pub(in crate::command) fn taken(key: &Key, holders: &[Holder], waiting: usize, n
     };
     if first.is_cooling() {
         let left = first.hold_until.map_or(Duration::ZERO, |until| until.since(now));
-        return format!("'{key}' stays taken for {} more by --min-hold, last held by {}", span(left), first.info);
+        return format!(
+            "'{key}' stays taken for {} more because of --min-hold, last held by {}",
+            span(left),
+            first.info
+        );
     }
     let others = others(holders);
     let since = span(now.since(first.granted_at));
@@ -116,7 +120,7 @@ pub(in crate::command) fn note(info: &OwnerInfo) -> Option<String> {
 fn paused(holders: &[Holder], now: Timestamp) -> Option<String> {
     let pause = holders.iter().filter(|holder| holder.pause.is_some()).max_by_key(|holder| holder.hold_until)?;
     let left = span(pause.hold_until.map_or(Duration::ZERO, |until| until.since(now)));
-    Some(format!("paused for {left} more by {}", pause.info.with_note()))
+    Some(format!("paused for {left} more, by {}", pause.info.with_note()))
 }
 
 /// The state of a wait for a key.
@@ -153,7 +157,7 @@ impl Wait<'_> {
         let OwnerInfo { note, program, .. } = &first.info;
         if first.is_cooling() {
             let left = span(first.hold_until.map_or(Duration::ZERO, |until| until.since(now)));
-            let taken = format!("stays taken for {left} more by --min-hold, last held by {}", first.info);
+            let taken = format!("stays taken for {left} more because of --min-hold, last held by {}", first.info);
             return fitting([format!("{taken}; {long}"), format!("{taken}; {short}"), taken], room);
         }
         let who = format!("held by {}", first.info);

@@ -118,7 +118,7 @@ fn a_changed_time_repeats_neither_the_job_nor_its_attempts() {
     let at = |time: &str, hour: u8, code: u8| {
         let line = format!("run -q -E 0 k --schedule 0_{hour}_*_*_* --attempts 2 -- sh -c echo_ran;exit_{code}");
         let done = run_at(&store, &clock, &format!("2025-03-{time}Z"), &line);
-        (done.stdout == "ran\n", done.stderr.contains("use the same on all hosts"))
+        (done.stdout == "ran\n", done.stderr.contains("give all hosts the same schedule and zone"))
     };
     assert_eq!(at("01T03:00", 3, 0), (true, false));
     assert_eq!([at("01T04:00", 4, 0), at("01T04:00", 3, 0)], [(false, true); 2]);
@@ -135,7 +135,7 @@ fn the_times_of_a_new_schedule_are_not_missed_before_it_is_installed() {
     let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
     at("01T00:00", "run k --schedule @monthly -- true").is(0, "", "");
     let daily = "run -q k --schedule @daily --start-within 1h -- true";
-    at("20T15:00", daily).says(75, &["use the same on all hosts"]);
+    at("20T15:00", daily).says(75, &["give all hosts the same schedule and zone"]);
     at("20T23:00", "overdue k").is(0, "", "");
     at("21T00:00", daily).is(0, "", "");
 }
@@ -209,7 +209,7 @@ fn a_time_that_is_moved_into_the_past_is_missed() {
     let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
     let nightly = |hour: u8| format!("run -q k --schedule 0_{hour}_*_*_* --start-within 3h -- true");
     at("05T06:00", &nightly(6)).is(0, "", "");
-    at("06T05:10", &nightly(1)).says(75, &["use the same on all hosts"]);
+    at("06T05:10", &nightly(1)).says(75, &["give all hosts the same schedule and zone"]);
     assert_eq!(at("06T08:05", "overdue k").status.code(), Some(1));
     at("07T01:00", &nightly(1)).says(0, &["has missed 1 scheduled time"]);
 }

@@ -24,7 +24,7 @@ fn it_ignores_the_limits_but_no_holder_pause_or_success(store: &Store) {
     catch_up("echo $DLOCK_ATTEMPT ${DLOCK_SCHEDULED#*T} | cat").is(0, "3 00:00:00+00:00\n", "");
     store.run(&["overdue"]).is(0, "", "");
     assert_eq!(store.status("k")["schedule"]["max_attempts"], 1);
-    catch_up("date").says(75, &["has succeeded for", "the next run is due"]);
+    catch_up("date").says(75, &["has succeeded for", "the job is due again"]);
     run_job(store, "k", limits, "nightly-report").is(0, "", "");
 }
 

@@ -135,7 +135,7 @@ fn a_job_keeps_its_limits_and_the_alarm_tells_the_truth_in_a_simulated_year() {
         let count = |words: &str| messages.matches(words).count();
         // Each of the two schedules has one time a night. The first attempt with the new one is for the night before.
         let times = 2 * usize::from(is_changing) + usize::from(number == 200);
-        assert_rule!(count("use the same on all hosts") <= times, "{day}: {messages}");
+        assert_rule!(count("give all hosts the same schedule and zone") <= times, "{day}: {messages}");
         let is_passed_over = since_success > 0 && starts > 0;
         let reports = [count("has missed"), count(&format!("has missed {since_success} scheduled time"))];
         assert_rule_eq!(reports, [usize::from(is_passed_over); 2], "{day}: {messages}");

@@ -80,7 +80,8 @@ fn only_a_scheduled_success_keeps_later_runs_out(store: &Store) {
     for _ in 0..17 {
         store.run(&["run", "k", "--", "true"]).is(0, "", "");
     }
-    run_job(store, "k", "", "echo again").says(75, &["'k' has succeeded for 20", "; the next run is due at 20"]);
+    run_job(store, "k", "", "echo again")
+        .says(75, &["'k' has succeeded for the scheduled time 20", "; the job is due again at 20"]);
     run_job(store, "k", "-q -E 0", "echo again").is(0, "", "");
     run_job(store, "k", "-q -E 0 --done-exit-code 9", "echo again").is(9, "", "");
 }
