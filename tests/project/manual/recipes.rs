@@ -143,6 +143,19 @@ fn a_restored_directory_repeats_no_job() {
     assert_eq!(hosts.cron(&["03-03 03:00"], JOB), "ready\n");
 }
 
+#[test]
+fn the_step_after_a_restore_records_both_kinds_of_once_per() {
+    let recipe = recipe("Back up");
+    let step = recipe.split('`').rfind(|span| span.starts_with("dlock run")).expect("the step");
+    for period in ["day", "6h"] {
+        let hosts = Hosts::new();
+        hosts.at(NIGHT[0]).run("web1", &step.replace("day", period)).is(0, "", "");
+        let line = format!("dlock run --cron --once-per {period} nightly -- nightly-report");
+        assert_eq!(hosts.cron(&LATER, &line), "", "{period}");
+        assert_eq!(hosts.cron(&["03-03 03:00"], &line), "report written\n", "{period}");
+    }
+}
+
 #[cfg(feature = "redis")]
 #[test(quick(redis))]
 fn a_restored_redis_repeats_no_job() {
