@@ -323,7 +323,7 @@ fn an_accepted_finding_is_shown_and_does_not_change_the_exit_code() {
     let accepted = doctor(&["--accept", "unread-config", "--accept", "state-home"]);
     assert!(accepted.status.success() && accepted.stderr.is_empty(), "{accepted:#?}");
     assert!(
-        accepted.stdout.contains("\naccepted warning: '") && accepted.stdout.ends_with(", 1 accepted\n"),
+        accepted.stdout.contains("\naccepted warning: '") && accepted.stdout.ends_with(", 1 accepted finding\n"),
         "{accepted:#?}"
     );
     let json = report(&doctor(&["--json", "--accept", "unread-config"]));

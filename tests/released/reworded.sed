@@ -10,6 +10,8 @@ s/"'dlock forget'"/"'--catch-up'"/
 s/has succeeded for 20/has succeeded for the scheduled time 20/
 s/" ago, for "/" ago on "/
 s/the next run is due/the job is due again/
+s/"due at 2025-03-02T03:00"/"due again at 2025-03-02T03:00"/
+s/, 1 accepted\\n/, 1 accepted finding\\n/
 s/use the same on all hosts/give all hosts the same schedule and zone/
 s/" more by "/" more, by "/
 s/only one run of an owner has it at a time/two runs of the same owner cannot hold it at once/

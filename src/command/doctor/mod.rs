@@ -263,7 +263,7 @@ impl Report {
         }
         let accepted = self.findings.len() - self.not_accepted().count();
         if accepted > 0 {
-            parts.push(format!("{accepted} accepted"));
+            parts.push(messages::count(accepted as u64, "accepted finding"));
         }
         parts.join(", ")
     }

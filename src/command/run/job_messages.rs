@@ -74,7 +74,7 @@ impl JobMessages<'_> {
                 )
             }
             Cause::Late(late) => format!(
-                "'{key}' had to start within {} after {}; the job is due again at {}",
+                "'{key}' had to start within {} after {}, so this run is skipped; the job is due again at {}",
                 messages::span(late.window),
                 own(|occurrence| occurrence.time),
                 own(|occurrence| occurrence.next)
@@ -107,14 +107,14 @@ impl JobMessages<'_> {
         match problem {
             Problem::OtherSchedule { stored, next_run } => log_error!(
                 OtherSchedule,
-                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {}; give all hosts the same schedule \
-                 and zone{}",
+                "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {} in an earlier run; give all hosts \
+                 the same schedule and zone{}",
                 self.calendar().map(Calendar::expression).unwrap_or_default(),
                 self.calendar().map(Calendar::zone).unwrap_or_default(),
                 stored.expression,
                 stored.zone,
                 stored.host,
-                next_run.map(|time| format!("; the job is due again at {}", self.format(time))).unwrap_or_default()
+                next_run.map(|time| format!("; the next attempt is for {}", self.format(time))).unwrap_or_default()
             ),
             Problem::IgnoredSuccess => messages::report_ignored_success(check.record, check.clocks.store),
             Problem::ClockOff => {

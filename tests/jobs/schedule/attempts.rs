@@ -75,7 +75,8 @@ fn a_window_counts_from_the_time_at_which_the_store_knew_the_job() {
     let at = |time: &str, line: &str| run_at(&store, &clock, &format!("2025-03-{time}Z"), line);
     let nightly = "run k --schedule 0_3_*_*_* --start-within 20m --done-exit-code 0 -- echo ran";
     for time in ["01T15:00", "01T15:10"] {
-        at(time, nightly).says(75, &["had to start within 20m after 2025-03-01T03:00", "due at 2025-03-02T03:00"]);
+        at(time, nightly)
+            .says(75, &["had to start within 20m after 2025-03-01T03:00", "due again at 2025-03-02T03:00"]);
     }
     at("02T03:19", "overdue k").is(0, "", "");
     let late = at("02T03:21", "overdue k");

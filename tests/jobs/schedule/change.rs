@@ -49,17 +49,25 @@ fn a_monthly_job_that_moves_by_days_runs_once_and_names_its_next_run() {
     for code in [0, 1] {
         let job = Job::new();
         assert!(job.starts("01T03:00", "0_3_1_*_*", code));
-        let next = "give all hosts the same schedule and zone; the job is due again at 2025-04-02T03:00:00+00:00";
+        let next = "give all hosts the same schedule and zone; the next attempt is for 2025-04-02T03:00:00+00:00";
         job.run("20T14:00", "0_3_2_*_*", 0).says(0, &[next]);
         assert_eq!(job.at("20T16:00", "overdue k").status.code(), Some(code.into()));
     }
 }
 
 #[test]
+fn a_changed_schedule_that_is_due_names_the_time_of_this_attempt() {
+    let job = Job::new();
+    assert!(job.starts("04T03:00", "0_3_*_*_*", 0));
+    let done = job.run("04T06:35", "0_*_*_*_*", 0);
+    assert!(done.stdout == "ran\n" && done.stderr.contains("the next attempt is for 2025-03-04T06:00"), "{done:#?}");
+}
+
+#[test]
 fn a_rarer_schedule_does_not_end_the_alarm_for_a_failure() {
     let job = Job::new();
     assert!(job.starts("04T06:00", "0_6,18_*_*_*", 0) && job.starts("04T18:00", "0_6,18_*_*_*", 1));
-    job.run("04T19:00", "0_6_*_*_*", 0).says(0, &["the job is due again at 2025-03-05T06:00"]);
+    job.run("04T19:00", "0_6_*_*_*", 0).says(0, &["the next attempt is for 2025-03-05T06:00"]);
     assert_eq!(job.at("04T20:00", "overdue k").status.code(), Some(1));
     assert!(job.run("05T06:00", "0_6_*_*_*", 0).stderr.contains("has missed 1 scheduled time"));
     job.at("05T08:00", "overdue k").is(0, "", "");
@@ -70,6 +78,6 @@ fn a_monthly_time_that_is_moved_into_the_past_is_missed() {
     let job = Job::new();
     let line = |day: u8| format!("run -q k --schedule 0_3_{day}_*_* --start-within 3h -- true");
     run_at(&job.store, &job.clock, "2025-02-20T03:00Z", &line(20)).is(0, "", "");
-    job.at("15T12:00", &line(10)).says(75, &["the job is due again at 2025-04-10T03:00"]);
+    job.at("15T12:00", &line(10)).says(75, &["the next attempt is for 2025-04-10T03:00"]);
     assert_eq!(job.at("15T12:05", "overdue k").status.code(), Some(1));
 }
