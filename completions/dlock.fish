@@ -30,7 +30,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -l config -d 'Read settings fr
 complete -c dlock -n "__fish_dlock_needs_command" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_needs_command" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_needs_command" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_needs_command" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_needs_command" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_needs_command" -s V -l version -d 'Print version'
@@ -62,7 +62,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l slots -d 'Let up to 
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number; skip this build if a newer one waits for the lock or has held it' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number; skip this build if a newer build waits for the lock, holds it or has held it' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold KEY as well while the command runs; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l or -d 'Take KEY instead if it is free first; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
@@ -73,7 +73,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l on-lost -d 'If the l
 continue\t'Let it continue. dlock still exits with 76'"
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l report -d 'Write a JSON report of the run to FILE' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l schedule -d 'When the job is due, such as \'0 3 * * *\'. After a success, all hosts skip it until it is due again. dlock does not wait for that time: cron or a timer must start dlock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Skip runs for DUR after a success. With minute, hour, day, week, month or year, the job is due at the start of that period' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l once-per -d 'Skip runs for DUR after a success. In place of DUR, write minute, hour, day, week, month or year for one success in each calendar period' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zone of the schedule, such as Europe/Berlin [default: the local one]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start the command at most N times for one scheduled time' -r
@@ -96,7 +96,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run a j
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l prefix -d 'Only locks whose names begin with PREFIX' -r
@@ -109,7 +109,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l all -d 'Also show locks that are free'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l json -d 'Print JSON'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l watch -d 'Keep showing the state as it changes; with --json, one object for each change'
-complete -c dlock -n "__fish_dlock_using_subcommand status" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand status" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
@@ -120,7 +120,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-timeout -d 'R
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l json -d 'Print JSON'
-complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
@@ -133,7 +133,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l json -d 'Print all events, or the days, as JSON'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l timeline -d 'Draw the runs, with a line for each lock'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l daily -d 'List the last 35 days with their numbers of runs and their longest run'
-complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
@@ -144,7 +144,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-timeout -d
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l json -d 'Print JSON'
-complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Stop only this holder, or remove this waiter; status shows the ID under LEASE' -r
@@ -158,7 +158,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l log-format -d 'Pr
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l force -d 'Free the lock at once; the old command may then overlap with the next one'
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l yes -d 'Do not ask for confirmation'
-complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l for -d 'How long, at most 30d' -r
@@ -169,7 +169,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand pause" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand pause" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand pause" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l note -d 'A note for history' -r
@@ -179,7 +179,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand resume" -l config -d 'Read s
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand resume" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand resume" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s w -l wait -d 'Wait for at most DUR [default: no limit]' -r
@@ -189,7 +189,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand wait" -l config -d 'Read set
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -199,7 +199,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-timeout -d 
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l yes -d 'Do not ask for confirmation'
-complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
@@ -209,7 +209,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number; skip this build if a newer one waits for the lock or has held it' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number; skip this build if a newer build waits for the lock, holds it or has held it' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l while -d 'Renew the lease until the process PID ends, and stop that process if the lease is lost' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -225,7 +225,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ignore-pause -d 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l json -d 'Print JSON with the fields key, lease, fence and until'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s x -l exclusive
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
@@ -236,7 +236,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
@@ -246,7 +246,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand release" -l config -d 'Read 
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand release" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand release" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
@@ -256,7 +256,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand check" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand check" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand check" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -265,7 +265,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand fence" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand fence" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand fence" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l fence -d 'The fencing token of the lock that the command runs under [default: DLOCK_FENCE]' -r
@@ -275,7 +275,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand guard" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s w -l wait -d 'Wait at most DUR for holders whose locks move to another server [default: half of --store-timeout]' -r
@@ -287,7 +287,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand setup" -l log-format -d 'Pri
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l print -d 'Change nothing; print the commands for an administrator'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l local -d 'Make an nfs: store on a local file system, as on the NFS server itself'
-complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l accept -d 'Accept the warning with this id: it is still shown, but does not change the exit code; can be repeated' -r
@@ -298,7 +298,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-timeout -d 
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l json -d 'Print JSON'
-complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l prefix -d 'Only locks whose names begin with PREFIX' -r
@@ -308,7 +308,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l config -d 'Read 
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -317,7 +317,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand completions" -l config -d 'R
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand completions" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand completions" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand man" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -326,7 +326,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand man" -l config -d 'Read sett
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand man" -s q -l quiet -d 'Print only errors'
+complete -c dlock -n "__fish_dlock_using_subcommand man" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand man" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand man" -s h -l help -d 'Print help'
 

@@ -48,7 +48,7 @@ pub(crate) struct Global {
     /// Retry an unreachable store for DUR [default: 10s]
     #[arg(long, global = true, value_name = "DUR")]
     pub(crate) store_timeout: Option<String>,
-    /// Print only errors
+    /// Print only errors and important warnings
     #[arg(short, long, global = true, conflicts_with = "verbose")]
     pub(crate) quiet: bool,
     /// Print more messages

@@ -71,7 +71,8 @@ pub(crate) struct Run {
     /// for that time: cron or a timer must start dlock
     #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
     pub(crate) schedule: Option<String>,
-    /// Skip runs for DUR after a success. With minute, hour, day, week, month or year, the job is due at the start of that period
+    /// Skip runs for DUR after a success. In place of DUR, write minute, hour, day, week, month or year for one success in each
+    /// calendar period
     #[arg(
         long,
         value_name = "DUR",
@@ -156,7 +157,7 @@ pub(crate) struct AcquireArgs {
     #[arg(long, value_name = "TEXT", help_heading = "Lease")]
     pub(crate) note: Option<String>,
 
-    /// The build number; skip this build if a newer one waits for the lock or has held it
+    /// The build number; skip this build if a newer build waits for the lock, holds it or has held it
     #[arg(long, value_name = "N", help_heading = "Pipelines", allow_hyphen_values = true)]
     pub(crate) sequence: Option<String>,
     /// Share a lease of 'dlock acquire' among all commands with this NAME (or DLOCK_OWNER)
