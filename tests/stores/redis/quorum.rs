@@ -343,7 +343,8 @@ fn a_node_that_lacks_a_pause_gets_it_although_it_was_slow_when_a_run_read_the_li
     });
 }
 
-#[test(all(redis), calm)]
+/// dlock has only `LATE_SEND_TIMEOUT` to send the release to a late node, so other tests must not use the processors.
+#[test(all(redis), alone)]
 fn a_lost_or_late_reply_of_one_node_causes_no_delay_and_leaves_no_lease() {
     with_a_proxy(|nodes, proxy, store| {
         for fault in [Fault::Swallowed, Fault::Late(Duration::from_millis(1500))] {
