@@ -18,7 +18,7 @@ use super::view::json::{SCHEMA, millis, rfc3339};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::config::settings::Settings;
-use crate::config::{self, AcquireOptions, EnclosingLeases};
+use crate::config::{self, EnclosingLeases, RequestOptions};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
@@ -38,15 +38,15 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     config::warn_of_descriptor(&acquire.key);
     let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();
-    let mut options = AcquireOptions::from_args(config::key(&acquire.key)?, acquire.terms, program, settings)?;
+    let mut options = RequestOptions::from_args(config::key(&acquire.key)?, acquire.terms, program, settings)?;
     if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
-        options.info.pid = pid.unsigned_abs();
+        options.requester.pid = pid.unsigned_abs();
     }
     if acquire.replace {
         replace::demand(&mut options)?;
     }
     // The lease belongs to no process, so no later one has to recognise its holder.
-    options.info.process = None;
+    options.requester.process = None;
     let enclosing = EnclosingLeases::read()?;
     let keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
         Some(Forked::Parent(status)) => return Ok(status),
@@ -74,10 +74,14 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
         }
     }
     let mut request = acquire::new_request(&options, &*store)?;
-    request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().and(request.ttl).map(millis));
-    if let Some(keeper) = &keeper {
-        keeper.prepare(&mut request, &mut events);
+    let mut details = options.details.clone();
+    if details.terms.owner.is_some() {
+        details.terms.ttl_ms = request.ttl.map(millis);
     }
+    if let Some(keeper) = &keeper {
+        keeper.prepare(&mut request, &mut details, &mut events);
+    }
+    request.info = request.info.with_details(&details);
     let claim = |joining| Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
     let claim = match acquire.while_pid {
         Some(pid) => claim(Joining::Keep).waiting_for(move |holder| !kept::guards(holder, pid)),
@@ -134,7 +138,7 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
 }
 
 /// Returns the exit status of a wait that a signal has ended. A keeper gets one when its process ends.
-fn end_by(signal: Signal, keeper: Option<Keeper>, options: &AcquireOptions) -> ExitStatus {
+fn end_by(signal: Signal, keeper: Option<Keeper>, options: &RequestOptions) -> ExitStatus {
     keeper.and_then(|keeper| keeper.report_early_end(options)).unwrap_or(ExitStatus::Signal(signal as i32))
 }
 

@@ -18,7 +18,7 @@ pub(super) fn guard(guard: args::Guard, global: &args::Global) -> Result<ExitSta
 }
 
 fn perform(GuardPlan { run: options, fence, directory, settings }: GuardPlan) -> Result<ExitStatus, Stop> {
-    let key = &options.terms.key.clone();
+    let key = &options.request.key.clone();
     let plan = Plan::plain(options, settings)?;
     let supervision = Supervision::start(&plan)?;
     let guards = store::open_guards(&directory)?;

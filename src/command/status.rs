@@ -363,7 +363,7 @@ fn row(key: &str, state: String, client: Option<Client>, rest: [Option<String>; 
 
 fn state(hold: &Holder) -> String {
     match (hold.is_cooling(), hold.revoked) {
-        _ if hold.info.is_of_unfinished_pause() => "partly paused".into(),
+        _ if hold.info.details().is_unfinished_pause => "partly paused".into(),
         _ if hold.pause.is_some() => "paused".into(),
         (true, _) => "cooling".into(),
         (_, true) => "revoked".into(),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::origin::Setting;
 use super::settings::Settings;
 use super::store::default_directory;
-use super::{RunPlan, config};
+use super::{RunOptions, config};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::Fence;
@@ -20,7 +20,7 @@ const FENCE_VARIABLE: &str = "DLOCK_FENCE";
 #[derive(Debug)]
 pub(crate) struct GuardPlan {
     /// How to lock the resource on this machine, and the command to run.
-    pub(crate) run: RunPlan,
+    pub(crate) run: RunOptions,
     /// The fencing token of the lock that protects the command.
     pub(crate) fence: Fence,
     /// The directory that stores the highest token of each resource.
@@ -54,9 +54,9 @@ impl GuardPlan {
             ))),
         }?;
         let run = args::Run { key: guard.resource, command: guard.command, ..args::Run::default() };
-        let mut run = RunPlan::from_args(run, &settings)?;
+        let mut run = RunOptions::from_args(run, &settings)?;
         // The owner in the environment is that of the lock, not of the resource.
-        run.terms.info.change_terms(|terms| terms.owner = None);
+        run.request.details.terms.owner = None;
         Ok(Self { run, fence, directory, settings })
     }
 }

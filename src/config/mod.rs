@@ -37,7 +37,8 @@ pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of
 pub(crate) use self::once::job_rule;
 pub use self::origin::{Origin, Setting};
 pub(crate) use self::overlooked::overlooked_files;
-pub use self::run_options::{AcquireOptions, RunPlan, info, operator, pause_duration};
+pub(crate) use self::run_options::{RequestOptions, RunOptions};
+pub use self::run_options::{info, operator, pause_duration};
 pub use self::spelling::nearest;
 pub use self::store::{STATE_HOME, home_directory};
 pub(crate) use self::terms::LeaseName;
@@ -47,7 +48,7 @@ use crate::cli::args::{self, LogFormat};
 use crate::codes::log_warn;
 #[doc(hidden)]
 pub use crate::compat::aliases::config::*;
-pub use crate::compat::config::{GuardPlan, format, overlooked, script_lease, verbosity};
+pub use crate::compat::config::{AcquireOptions, GuardPlan, RunPlan, format, overlooked, script_lease, verbosity};
 pub use crate::compat::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::model::{Key, LeaseId};

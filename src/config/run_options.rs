@@ -1,4 +1,4 @@
-//! Turns the arguments of `run` and `acquire` into the options of a request and the plan of a run.
+//! Turns the arguments of `run` and `acquire` into the options of a request and of a run.
 
 use std::env;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
 use crate::exit::{Code, ExitError};
 use crate::holder::Timeouts;
-use crate::model::{Fence, Key, Mode, OwnerInfo};
+use crate::model::{Details, Fence, Key, Mode, OwnerInfo};
 use crate::output;
 use crate::process::ProcessIdentity;
 
@@ -29,99 +29,97 @@ const MAX_KEYS: usize = MAX_SIGNS_OF_LIFE;
 
 /// The options of a request for a key.
 #[derive(Clone, Debug)]
-pub struct AcquireOptions {
-    /// The key.
-    pub key: Key,
-    /// Whether the lease is exclusive, shared or one of several slots.
-    pub mode: Mode,
-    /// How long the lease lasts without a renewal.
-    pub ttl: Duration,
-    /// How long to wait for the key and for the store.
-    pub limits: Timeouts,
+pub(crate) struct RequestOptions {
+    pub(crate) key: Key,
+    pub(crate) mode: Mode,
+    pub(crate) ttl: Duration,
+    pub(crate) limits: Timeouts,
     /// The exit code if the key cannot be acquired.
-    pub conflict: u8,
+    pub(crate) conflict: u8,
     /// The fencing token that the key must still have, if any.
-    pub if_fence: Option<Fence>,
-    /// The minimum time for which the key stays taken.
-    pub min_hold: Duration,
-    /// The host, process and user that others see as the holder.
-    pub info: OwnerInfo,
+    pub(crate) if_fence: Option<Fence>,
+    pub(crate) min_hold: Duration,
+    /// The host, process and user that others see as the holder. [`Self::info`] adds the details.
+    pub(crate) requester: OwnerInfo,
+    pub(crate) details: Details,
 }
 
 /// The parsed arguments and settings of `dlock run`.
 #[derive(Clone, Debug)]
-pub struct RunPlan {
-    /// The options of the request for the key.
-    pub terms: AcquireOptions,
+pub(crate) struct RunOptions {
+    /// The request for the main key.
+    pub(crate) request: RequestOptions,
     /// The other keys that the run needs, in the byte order of their names.
-    pub also: Vec<Key>,
-    /// The command.
-    pub program: Program,
-    /// Skip the run if a run has succeeded within this time.
-    pub once_per: Option<Duration>,
+    pub(crate) also: Vec<Key>,
+    pub(crate) program: Program,
+    /// The run is skipped if a run has succeeded within this time.
+    pub(crate) once_per: Option<Duration>,
     /// How many nested runs may hold the key besides the outermost one.
-    pub max_reentry: u32,
-    /// When and how to stop the command.
-    pub policy: Policy,
+    pub(crate) max_reentry: u32,
+    pub(crate) policy: Policy,
 }
 
-impl AcquireOptions {
+impl RequestOptions {
     /// Parses the options of a request. `program` is the name of the command, if one is run.
     ///
     /// # Errors
     /// An [`ExitError`] with code 64 if an option is invalid.
     pub(crate) fn from_args(
         key: Key,
-        terms: args::AcquireArgs,
+        args: args::AcquireArgs,
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
-        let ttl = settings.ttl(terms.ttl.as_deref())?.value;
-        Self::with_ttl(key, terms, ttl, program, settings)
+        let ttl = settings.ttl(args.ttl.as_deref())?.value;
+        Self::with_ttl(key, args, ttl, program, settings)
     }
 
     /// Parses the options of a request whose ttl is already known.
     fn with_ttl(
         key: Key,
-        terms: args::AcquireArgs,
+        args: args::AcquireArgs,
         ttl: Duration,
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
-        let wanted = super::terms::read(&terms)?;
-        let mode = match (terms.shared, terms.slots) {
+        let terms = super::terms::read(&args)?;
+        let mode = match (args.shared, args.slots) {
             (true, _) => Mode::Shared,
             (_, Some(slots)) => {
                 Mode::Slots(NonZeroU32::new(slots).ok_or_else(|| ExitError::usage("--slots needs at least 1"))?)
             }
             _ => Mode::Exclusive,
         };
-        let wait = match (terms.nonblock, terms.wait) {
+        let wait = match (args.nonblock, args.wait) {
             (true, _) => Some(Duration::ZERO),
             (_, Some(text)) => Some(parse_duration("--wait", &text)?),
             _ => None,
         };
-        let note = parse_note(terms.note.or_else(|| env::var("DLOCK_NOTE").ok()));
-        let mut info = OwnerInfo { process: ProcessIdentity::own().map(|own| own.to_string()), ..info(program, note) };
-        info.change_terms(|terms| *terms = wanted);
+        let note = parse_note(args.note.or_else(|| env::var("DLOCK_NOTE").ok()));
+        let process = ProcessIdentity::own().map(|own| own.to_string());
         Ok(Self {
             key,
             mode,
             ttl,
             limits: Timeouts { wait, store: settings.store_timeout.value },
-            conflict: terms.conflict_exit_code.unwrap_or(Code::Busy.number()),
-            if_fence: terms.if_fence.map(Fence),
-            min_hold: terms.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
-            info,
+            conflict: args.conflict_exit_code.unwrap_or(Code::Busy.number()),
+            if_fence: args.if_fence.map(Fence),
+            min_hold: args.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
+            requester: OwnerInfo { process, ..info(program, note) },
+            details: Details { terms, ..Details::default() },
         })
+    }
+
+    /// Returns the requester with the details, as a store keeps them.
+    pub(crate) fn info(&self) -> OwnerInfo {
+        self.requester.clone().with_details(&self.details)
     }
 }
 
-impl RunPlan {
+impl RunOptions {
     /// Returns all keys that the run needs, in the byte order of their names.
-    #[must_use]
-    pub fn keys(&self) -> Vec<&Key> {
-        let mut keys: Vec<&Key> = self.also.iter().chain([&self.terms.key]).collect();
+    pub(crate) fn keys(&self) -> Vec<&Key> {
+        let mut keys: Vec<&Key> = self.also.iter().chain([&self.request.key]).collect();
         keys.sort_unstable();
         keys
     }
@@ -142,9 +140,9 @@ impl RunPlan {
         let ttl = settings.ttl(run.terms.ttl.as_deref())?;
         let kill_after = settings.kill_after(run.kill_after.as_deref(), &ttl)?.value;
         let program_name = Some(program_name.to_string_lossy().into_owned());
-        let terms = AcquireOptions::with_ttl(key, run.terms, ttl.value, program_name, settings)?;
+        let request = RequestOptions::with_ttl(key, run.terms, ttl.value, program_name, settings)?;
         Ok(Self {
-            terms,
+            request,
             also,
             program,
             once_per,

@@ -171,7 +171,11 @@ impl Heartbeat {
 
     fn send_revoked(&self) {
         let describe = |by: &OwnerInfo| {
-            if by.replaces() { format!("{}, which has replaced this holder", by.with_note()) } else { by.with_note() }
+            if by.details().terms.replace {
+                format!("{}, which has replaced this holder", by.with_note())
+            } else {
+                by.with_note()
+            }
         };
         // The lease is revoked either way. The record only adds who did it, so ignore errors.
         let record = self.store.inspect_head(&self.key).ok().flatten();

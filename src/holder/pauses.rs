@@ -39,7 +39,7 @@ pub(super) fn heed(
     request: &AcquireRequest,
     grant: &mut Grant,
 ) -> Result<bool, StoreError> {
-    if !grant.may_be_paused || request.level != request.lease || request.info.parse_terms().ignore_pause {
+    if !grant.may_be_paused || request.level != request.lease || request.terms().ignore_pause {
         return Ok(false);
     }
     let is_paused = apply(store, key, Some(request.level))?;

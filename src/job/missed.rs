@@ -78,7 +78,7 @@ pub(super) fn count(job: JobState, calendar: &Calendar, gap: Range<Timestamp>) -
 
 /// Returns the spans without a success that a later run has ended.
 fn closed_gaps(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
-    let occurrence = |end: &Event| end.ending.as_ref()?.occurrence();
+    let occurrence = |end: &Event| end.ending.as_ref()?.details().occurrence;
     let ends = || job.record.events.iter().filter(|event| event.ends_attempt());
     let mut successes: Vec<Occurrence> = ends().filter(|end| end.is_success()).filter_map(occurrence).collect();
     successes.retain(|done| !job.is_far_ahead(done.time));

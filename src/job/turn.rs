@@ -3,7 +3,7 @@
 //! All marks have the fence of an attempt as their rank.
 
 use super::Check;
-use crate::model::{CommandExit, Event, Mark, Timestamp};
+use crate::model::{Event, Mark, Timestamp};
 
 /// The mark of the last attempt during or after which another host has asked for the key in vain.
 const ASKED: &str = "asked";
@@ -66,7 +66,7 @@ impl<'a> Turn<'a> {
 
     /// Returns whether an attempt was for the present time. If its host has died, its end does not name that time.
     fn is_present(self, end: &Event) -> bool {
-        let occurrence = end.ending.as_ref().and_then(CommandExit::occurrence);
+        let occurrence = end.ending.as_ref().and_then(|ending| ending.details().occurrence);
         occurrence.map_or(end.began(), |occurrence| occurrence.time) >= self.since
     }
 }

@@ -29,13 +29,13 @@ use self::work::Work;
 use crate::child::Policy;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_error, log_warn};
-use crate::config::AcquireOptions;
+use crate::config::RequestOptions;
 use crate::config::settings::Settings;
 use crate::event::{Event, NOT_IN_TIME};
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Lease, LeaseSet};
-use crate::model::{self, AcquireRequest, CommandExit, EventKind, Holder, Key};
+use crate::model::{self, AcquireRequest, CommandExit, Details, EventKind, Holder, Key};
 use crate::process::{self, KEEPER_NAME, Stat};
 use crate::store::Store;
 
@@ -79,13 +79,14 @@ impl Keeper {
         })
     }
 
-    /// Makes `request` one of this keeper. From now on, the end of the process arrives at `events` as a SIGHUP.
-    pub(crate) fn prepare(&self, request: &mut AcquireRequest, events: &mut EventLoop) {
+    /// Makes a request one of this keeper. From now on, the end of the process arrives at `events` as a SIGHUP.
+    pub(crate) fn prepare(&self, request: &mut AcquireRequest, details: &mut Details, events: &mut EventLoop) {
         let process = self.process;
         let sender = events.sender();
         request.attended = true;
         request.info.program = process::program(process.pid().as_raw());
-        request.info.set_keeper(kept::processes(process.pid().as_raw()));
+        details.has_keeper = true;
+        details.keeper_processes = kept::processes(process.pid().as_raw());
         events.postpone(BootInstant::now(), move || {
             if process.has_ended() {
                 sender.send(Event::Signal(Signal::SIGHUP));
@@ -111,7 +112,7 @@ impl Keeper {
     }
 
     /// Reports that the process has ended during the wait, and returns the exit status. Returns `None` if it still runs.
-    pub(crate) fn report_early_end(&self, options: &AcquireOptions) -> Option<ExitStatus> {
+    pub(crate) fn report_early_end(&self, options: &RequestOptions) -> Option<ExitStatus> {
         if !self.process.has_ended() {
             return None;
         }

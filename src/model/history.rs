@@ -30,25 +30,12 @@ pub struct CommandExit {
     /// Whether the run had the option `--once-per`. The store then has to remember its success after a crash, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once_per: bool,
-    /// Fields of newer versions of dlock.
+    /// The fields that were added after this type was released, and those of newer versions of dlock.
     #[serde(flatten)]
     pub unknown: Unknown,
 }
 
-/// The name of the field that marks a command which could not be started. Older versions keep it as unknown.
-const NOT_STARTED: &str = "not_started";
-
 impl CommandExit {
-    /// Returns the exit of a command that could not be started, with the exit code of dlock.
-    pub(crate) fn not_started(code: i32) -> Self {
-        Self { exit: Some(code), unknown: Unknown::from_iter([(NOT_STARTED.into(), true.into())]), ..Self::default() }
-    }
-
-    /// Returns whether the command was started.
-    pub(crate) fn has_started(&self) -> bool {
-        !self.unknown.contains_key(NOT_STARTED)
-    }
-
     /// Returns whether the command has done its work.
     #[must_use]
     pub fn is_success(&self) -> bool {

@@ -272,7 +272,7 @@ impl Record {
         if !holder.levels.is_empty() {
             return Released::Left;
         }
-        let has_run = event.ending.as_ref().is_some_and(CommandExit::has_started);
+        let has_run = event.ending.as_ref().is_some_and(|ending| !ending.details().is_not_started);
         let cooling =
             has_run && holder.hold_until.is_some_and(|until| now < until.after(self.grace)) && !holder.revoked;
         let is_unused = event.ending.is_none() && id == holder.lease && self.is_last_event(holder);

@@ -4,6 +4,7 @@
 //! same rules. The tests compare stores that implement the rules themselves, such as Redis, with this module.
 
 mod decision;
+mod details;
 mod event_log;
 mod forget;
 mod history;
@@ -34,6 +35,7 @@ mod unknown;
 mod unlock;
 
 pub(crate) use self::decision::Decision;
+pub(crate) use self::details::{Details, ExitDetails, KeeperProcesses};
 pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
@@ -62,7 +64,7 @@ pub use self::request::{
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{Limits, Neighbours, Occurrence};
 pub(crate) use self::tally::{Counts, Failure, RunResult, Tally};
-pub(crate) use self::terms::{KeeperProcesses, Request, Terms};
+pub(crate) use self::terms::{Request, Terms};
 pub use self::timestamp::Timestamp;
 #[doc(hidden)]
 pub use crate::compat::aliases::model::*;

@@ -29,7 +29,7 @@ pub struct OwnerInfo {
     /// The `ProcessIdentity` of a `dlock run`, as text. It tells a nested run who holds the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<String>,
-    /// The terms, such as the owner and the build number, and fields of newer versions of dlock.
+    /// The fields that were added after this type was released, such as the build number, and those of newer versions of dlock.
     #[serde(flatten)]
     pub unknown: Unknown,
 }

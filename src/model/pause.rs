@@ -12,7 +12,7 @@ use super::participants::Holder;
 use super::record::Record;
 use super::terms::StoredTerms;
 use super::unknown::Unknown;
-use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
+use super::{Clock, Details, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
 
 /// A request to grant no key that matches a pattern.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,19 +107,11 @@ impl Record {
     }
 }
 
-/// The field in [`OwnerInfo`] that marks an entry in the list of pauses until all its keys are paused.
-const UNFINISHED: &str = "unfinished";
-
 impl OwnerInfo {
     /// Returns the description of a pause with or without the mark that it may not have reached all its keys.
-    pub(crate) fn of_unfinished_pause(mut self, is_unfinished: bool) -> Self {
-        self.unknown.remove(UNFINISHED);
-        self.unknown.extend(is_unfinished.then(|| (UNFINISHED.into(), true.into())));
-        self
-    }
-
-    pub(crate) fn is_of_unfinished_pause(&self) -> bool {
-        self.unknown.contains_key(UNFINISHED)
+    pub(crate) fn of_unfinished_pause(self, is_unfinished_pause: bool) -> Self {
+        let details = Details { is_unfinished_pause, ..self.details() };
+        self.with_details(&details)
     }
 }
 

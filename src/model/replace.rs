@@ -28,7 +28,7 @@ impl Record {
         let is_older = |holder: &&Holder| {
             asked_at.is_none_or(|own| holder.asked_at <= own)
                 && request.terms.spares_since.is_none_or(|since| self.is_for_time_before(holder, since))
-                && request.info.may_stop(holder)
+                && may_stop(request, holder)
         };
         let older = self.holders.iter().filter(|holder| holder.pause.is_none() && !holder.revoked).filter(is_older);
         for lease in older.map(|holder| holder.lease).collect::<Vec<_>>() {
@@ -41,7 +41,7 @@ impl Record {
     ///
     /// Hosts choose scheduled times by their own clocks. So the clock of the store does not tell which one a run is for.
     pub(crate) fn is_for_time_before(&self, holder: &Holder, time: Timestamp) -> bool {
-        if !holder.info.is_scheduled() {
+        if !holder.info.details().is_scheduled {
             return holder.asked_at < time;
         }
         self.starts.as_ref().is_some_and(|starts| starts.fence == holder.fence && starts.time < time)
@@ -52,22 +52,15 @@ impl Record {
         if !waiter.terms().replace || !self.may_supersede(&request.terms, waiter.terms()) {
             return false;
         }
-        match (request.info.build(), waiter.info.build()) {
+        match (request.info.details().build(), waiter.info.details().build()) {
             (Some(own), Some(other)) => own == other,
             _ => true,
         }
     }
 }
 
-impl OwnerInfo {
-    /// Returns whether this request may stop a holder. A build stops only older builds of its own main key.
-    fn may_stop(&self, holder: &Holder) -> bool {
-        let Some(own) = self.build() else { return true };
-        holder.build().is_some_and(|other| other.main == own.main && other.number < own.number)
-    }
-
-    /// Returns whether this is the data of a request with `--replace`.
-    pub(crate) fn replaces(&self) -> bool {
-        self.parse_terms().replace
-    }
+/// Returns whether a request may stop a holder. A build stops only older builds of its own main key.
+fn may_stop(request: &Request, holder: &Holder) -> bool {
+    let Some(own) = request.info.details().build() else { return true };
+    holder.build().is_some_and(|other| other.main == own.main && other.number < own.number)
 }

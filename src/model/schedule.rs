@@ -4,16 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{CommandExit, Event, EventKind};
+use super::Timestamp;
+use super::history::{Event, EventKind};
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{Key, OwnerInfo, Timestamp};
-
-/// The name of the field that marks the owner and the exit of a scheduled run. Older versions keep it as unknown.
-const MARK: &str = "scheduled";
-
-/// The name of the field with the key of the job, in the request of a scheduled run for a further key of `--also`.
-const JOB_OF: &str = "job_of";
 
 /// The schedule of a key's job, as the last attempt has stored it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -91,43 +85,7 @@ impl Record {
 impl Event {
     /// Returns whether this is the end of a scheduled run that was not skipped.
     pub(crate) fn ends_attempt(&self) -> bool {
-        self.info.is_scheduled()
+        self.info.details().is_scheduled
             && (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
-    }
-}
-
-impl OwnerInfo {
-    /// Returns whether the owner runs the key's job for its schedule.
-    pub(crate) fn is_scheduled(&self) -> bool {
-        self.unknown.contains_key(MARK)
-    }
-
-    /// Marks the owner as a scheduled run of the key.
-    pub(crate) fn set_scheduled(&mut self) {
-        self.unknown.insert(MARK.into(), true.into());
-    }
-
-    /// Turns the request of a scheduled run into one for a further key of `--also`. It is no attempt of that key's job.
-    pub(crate) fn set_job_of(&mut self, main: &Key) {
-        if self.unknown.remove(MARK).is_some() {
-            self.unknown.insert(JOB_OF.into(), main.as_str().into());
-        }
-    }
-
-    /// Returns whether this is the request for a further key of a scheduled run of `main`.
-    pub(crate) fn is_job_of(&self, main: &Key) -> bool {
-        self.unknown.get(JOB_OF).is_some_and(|key| key == main.as_str())
-    }
-}
-
-impl CommandExit {
-    /// Returns the scheduled time that the command has run for.
-    pub(crate) fn occurrence(&self) -> Option<Occurrence> {
-        Occurrence::deserialize(self.unknown.get(MARK)?).ok()
-    }
-
-    /// Notes the scheduled time that the command has run for.
-    pub(crate) fn set_occurrence(&mut self, occurrence: Occurrence) {
-        self.unknown.insert(MARK.into(), serde_json::json!(occurrence));
     }
 }

@@ -1,7 +1,7 @@
 //! The terms of a request: its build number, the name of its owner, and its rights in the queue.
 //!
-//! They are stored as a part of [`OwnerInfo`], which older versions keep unchanged with each holder, waiter and event. A
-//! request, a holder and a waiter each parse them once, and have them as a field.
+//! They are a part of its [`Details`](super::Details). A request, a holder and a waiter each parse them once, and have them
+//! as a field.
 
 use std::fmt;
 use std::ops::Deref;
@@ -10,39 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::owner::OwnerInfo;
+use super::details::{Build, TERMS_START};
 use super::participants::{Holder, Waiter};
-use super::{AcquireRequest, Key, LevelId, Timestamp};
-
-/// The name of the field in [`OwnerInfo`].
-const FIELD: &str = "terms";
-
-/// How that field begins in JSON. Quotes in strings are escaped, so no text of a user looks like this.
-pub(super) const TERMS_START: &str = r#""terms":{"#;
-
-/// The field in [`OwnerInfo`] that marks the request of a keeper.
-const KEEPER: &str = "keeper";
-
-/// The field in [`OwnerInfo`] for [`KeeperProcesses`].
-const KEEPER_PROCESSES: &str = "keeper_processes";
-
-/// A keeper and the process that it guards, each as the text of its `ProcessIdentity`.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct KeeperProcesses {
-    pub(crate) keeper: String,
-    pub(crate) guarded: String,
-}
-
-/// The field in [`OwnerInfo`] with the main key and the number of a build, in its request for a further key of `--also`.
-const BUILD_OF: &str = "build_of";
-
-/// The build that a request belongs to.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Build<'a> {
-    /// The key for which the number counts, if that is not the requested one.
-    pub(crate) main: Option<&'a str>,
-    pub(crate) number: u64,
-}
+use super::{AcquireRequest, LevelId, Timestamp};
 
 /// What a request demands besides its mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +69,7 @@ static NO_TERMS: Terms = Terms {
 #[derive(Clone, Default)]
 pub(super) struct StoredTerms(OnceLock<Option<Box<Terms>>>);
 
-/// All are equal, because they only repeat a part of the [`OwnerInfo`] beside them.
+/// All are equal, because they only repeat a part of the `info` beside them.
 impl PartialEq for StoredTerms {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -120,7 +90,7 @@ pub(crate) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(crate) fn of(request: &'a AcquireRequest) -> Self {
-        Self { request, terms: request.info.parse_terms() }
+        Self { request, terms: request.terms() }
     }
 }
 
@@ -168,55 +138,10 @@ impl Terms {
     }
 }
 
-impl OwnerInfo {
+impl AcquireRequest {
     /// Returns the terms of the request.
-    pub(crate) fn parse_terms(&self) -> Terms {
-        self.unknown.get(FIELD).and_then(|terms| Terms::deserialize(terms).ok()).unwrap_or_default()
-    }
-
-    /// Returns whether the request has any terms.
-    pub(crate) fn has_terms(&self) -> bool {
-        self.unknown.contains_key(FIELD)
-    }
-
-    /// Marks the request as one of a keeper, which holds a lease for the process of `dlock acquire --while`.
-    pub(crate) fn set_keeper(&mut self, processes: Option<KeeperProcesses>) {
-        self.unknown.insert(KEEPER.into(), true.into());
-        self.unknown.extend(processes.map(|processes| (KEEPER_PROCESSES.into(), serde_json::json!(processes))));
-    }
-
-    /// Returns the processes of a keeper's request. Version 0.3.0 does not name them.
-    pub(crate) fn keeper_processes(&self) -> Option<KeeperProcesses> {
-        KeeperProcesses::deserialize(self.unknown.get(KEEPER_PROCESSES)?).ok()
-    }
-
-    /// Marks a request for a further key of `--also` as one of a build that needs the key `main`.
-    ///
-    /// The build number does not count for the further key, which other pipelines may use, too.
-    pub(crate) fn set_build_of(&mut self, main: &Key) {
-        if let Some(number) = self.parse_terms().sequence {
-            self.change_terms(|terms| terms.sequence = None);
-            self.unknown.insert(BUILD_OF.into(), serde_json::json!([main, number]));
-        }
-    }
-
-    /// Returns the build of the request, if it has a number.
-    pub(crate) fn build(&self) -> Option<Build<'_>> {
-        match self.unknown.get(BUILD_OF) {
-            Some(build) => Some(Build { main: Some(build[0].as_str()?), number: build[1].as_u64()? }),
-            None => Some(Build { main: None, number: self.parse_terms().sequence? }),
-        }
-    }
-
-    /// Changes the terms of the request.
-    pub(crate) fn change_terms(&mut self, change: impl FnOnce(&mut Terms)) {
-        let mut terms = self.parse_terms();
-        change(&mut terms);
-        if terms == Terms::default() {
-            self.unknown.remove(FIELD);
-        } else {
-            self.unknown.insert(FIELD.into(), serde_json::json!(terms));
-        }
+    pub(crate) fn terms(&self) -> Terms {
+        self.info.details().terms
     }
 }
 
@@ -233,28 +158,28 @@ impl Waiter {
 
     fn stored_terms(&self) -> Option<&Terms> {
         let has_any = || self.info.may_contain(TERMS_START) && self.info.has_terms();
-        self.terms.0.get_or_init(|| has_any().then(|| self.info.parse_terms().into())).as_deref()
+        self.terms.0.get_or_init(|| has_any().then(|| self.info.details().terms.into())).as_deref()
     }
 }
 
 impl Holder {
     /// Returns the terms of the holder.
     pub(crate) fn terms(&self) -> &Terms {
-        let parse = || self.info.has_terms().then(|| self.info.parse_terms().into());
+        let parse = || self.info.has_terms().then(|| self.info.details().terms.into());
         self.terms.0.get_or_init(parse).as_deref().unwrap_or(&NO_TERMS)
     }
 
     /// Returns the build that uses the lease: that of the step inside, or else the one that has acquired it.
-    pub(super) fn build(&self) -> Option<Build<'_>> {
+    pub(super) fn build(&self) -> Option<Build> {
         match self.steps().find_map(|step| step.sequence) {
             Some(number) => Some(Build { main: None, number }),
-            None => self.info.build(),
+            None => self.info.details().build(),
         }
     }
 
     /// Returns whether a keeper holds this lease for a script.
     pub(crate) fn has_keeper(&self) -> bool {
-        self.info.unknown.contains_key(KEEPER)
+        self.info.details().has_keeper
     }
 
     /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.

@@ -77,7 +77,7 @@ fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
     let short = outcome.split(" by ").next()?.split(',').next()?.trim_end_matches(" at once");
     let how = match Activity::of(run) {
         // This was no success of the job, and may be what has kept it out.
-        Activity::Succeeded if is_overdue && !run.info()?.is_scheduled() => return None,
+        Activity::Succeeded if is_overdue && !run.info()?.details().is_scheduled => return None,
         Activity::Succeeded if is_overdue => "last ok",
         Activity::Succeeded => "ok",
         Activity::Running => "running",

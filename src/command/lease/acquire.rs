@@ -9,7 +9,7 @@ use super::reason::Reason;
 use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::command::view::messages;
 use crate::config::settings::Settings;
-use crate::config::{AcquireOptions, EnclosingLeases};
+use crate::config::{EnclosingLeases, RequestOptions};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::TakenKey;
 use crate::holder::{self, Lease, LeaseSet};
@@ -24,11 +24,11 @@ use crate::store::{Store, StoreError};
 const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that the store supports the mode and the terms of the request.
-pub(in crate::command) fn check_mode(options: &AcquireOptions, store: &dyn Store) -> Result<(), ExitError> {
+pub(in crate::command) fn check_mode(options: &RequestOptions, store: &dyn Store) -> Result<(), ExitError> {
     let missing = if !store.capabilities().allow(options.mode) {
         format!("the lock mode '{}'", options.mode)
-    } else if options.info.parse_terms().first && !store.capabilities().fifo {
-        let option = if options.info.replaces() { "--replace" } else { "--first" };
+    } else if options.details.terms.first && !store.capabilities().fifo {
+        let option = if options.details.terms.replace { "--replace" } else { "--first" };
         format!("'{option}': it keeps no order of waiters")
     } else {
         return Ok(());
@@ -75,7 +75,7 @@ pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience:
 
 /// Returns a request for a new lease that no `dlock run` renews.
 pub(in crate::command) fn new_request(
-    options: &AcquireOptions,
+    options: &RequestOptions,
     store: &dyn Store,
 ) -> Result<AcquireRequest, ExitError> {
     let lease = new_id()?;
@@ -97,13 +97,13 @@ pub(in crate::command) fn new_request(
         min_hold: if min_hold.is_zero() { min_hold } else { at_least("'--min-hold'", min_hold, store) },
         max_reentry: 0,
         attended: false,
-        info: options.info.clone(),
+        info: options.info(),
     })
 }
 
 /// Reports who holds the key, and notes that in the store. Returns the exit status and the message.
 pub(in crate::command) fn report_busy(
-    options: &AcquireOptions,
+    options: &RequestOptions,
     settings: &Settings,
     store: &dyn Store,
     TakenKey { key, holders, waiting, now, .. }: &TakenKey,
@@ -114,9 +114,9 @@ pub(in crate::command) fn report_busy(
         }
         _ => String::new(),
     };
-    let terms = options.info.parse_terms();
+    let terms = &options.details.terms;
     let mut taken = messages::taken(key, holders, *waiting, *now);
-    if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(&terms)) {
+    if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(terms)) {
         taken.push_str(", and two runs of the same owner cannot hold it at once");
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
@@ -124,7 +124,7 @@ pub(in crate::command) fn report_busy(
     note_busy(options, store, holders);
     let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
     let mut message = format!("{taken}{}{end}", messages::place(settings, store));
-    let own = [options.info.pid.cast_signed(), getppid().as_raw()];
+    let own = [options.requester.pid.cast_signed(), getppid().as_raw()];
     if holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid))) {
         // The script may take this for another instance of itself, and end.
         message.push_str("; that is this very process, which already holds the lock and keeps it after 'exec'");
@@ -136,7 +136,7 @@ pub(in crate::command) fn report_busy(
 }
 
 /// Notes in the store that these holders have kept the key from this run.
-pub(in crate::command) fn note_busy(options: &AcquireOptions, store: &dyn Store, holders: &[Holder]) {
+pub(in crate::command) fn note_busy(options: &RequestOptions, store: &dyn Store, holders: &[Holder]) {
     let pause = holders.iter().find(|holder| holder.pause.is_some());
     let reason = match pause.or(holders.first()) {
         Some(holder) if holder.pause.is_some() => "paused",
@@ -149,7 +149,7 @@ pub(in crate::command) fn note_busy(options: &AcquireOptions, store: &dyn Store,
 
 /// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
 pub(in crate::command) fn note_refusal(
-    options: &AcquireOptions,
+    options: &RequestOptions,
     store: &dyn Store,
     reason: &str,
     by: Option<&OwnerInfo>,
@@ -157,15 +157,16 @@ pub(in crate::command) fn note_refusal(
     if time_limit::shorten(NOTE_TIMEOUT).is_zero() {
         return;
     }
-    let run = RefusedRun::new(reason, &options.info, by);
+    let run = RefusedRun::new(reason, &options.info(), by);
     if let Err(error) = store.note_refusal(&options.key, &run, NOTE_TIMEOUT) {
         log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", options.key);
     }
 }
 
 /// Returns why the store refuses the request.
-pub(in crate::command) fn describe_refusal(options: &AcquireOptions, refusal: Refusal) -> String {
+pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Refusal) -> String {
     let key = &options.key;
+    let owner = options.details.terms.owner.as_deref();
     match refusal {
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
@@ -185,7 +186,7 @@ pub(in crate::command) fn describe_refusal(options: &AcquireOptions, refusal: Re
         }
         Refusal::TooDeep(0) => format!("'{key}' is already held by the enclosing dlock run, and cannot be reentered"),
         Refusal::TooDeep(limit) => format!("'{key}' can be reentered at most {limit} levels deep; see '--max-reentry'"),
-        Refusal::Narrower(mode) if options.info.parse_terms().owner.is_some() => {
+        Refusal::Narrower(mode) if owner.is_some() => {
             format!(
                 "the owner of '{key}' holds it as {mode}, not as {}; give the same mode as to 'dlock acquire'",
                 options.mode
@@ -197,8 +198,8 @@ pub(in crate::command) fn describe_refusal(options: &AcquireOptions, refusal: Re
                 options.mode
             )
         }
-        Refusal::Lost if options.info.parse_terms().owner.is_some() => {
-            let owner = options.info.parse_terms().owner.unwrap_or_default();
+        Refusal::Lost if owner.is_some() => {
+            let owner = owner.unwrap_or_default();
             format!("the lease of the owner '{owner}' on '{key}' has ended before this dlock could use it")
         }
         Refusal::Lost if std::env::var_os(EnclosingLeases::VARIABLE).is_none() => {
@@ -213,7 +214,7 @@ pub(in crate::command) fn describe_refusal(options: &AcquireOptions, refusal: Re
 }
 
 /// Reports why the store refused the request. Returns the exit status and the message.
-pub(in crate::command) fn report_refusal(options: &AcquireOptions, refusal: Refusal) -> (ExitStatus, String) {
+pub(in crate::command) fn report_refusal(options: &RequestOptions, refusal: Refusal) -> (ExitStatus, String) {
     let message = describe_refusal(options, refusal);
     // A changed fencing token is expected. All other refusals are mistakes in the job, so `-q` does not hide them.
     let level = if matches!(refusal, Refusal::Fence(_)) { log::Level::Warn } else { log::Level::Error };

@@ -3,7 +3,7 @@
 use super::acquire;
 use super::reason::Reason;
 use crate::codes::MessageCode;
-use crate::config::AcquireOptions;
+use crate::config::RequestOptions;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::{BuildState, Obstacle};
 use crate::store::Store;
@@ -14,13 +14,15 @@ use crate::store::Store;
 /// An [`ExitError`] with code 64 if the owner has a lease that a request with `option` cannot join.
 pub(in crate::command) fn report(
     obstacle: &Obstacle,
-    options: &AcquireOptions,
+    options: &RequestOptions,
     option: &str,
     store: &dyn Store,
 ) -> Result<(ExitStatus, Reason, String), ExitError> {
     let message = describe(obstacle, options, option)?;
     let (code, reason, by) = match obstacle {
-        Obstacle::Removed(by) if by.replaces() => (MessageCode::Superseded, Reason::Superseded, Some(&**by)),
+        Obstacle::Removed(by) if by.details().terms.replace => {
+            (MessageCode::Superseded, Reason::Superseded, Some(&**by))
+        }
         Obstacle::Removed(by) => (MessageCode::Removed, Reason::Removed, Some(&**by)),
         _ => (MessageCode::Superseded, Reason::Superseded, None),
     };
@@ -32,13 +34,13 @@ pub(in crate::command) fn report(
 /// Returns the message of [`report`], or its error.
 pub(in crate::command) fn describe(
     obstacle: &Obstacle,
-    options: &AcquireOptions,
+    options: &RequestOptions,
     option: &str,
 ) -> Result<String, ExitError> {
     let key = &options.key;
     match obstacle {
         Obstacle::Superseded(number, state) => {
-            let own = options.info.parse_terms().sequence.unwrap_or_default();
+            let own = options.details.terms.sequence.unwrap_or_default();
             let state = match state {
                 BuildState::Waits => "waits for it",
                 BuildState::Holds => "holds it",
@@ -46,7 +48,7 @@ pub(in crate::command) fn describe(
             };
             Ok(format!("'{key}': build {own} is superseded by build {number}, which {state}"))
         }
-        Obstacle::Removed(by) if by.replaces() => {
+        Obstacle::Removed(by) if by.details().terms.replace => {
             Ok(format!("'{key}': superseded by a later run with '--replace', started by {}", by.with_note()))
         }
         Obstacle::Removed(by) => Ok(format!("'{key}': removed from the queue by {}", by.with_note())),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::{acquire, enclosing_run};
-use crate::config::AcquireOptions;
+use crate::config::RequestOptions;
 use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
@@ -26,11 +26,12 @@ enum Reach {
 }
 
 /// Adds `--replace` to the options of a request.
-pub(in crate::command) fn demand(options: &mut AcquireOptions) -> Result<(), ExitError> {
+pub(in crate::command) fn demand(options: &mut RequestOptions) -> Result<(), ExitError> {
     if options.limits.wait == Some(Duration::ZERO) {
         return Err(ExitError::usage("'--replace' has to wait until the holders have ended; leave out '-w 0'"));
     }
-    options.info.change_terms(|terms| (terms.replace, terms.first) = (true, true));
+    options.details.terms.replace = true;
+    options.details.terms.first = true;
     Ok(())
 }
 
@@ -39,7 +40,7 @@ pub(in crate::command) fn demand(options: &mut AcquireOptions) -> Result<(), Exi
 /// It spares all if one of its `keys` is held around this process, or if it could not get all keys anyway. With a
 /// schedule, it spares the holders for `time` and later.
 pub(in crate::command) fn restrict(
-    options: &mut AcquireOptions,
+    options: &mut RequestOptions,
     keys: Vec<Key>,
     time: Option<Timestamp>,
     store: &Arc<dyn Store>,
@@ -47,6 +48,7 @@ pub(in crate::command) fn restrict(
     events: &mut EventLoop,
 ) -> Result<ControlFlow<Signal>, ExitError> {
     let main = options.key.clone();
+    let terms = options.details.terms.clone();
     let request = acquire::new_request(options, &**store)?;
     let reach = move |store: &dyn Store| {
         let mut records = Vec::new();
@@ -62,7 +64,6 @@ pub(in crate::command) fn restrict(
         if is_nested || is_superseded {
             return Ok(Reach::Nothing);
         }
-        let terms = request.info.parse_terms();
         let is_paused = !terms.ignore_pause && has_pause_behind_holder(&records);
         let is_reserved = terms.sequence.is_some() && has_owner_of_further_key(&records, &main);
         if is_paused || is_reserved {
@@ -74,17 +75,17 @@ pub(in crate::command) fn restrict(
         Ok(Reach::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
     };
     match wait::look(store, limit, events, reach)? {
-        Answer::Found(Reach::Holders(since)) => options.info.change_terms(|terms| terms.spares_since = since),
+        Answer::Found(Reach::Holders(since)) => options.details.terms.spares_since = since,
         Answer::Found(Reach::Nothing) => withdraw(options),
         Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-        _ => options.info.change_terms(|terms| terms.spares_since = Some(Timestamp::default())),
+        _ => options.details.terms.spares_since = Some(Timestamp::default()),
     }
     Ok(ControlFlow::Continue(()))
 }
 
 /// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.
-pub(in crate::command) fn withdraw(options: &mut AcquireOptions) {
-    options.info.change_terms(|terms| terms.replace = false);
+pub(in crate::command) fn withdraw(options: &mut RequestOptions) {
+    options.details.terms.replace = false;
 }
 
 /// Returns whether a run that takes these keys in their order would meet a pause only after it has stopped a holder.

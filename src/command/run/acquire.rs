@@ -16,8 +16,8 @@ impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
         self.check_job_early()?;
-        acquire::check_mode(&self.plan.options.terms, &*self.store)?;
-        if self.plan.options.terms.info.replaces() {
+        acquire::check_mode(&self.plan.options.request, &*self.store)?;
+        if self.plan.options.request.details.terms.replace {
             self.restrict_replacement()?;
         }
         let Plan { options, settings, enclosing, pool, .. } = &self.plan;
@@ -26,12 +26,12 @@ impl Run<'_> {
             Acquisition { plan: options, settings, enclosing, store: &self.store, limit, events, report: self.report };
         if let Some(pool) = pool {
             // From now on, this is a run of the key that it has got.
-            self.plan.options.terms.key = pool.acquire(&mut acquisition, &mut self.leases)?;
+            self.plan.options.request.key = pool.acquire(&mut acquisition, &mut self.leases)?;
         } else if let Some(busy) = acquisition.acquire_all(&mut self.leases)? {
             let limit = self.supervision.limit;
             return Err(limit.in_spare_time(|| self.give_up(busy)));
         }
-        self.report.set_leases(&self.plan.options.terms.key, &self.leases);
+        self.report.set_leases(&self.plan.options.request.key, &self.leases);
         Ok(())
     }
 
@@ -40,7 +40,7 @@ impl Run<'_> {
         if self.plan.job_option().is_none() && !advice::may_be_meant_as_job(&self.plan, &*self.store) {
             return Ok(());
         }
-        let key = self.plan.options.terms.key.clone();
+        let key = self.plan.options.request.key.clone();
         let read = move |store: &dyn Store| store.inspect_head(&key);
         let Supervision { limit, events, .. } = &mut self.supervision;
         let store = &*self.store;
@@ -51,16 +51,16 @@ impl Run<'_> {
             _ => return Ok(()),
         };
         self.plan.find_job(record.as_ref())?;
-        let terms = &self.plan.options.terms;
+        let request = &self.plan.options.request;
         self.report.is_overdue =
             record.as_ref().is_some_and(|record| JobState::of(record, store.now()).is_overdue(GRACE));
         let Some(job) = &mut self.plan.job else {
             if self.report.is_overdue {
-                advice::warn_of_plain_run(&terms.key);
+                advice::warn_of_plain_run(&request.key);
             }
             return Ok(());
         };
-        job.check_without_key(Ok(record), Stage::Early, terms, store, self.report)
+        job.check_without_key(Ok(record), Stage::Early, request, store, self.report)
     }
 
     /// Lets a run with `--replace` spare the holders that it must not stop.
@@ -73,12 +73,12 @@ impl Run<'_> {
             Replacement::All if !is_nested => None,
             Replacement::Before(time) if !is_nested => Some(time),
             _ => {
-                replace::withdraw(&mut options.terms);
+                replace::withdraw(&mut options.request);
                 return Ok(());
             }
         };
         let Supervision { limit, events, .. } = &mut self.supervision;
-        match replace::restrict(&mut options.terms, keys, time, &self.store, limit, events)? {
+        match replace::restrict(&mut options.request, keys, time, &self.store, limit, events)? {
             ControlFlow::Continue(()) => Ok(()),
             ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
         }
@@ -87,11 +87,11 @@ impl Run<'_> {
     /// Reports that a key is still taken, or that the job does not need it any more.
     fn give_up(&mut self, Busy { options, mut taken }: Busy) -> Stop {
         let store = &*self.store;
-        let main = &self.plan.options.terms;
+        let main = &self.plan.options.request;
         let has_waited = main.limits.wait != Some(Duration::ZERO);
         // The job may have succeeded during the wait. Or an attempt has begun since the first check, and the host wants its turn.
         if let Some(job) = &mut self.plan.job
-            && (has_waited || !job.is_checked || main.info.is_scheduled())
+            && (has_waited || !job.is_checked || main.details.is_scheduled)
         {
             let record = match taken.record.take() {
                 Some(record) if record.key == main.key => Ok(Some(*record)),
@@ -102,7 +102,7 @@ impl Run<'_> {
             }
         }
         let (status, message) = acquire::report_busy(&options, &self.plan.settings, store, &taken);
-        if options.key != main.key && main.info.is_scheduled() {
+        if options.key != main.key && main.details.is_scheduled {
             // The alarm looks for the last attempt at the key of the job.
             acquire::note_busy(main, store, &taken.holders);
         }

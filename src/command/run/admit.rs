@@ -15,7 +15,7 @@ impl Run<'_> {
         }
         if let Some(job) = job {
             // Another run may have succeeded, and a later scheduled time may have come.
-            job.check_as_holder(&options.terms, &*self.store, self.report)?;
+            job.check_as_holder(&options.request, &*self.store, self.report)?;
         }
         confirm::build_number(options, settings, &self.leases, self.report)
     }

@@ -52,7 +52,7 @@ const fn remedy(reason: Reason, may_catch_up: bool) -> Option<&'static str> {
 
 /// Returns whether a user at a terminal may expect this run without a schedule to make up for a job.
 pub(super) fn may_be_meant_as_job(plan: &Plan, store: &dyn Store) -> bool {
-    let is_plain = plan.options.terms.mode == Mode::Exclusive && plan.pool.is_none() && !plan.is_nested(store);
+    let is_plain = plan.options.request.mode == Mode::Exclusive && plan.pool.is_none() && !plan.is_nested(store);
     is_plain && log::log_enabled!(Level::Warn) && io::stderr().is_terminal()
 }
 

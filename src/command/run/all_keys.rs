@@ -12,9 +12,8 @@ use super::{Stop, confirm};
 use crate::codes::{log_info, log_warn};
 use crate::command::lease::{acquire, enclosing_run, obstacle};
 use crate::command::retry;
-use crate::command::view::waiting_holders;
 use crate::config::settings::Settings;
-use crate::config::{AcquireOptions, EnclosingLeases, RunPlan};
+use crate::config::{EnclosingLeases, RequestOptions, RunOptions};
 use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
@@ -24,7 +23,7 @@ use crate::store::{Store, StoreError};
 
 /// The keys to acquire, from where, and how long to wait.
 pub(super) struct Acquisition<'a> {
-    pub(super) plan: &'a RunPlan,
+    pub(super) plan: &'a RunOptions,
     pub(super) settings: &'a Settings,
     pub(super) enclosing: &'a EnclosingLeases,
     pub(super) store: &'a Arc<dyn Store>,
@@ -36,7 +35,7 @@ pub(super) struct Acquisition<'a> {
 /// A key that is still taken when the time is over.
 pub(super) struct Busy {
     /// The options of the request for that key.
-    pub(super) options: Box<AcquireOptions>,
+    pub(super) options: Box<RequestOptions>,
     pub(super) taken: TakenKey,
 }
 
@@ -84,7 +83,7 @@ impl Acquisition<'_> {
         let keep = |leases: &mut LeaseSet, events: &EventLoop| {
             leases.keep(plan.policy.kill_after, events).map_err(|error| ExitError::os("cannot renew a lease", &error))
         };
-        let heeds_pauses = !plan.terms.info.parse_terms().ignore_pause;
+        let heeds_pauses = !plan.request.details.terms.ignore_pause;
         for key in plan.keys() {
             keep(leases, self.events)?;
             if heeds_pauses {
@@ -102,7 +101,7 @@ impl Acquisition<'_> {
         if heeds_pauses && leases.is_paused() {
             return Ok(Round::Paused);
         }
-        if plan.also.is_empty() || plan.terms.min_hold.is_zero() {
+        if plan.also.is_empty() || plan.request.min_hold.is_zero() {
             return Ok(Round::Granted);
         }
         keep(leases, self.events)?;
@@ -110,29 +109,29 @@ impl Acquisition<'_> {
     }
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
-    fn check_newer_builds(&mut self, options: &AcquireOptions) -> Result<(), Stop> {
-        let Some(own) = options.info.build().filter(|_| options.key < self.plan.terms.key) else { return Ok(()) };
+    fn check_newer_builds(&mut self, options: &RequestOptions) -> Result<(), Stop> {
+        let Some(own) = options.details.build().filter(|_| options.key < self.plan.request.key) else { return Ok(()) };
         let Some(record) = self.read(&options.key)? else { return Ok(()) };
-        let terms = options.info.parse_terms();
+        let terms = &options.details.terms;
         // A pause of either key keeps a waiter out.
-        let main = if terms.ignore_pause { self.read(&self.plan.terms.key)? } else { None };
+        let main = if terms.ignore_pause { self.read(&self.plan.request.key)? } else { None };
         let is_rival =
-            |waiter: &&Waiter| main.iter().chain([&record]).all(|record| record.may_supersede(waiter.terms(), &terms));
-        let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.build());
+            |waiter: &&Waiter| main.iter().chain([&record]).all(|record| record.may_supersede(waiter.terms(), terms));
+        let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.details().build());
         let newer = builds.filter(|other| other.main == own.main && other.number > own.number);
         match newer.map(|other| other.number).max() {
-            Some(number) => Err(self.skip(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.terms)),
+            Some(number) => Err(self.skip(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.request)),
             None => Ok(()),
         }
     }
 
     /// Gives up if this run has `--replace`, and has `lost` a lease to a later one. A new request would replace that one in turn.
     fn check_replacement(&mut self, lost: &Lease) -> Result<(), Stop> {
-        if self.plan.terms.info.replaces()
+        if self.plan.request.details.terms.replace
             && let Some(record) = self.read(lost.key())?
-            && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.replaces())
+            && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.details().terms.replace)
         {
-            return Err(self.skip(&Obstacle::Removed(Box::new(by.clone())), &self.plan.terms));
+            return Err(self.skip(&Obstacle::Removed(Box::new(by.clone())), &self.plan.request));
         }
         Ok(())
     }
@@ -141,7 +140,7 @@ impl Acquisition<'_> {
         retry(self.settings, &**self.store, || self.store.inspect(key))
     }
 
-    fn skip(&mut self, obstacle: &Obstacle, options: &AcquireOptions) -> Stop {
+    fn skip(&mut self, obstacle: &Obstacle, options: &RequestOptions) -> Stop {
         let option = if self.plan.once_per.is_some() { "--once-per" } else { "--schedule" };
         match obstacle::report(obstacle, options, option, &**self.store) {
             Ok((status, reason, message)) => {
@@ -161,10 +160,8 @@ impl Acquisition<'_> {
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.
         let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
-        if let Some(next) = plan.keys().into_iter().find(is_next) {
-            waiting_holders::set_next_key(&mut options.info, next);
-        }
-        let is_job = *key == plan.terms.key && (plan.once_per.is_some() || options.info.is_scheduled());
+        options.details.next_key = plan.keys().into_iter().find(is_next).cloned();
+        let is_job = *key == plan.request.key && (plan.once_per.is_some() || options.details.is_scheduled);
         let joining = if is_job { Joining::Never } else { Joining::Enter };
         let claim = Claim::new(Arc::clone(store), key.clone(), self.requests().request(&options)?, joining);
         let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &**store, key, level);
@@ -196,7 +193,7 @@ impl Acquisition<'_> {
     pub(super) fn accept(
         &mut self,
         answer: Answer,
-        options_of: impl Fn(&Key) -> AcquireOptions,
+        options_of: impl Fn(&Key) -> RequestOptions,
     ) -> Result<Waited, Stop> {
         let lease = match answer {
             Answer::Granted(lease) | Answer::Renewed(lease) => lease,

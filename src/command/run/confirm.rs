@@ -10,7 +10,7 @@ use super::report::{Outcome, RunReport};
 use crate::codes::log_error;
 use crate::command::lease::{acquire, obstacle};
 use crate::command::retry;
-use crate::config::RunPlan;
+use crate::config::RunOptions;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
@@ -18,19 +18,20 @@ use crate::model::{AcquireRequest, AcquireResult, Key, Request, Terms};
 use crate::store::{Store, StoreError};
 
 /// Returns the build number of a run that takes a further key after its main key.
-pub(super) fn tentative_number(plan: &RunPlan) -> Option<u64> {
-    if plan.also.iter().all(|further| *further <= plan.terms.key) {
+pub(super) fn tentative_number(plan: &RunOptions) -> Option<u64> {
+    if plan.also.iter().all(|further| *further <= plan.request.key) {
         return None;
     }
-    plan.terms.info.parse_terms().sequence
+    plan.request.details.terms.sequence
 }
 
 /// Sets the minimum hold time of all keys but the last one, whose request has set it. Returns a key that is lost.
-pub(super) fn min_hold(plan: &RunPlan, settings: &Settings, leases: &LeaseSet) -> Result<Option<Key>, ExitError> {
+pub(super) fn min_hold(plan: &RunOptions, settings: &Settings, leases: &LeaseSet) -> Result<Option<Key>, ExitError> {
     let store = &**leases.store();
     let last = plan.keys().pop();
     for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
-        if !enter_and_leave(settings, store, lease.key(), &entry(plan, store, lease)?)? {
+        let entry = entry(plan, Terms::default(), store, lease)?;
+        if !enter_and_leave(settings, store, lease.key(), &entry)? {
             return Ok(Some(lease.key().clone()));
         }
     }
@@ -39,23 +40,23 @@ pub(super) fn min_hold(plan: &RunPlan, settings: &Settings, leases: &LeaseSet) -
 
 /// Lets a tentative build number count. Ends the run if the store refuses that.
 pub(super) fn build_number(
-    plan: &RunPlan,
+    plan: &RunOptions,
     settings: &Settings,
     leases: &LeaseSet,
     report: &mut RunReport,
 ) -> Result<(), Stop> {
     let Some(number) = tentative_number(plan) else { return Ok(()) };
     let store = &**leases.store();
-    let key = &plan.terms.key;
-    let mut entry = AcquireRequest { min_hold: Duration::ZERO, ..entry(plan, store, &leases[key])? };
-    entry.info.change_terms(|terms| terms.sequence = Some(number));
+    let key = &plan.request.key;
+    let terms = Terms { sequence: Some(number), ..Terms::default() };
+    let entry = AcquireRequest { min_hold: Duration::ZERO, ..entry(plan, terms, store, &leases[key])? };
     if enter_and_leave(settings, store, key, &entry)? {
         return Ok(());
     }
     // With `--slots`, a newer build may have started beside this one.
     let record = retry(settings, store, || store.inspect_head(key))?;
     if let Some(newer) = record.and_then(|record| record.obstacle(&Request::of(&entry))) {
-        let (status, reason, message) = obstacle::report(&newer, &plan.terms, "--sequence", store)?;
+        let (status, reason, message) = obstacle::report(&newer, &plan.request, "--sequence", store)?;
         report.set_skipped(reason, message);
         return Err(Stop::Status(status));
     }
@@ -70,10 +71,11 @@ pub(super) fn report_loss(key: &Key, report: &mut RunReport) -> Stop {
     Stop::Status(Code::Lost.into())
 }
 
-/// Returns the request for a re-entry without terms.
-fn entry(plan: &RunPlan, store: &dyn Store, lease: &Lease) -> Result<AcquireRequest, ExitError> {
-    let mut request = acquire::new_request(&plan.terms, store)?;
-    request.info.change_terms(|terms| *terms = Terms::default());
+/// Returns the request for a re-entry with these terms in place of those of the run.
+fn entry(plan: &RunOptions, terms: Terms, store: &dyn Store, lease: &Lease) -> Result<AcquireRequest, ExitError> {
+    let mut options = plan.request.clone();
+    options.details.terms = terms;
+    let request = acquire::new_request(&options, store)?;
     Ok(AcquireRequest { lease: lease.id(), max_reentry: u32::MAX, if_fence: None, attended: true, ..request })
 }
 

@@ -9,11 +9,11 @@ use crate::child::{Outcome, Policy, StopReason};
 use crate::codes::{MessageCode, log_error};
 use crate::command::lease::acquire;
 use crate::command::view::messages;
-use crate::config::RunPlan;
+use crate::config::RunOptions;
 use crate::event::Status;
 use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::model::{CommandExit, Key};
+use crate::model::{CommandExit, ExitDetails, Key};
 use crate::os::forced_exit;
 
 impl Run<'_> {
@@ -34,7 +34,7 @@ impl Run<'_> {
         if !main_exit.as_ref().is_some_and(CommandExit::must_be_recorded) {
             if signals.asks_for_end() { forced_exit::arm() } else { forced_exit::arm_for_second() }
         }
-        let exit_for = |key: &Key| if *key == plan.terms.key { main_exit.clone() } else { further_exit.clone() };
+        let exit_for = |key: &Key| if *key == plan.request.key { main_exit.clone() } else { further_exit.clone() };
         let lost = acquire::release_all(self.leases, &exit_for, outcome.verdict.is_some());
         match fault {
             Some(code) => code.into(),
@@ -64,10 +64,11 @@ impl Run<'_> {
 /// Returns how the command ended, for the history of each key. Returns `None` if the guardian has not tried to start it.
 ///
 /// A command that dlock stopped counts as failed, even if it exited with 0.
-fn command_exit(plan: &RunPlan, outcome: &Outcome, fault: Option<Code>, stopped: bool) -> Option<CommandExit> {
+fn command_exit(plan: &RunOptions, outcome: &Outcome, fault: Option<Code>, stopped: bool) -> Option<CommandExit> {
     if !outcome.started {
         let (code, _) = start_error::explain(&plan.program.name, Errno::from_raw(outcome.failed?));
-        return Some(CommandExit::not_started(code.number().into()));
+        let exit = CommandExit { exit: Some(code.number().into()), ..CommandExit::default() };
+        return Some(exit.with_details(ExitDetails { is_not_started: true, occurrence: None }));
     }
     let cut_off = fault.or(outcome.verdict.as_ref().map(stop_code)).map(|code| code.number().into());
     let (exit, signal) = report::exit_and_signal(outcome.status);
@@ -83,13 +84,13 @@ fn stop_code(verdict: &StopReason) -> Code {
 }
 
 /// Reports why the command is stopped, or that it goes on without one of its leases.
-fn announce(plan: &RunPlan, leases: &LeaseSet, verdict: &StopReason, report: &mut RunReport) {
+fn announce(plan: &RunOptions, leases: &LeaseSet, verdict: &StopReason, report: &mut RunReport) {
     let lease = match verdict {
         StopReason::Lost(lease, _) => *lease,
         StopReason::Revoked(lease, _) => Some(*lease),
         StopReason::MaxRun => None,
     };
-    let key = lease.and_then(|lease| leases.key_of(lease)).unwrap_or(&plan.terms.key);
+    let key = lease.and_then(|lease| leases.key_of(lease)).unwrap_or(&plan.request.key);
     let Policy { stop_when_lost, max_run, .. } = plan.policy;
     let (code, outcome, message) = match verdict {
         StopReason::Lost(_, why) if stop_when_lost => {
@@ -116,15 +117,15 @@ fn announce(plan: &RunPlan, leases: &LeaseSet, verdict: &StopReason, report: &mu
 }
 
 /// Reports that the command is stopped or not started because the kernel refused a call.
-fn announce_fault(plan: &RunPlan, why: &str, report: &mut RunReport) {
-    let message = format!("'{}': {why}", plan.terms.key);
+fn announce_fault(plan: &RunOptions, why: &str, report: &mut RunReport) {
+    let message = format!("'{}': {why}", plan.request.key);
     log_error!(SystemError, "{message}");
     report.set_outcome(report::Outcome::Error, message);
 }
 
 /// Reports how the run ended and returns the exit status. `lost` is a key that was no longer held at the end, if any.
-fn conclude(plan: &RunPlan, outcome: &Outcome, lost: Option<&Key>, report: &mut RunReport) -> ExitStatus {
-    let key = &plan.terms.key;
+fn conclude(plan: &RunOptions, outcome: &Outcome, lost: Option<&Key>, report: &mut RunReport) -> ExitStatus {
+    let key = &plan.request.key;
     let mut fail = |code: MessageCode, outcome, message: String| {
         log::error!(code = code; "{message}");
         report.set_outcome(outcome, message);

@@ -9,13 +9,13 @@ use crate::child::Environment;
 use crate::codes::log_info;
 use crate::command::lease::acquire;
 use crate::command::lease::reason::Reason;
-use crate::config::{AcquireOptions, RunPlan};
+use crate::config::{RequestOptions, RunOptions};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
 use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, programs,
 };
-use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
+use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
@@ -59,18 +59,18 @@ pub(super) fn host_time() -> Timestamp {
 }
 
 impl Job {
-    pub(super) fn new(rule: Rule, plan: &RunPlan, options: JobOptions) -> Self {
+    pub(super) fn new(rule: Rule, plan: &RunOptions, options: JobOptions) -> Self {
         let JobOptions { is_catch_up, emptied_file, done_code, .. } = options;
-        let on_busy = match plan.terms.limits.wait {
+        let on_busy = match plan.request.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
-            _ if plan.terms.info.replaces() => OnBusy::Replace,
+            _ if plan.request.details.terms.replace => OnBusy::Replace,
             _ => OnBusy::Wait,
         };
         // If its first check fails, a scheduled run does not know its time.
-        let replacement = if plan.terms.info.is_scheduled() { Replacement::Nothing } else { Replacement::All };
+        let replacement = if plan.request.details.is_scheduled { Replacement::Nothing } else { Replacement::All };
         let line = Line {
             rule,
-            info: plan.terms.info.clone(),
+            info: plan.request.info(),
             on_busy,
             is_catch_up,
             has_terminal: io::stderr().is_terminal(),
@@ -78,7 +78,7 @@ impl Job {
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,
         };
-        let key = plan.terms.key.clone();
+        let key = plan.request.key.clone();
         Self {
             key,
             line,
@@ -98,7 +98,7 @@ impl Job {
         &mut self,
         record: Inspected,
         stage: Stage,
-        options: &AcquireOptions,
+        options: &RequestOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
@@ -114,7 +114,7 @@ impl Job {
     /// Ends the run if the job skips it, for the holder of the key.
     pub(super) fn check_as_holder(
         &mut self,
-        options: &AcquireOptions,
+        options: &RequestOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
@@ -178,7 +178,7 @@ impl Job {
     fn conclude(
         &self,
         checked: Checked,
-        options: &AcquireOptions,
+        options: &RequestOptions,
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
@@ -194,7 +194,7 @@ impl Job {
     }
 
     /// Tells the user, the store and the report why the run is skipped.
-    fn skip(&self, skipped: Skipped, options: &AcquireOptions, store: &dyn Store, report: &mut RunReport) -> Stop {
+    fn skip(&self, skipped: Skipped, options: &RequestOptions, store: &dyn Store, report: &mut RunReport) -> Stop {
         let Skipped { code, reason, message, by, is_noted } = skipped;
         reason.log(code, &message);
         if is_noted {
@@ -220,7 +220,7 @@ impl Job {
     pub(super) fn record_attempt(
         &self,
         lease: &Lease,
-        options: &AcquireOptions,
+        options: &RequestOptions,
         report: &mut RunReport,
         check: impl FnOnce(&mut RunReport) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
@@ -247,10 +247,8 @@ impl Job {
     /// Marks the exit of the command as one on which later runs depend.
     pub(super) fn mark(&self, mut exit: CommandExit) -> CommandExit {
         exit.once_per = true;
-        if let Some(occurrence) = self.occurrence {
-            exit.set_occurrence(occurrence);
-        }
-        exit
+        let details = ExitDetails { occurrence: self.occurrence, ..exit.details() };
+        exit.with_details(details)
     }
 
     const fn messages(&self) -> JobMessages<'_> {

@@ -31,7 +31,7 @@ impl<'a> Run<'a> {
     pub(super) fn open(plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
         let asked = BootInstant::now();
         let mut supervision = Supervision::start(&plan)?;
-        let key = &plan.options.terms.key;
+        let key = &plan.options.request.key;
         let only_key = (plan.options.also.is_empty() && plan.pool.is_none()).then_some(key);
         let Supervision { limit, events, .. } = &mut supervision;
         let store = match store_id::open_to_wait(&plan.settings, OpenMode::Lock, only_key, limit, events)? {
@@ -59,7 +59,7 @@ impl Supervision {
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
         let on_dlock_killed = |all_stopped| {
-            let key = pool.as_ref().and_then(KeyPool::chosen).unwrap_or_else(|| options.terms.key.clone());
+            let key = pool.as_ref().and_then(KeyPool::chosen).unwrap_or_else(|| options.request.key.clone());
             let end =
                 if all_stopped { "the command and its child processes were stopped" } else { "the command goes on" };
             log_error!(Killed, "'{key}': dlock was killed; {end}");
@@ -74,7 +74,7 @@ impl Supervision {
             let mut events = EventLoop::new()?;
             guardian.reap_orphans(&mut events);
             forced_exit::arm();
-            let limit = WaitLimit::new(options.terms.limits, BootInstant::now());
+            let limit = WaitLimit::new(options.request.limits, BootInstant::now());
             Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit })
         });
         started.map_err(|error| ExitError::os("cannot start the guardian", &error))

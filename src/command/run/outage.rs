@@ -20,9 +20,9 @@ pub(super) struct Window {
 impl Window {
     /// Returns `None` if the run is no job.
     pub(super) fn of(plan: &Plan) -> Option<Self> {
-        let terms = &plan.options.terms;
+        let request = &plan.options.request;
         let line = plan.job.as_ref()?.line.clone();
-        Some(Self { key: terms.key.clone(), line, began: host_time(), code: terms.conflict })
+        Some(Self { key: request.key.clone(), line, began: host_time(), code: request.conflict })
     }
 
     /// Turns an unreachable store into a skipped run, if the window has been closed during the whole run.

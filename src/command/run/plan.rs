@@ -6,7 +6,7 @@ use super::{RunReport, emptied_file};
 use crate::cli::args;
 use crate::command::lease::replace;
 use crate::config::settings::Settings;
-use crate::config::{self, CatchUp, EnclosingLeases, RunPlan};
+use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
 use crate::job::Rule;
 use crate::model::Record;
@@ -14,7 +14,7 @@ use crate::store::Store;
 
 /// What a run is going to do.
 pub(in crate::command) struct Plan {
-    pub(super) options: RunPlan,
+    pub(super) options: RunOptions,
     pub(super) settings: Settings,
     pub(super) enclosing: EnclosingLeases,
     /// The job of a run with `--once-per` or `--schedule`.
@@ -48,12 +48,10 @@ impl Plan {
             config::warn_of_own_path(key, &args.command, &settings.store.value);
         }
         let replace = args.replace;
-        let mut options = RunPlan::from_args(args, &settings)?;
-        if matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some() {
-            options.terms.info.set_scheduled();
-        }
+        let mut options = RunOptions::from_args(args, &settings)?;
+        options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
         if replace {
-            replace::demand(&mut options.terms)?;
+            replace::demand(&mut options.request)?;
         }
         report.set_plan(&options);
         let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
@@ -61,7 +59,7 @@ impl Plan {
     }
 
     /// Returns the plan of a run without a job or a pool.
-    pub(in crate::command) fn plain(options: RunPlan, settings: Settings) -> Result<Self, ExitError> {
+    pub(in crate::command) fn plain(options: RunOptions, settings: Settings) -> Result<Self, ExitError> {
         Ok(Self {
             options,
             settings,
@@ -77,7 +75,7 @@ impl Plan {
     pub(super) fn find_job(&mut self, record: Option<&Record>) -> Result<(), ExitError> {
         if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
             let stored = record.and_then(|record| record.schedule.as_deref());
-            let timetable = catch_up.timetable(&self.options.terms.key, stored, &self.settings)?;
+            let timetable = catch_up.timetable(&self.options.request.key, stored, &self.settings)?;
             self.job = Some(Job::new(Rule::Scheduled(Box::new(timetable)), &self.options, job_options));
         }
         Ok(())
@@ -90,13 +88,13 @@ impl Plan {
 
     /// Returns whether an enclosing run holds the key.
     pub(super) fn is_nested(&self, store: &dyn Store) -> bool {
-        self.enclosing.lease(store.identity(), &self.options.terms.key).is_some()
+        self.enclosing.lease(store.identity(), &self.options.request.key).is_some()
     }
 
     /// Fails if the run is a job inside another run of its key.
     pub(super) fn check_nesting(&self, store: &dyn Store) -> Result<(), ExitError> {
         let Some(option) = self.job_option().filter(|_| self.is_nested(store)) else { return Ok(()) };
-        let key = &self.options.terms.key;
+        let key = &self.options.request.key;
         Err(ExitError::usage(format!(
             "'{option}' has no effect inside another run of '{key}'; use it for the outer run"
         )))

@@ -83,7 +83,7 @@ impl KeyPool {
 
     /// Reports who holds the keys, and returns the exit status.
     fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey]) -> ExitStatus {
-        let options = &run.plan.terms;
+        let options = &run.plan.request;
         let store = &**run.store;
         let end = match (way_out(taken), options.limits.wait) {
             (Some(way_out), _) => way_out.into(),

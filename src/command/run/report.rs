@@ -15,7 +15,7 @@ use crate::clock::BootInstant;
 use crate::codes::log_error;
 use crate::command::lease::reason::Reason;
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
-use crate::config::{self, RunPlan};
+use crate::config::{self, RunOptions};
 use crate::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
@@ -107,8 +107,8 @@ fn unwritable(file: &Path, error: &io::Error) -> ExitError {
 
 impl RunReport {
     /// Records the owner of the leases, and the keys of `--also`.
-    pub(super) fn set_plan(&mut self, plan: &RunPlan) {
-        self.info = Some(plan.terms.info.clone());
+    pub(super) fn set_plan(&mut self, plan: &RunOptions) {
+        self.info = Some(plan.request.info());
         self.also = plan.also.iter().map(|key| FurtherKey { key: key.clone(), lease: None, fence: None }).collect();
     }
 

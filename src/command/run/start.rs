@@ -8,7 +8,7 @@ use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::command::lease::reason::Reason;
 use crate::command::view::messages;
-use crate::config::AcquireOptions;
+use crate::config::RequestOptions;
 use crate::event::Event;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Mode;
@@ -24,11 +24,11 @@ impl Run<'_> {
     /// Starts the command with these changes to its environment, and the variables for nested runs.
     pub(in crate::command) fn start_with(&mut self, mut environment: Environment) -> Result<(), Stop> {
         environment.extend(self.environment_for_reentry());
-        let terms = &self.plan.options.terms;
-        let check = |report: &mut RunReport| self.supervision.check_signal_and_time(terms, report);
+        let request = &self.plan.options.request;
+        let check = |report: &mut RunReport| self.supervision.check_signal_and_time(request, report);
         check(self.report)?;
         if let Some(job) = &self.plan.job {
-            job.record_attempt(&self.leases[&terms.key], terms, self.report, check)?;
+            job.record_attempt(&self.leases[&request.key], request, self.report, check)?;
         }
         forced_exit::disarm();
         let Supervision { guardian, events, .. } = &mut self.supervision;
@@ -48,17 +48,17 @@ impl Run<'_> {
     /// Returns the variables that tell the command about its lease, its job and its store.
     fn environment(&self) -> Environment {
         let Plan { options, settings, job, .. } = &self.plan;
-        let terms = &options.terms;
-        let lease = &self.leases[&terms.key];
+        let request = &options.request;
+        let lease = &self.leases[&request.key];
         let mut environment: Environment = vec![
-            ("DLOCK_KEY".into(), Some(terms.key.as_str().into())),
+            ("DLOCK_KEY".into(), Some(request.key.as_str().into())),
             ("DLOCK_LEASE".into(), Some(lease.id().secret().into())),
             ("DLOCK_FENCE".into(), Some(lease.fence().to_string().into())),
         ];
         if let Some(job) = job {
             environment.extend(job.environment());
         }
-        if let Mode::Slots(_) = terms.mode {
+        if let Mode::Slots(_) = request.mode {
             environment.push(("DLOCK_SLOT".into(), lease.slot().map(|slot| slot.to_string().into())));
         }
         environment.extend(settings.for_command());
@@ -74,24 +74,24 @@ impl Run<'_> {
             }
         }
         let held: Vec<_> = self.leases.iter().map(|lease| (lease.key(), lease.id())).collect();
-        let process = self.plan.options.terms.info.process.as_deref();
+        let process = self.plan.options.request.requester.process.as_deref();
         enclosing.with(self.store.identity(), &held, process).into_iter().collect()
     }
 }
 
 impl Supervision {
     /// Ends the run if a signal has arrived, or if the requests after the wait have outlasted `-w`.
-    fn check_signal_and_time(&self, terms: &AcquireOptions, report: &mut RunReport) -> Result<(), Stop> {
+    fn check_signal_and_time(&self, request: &RequestOptions, report: &mut RunReport) -> Result<(), Stop> {
         if let Some(signal) = self.signals.signal() {
             return Err(report.end_by(signal));
         }
-        if let Some(wait) = terms.limits.wait
+        if let Some(wait) = request.limits.wait
             && self.limit.is_missed(BootInstant::now())
         {
-            let message = format!("'{}' was acquired too late; gave up after {}", terms.key, messages::span(wait));
+            let message = format!("'{}' was acquired too late; gave up after {}", request.key, messages::span(wait));
             Reason::Timeout.log(MessageCode::Busy, &message);
             report.set_skipped(Reason::Timeout, message);
-            return Err(Stop::Status(ExitStatus::Code(terms.conflict)));
+            return Err(Stop::Status(ExitStatus::Code(request.conflict)));
         }
         Ok(())
     }

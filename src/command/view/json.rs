@@ -83,7 +83,7 @@ pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     if let Some(pattern) = &hold.pause {
         add(&mut object, &json!({ "pause": pattern }));
     }
-    if hold.info.is_of_unfinished_pause() {
+    if hold.info.details().is_unfinished_pause {
         object["unfinished"] = true.into();
     }
     object
@@ -128,7 +128,7 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
 pub(in crate::command) fn info(info: &OwnerInfo) -> Value {
     let mut object =
         json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note });
-    let Terms { sequence, owner, first, ignore_pause, replace, .. } = info.parse_terms();
+    let Terms { sequence, owner, first, ignore_pause, replace, .. } = info.details().terms;
     let terms = [
         ("sequence", sequence.map(Value::from)),
         ("owner", owner.map(Value::from)),
@@ -163,7 +163,7 @@ pub(in crate::command) fn pause_json(pause: &Holder) -> Value {
     let mut object = operator(&pause.info);
     let (since, until) = (time(pause.granted_at), pause.hold_until.map(time));
     add(&mut object, &json!({ "keys": pause.pause, "since": since, "until": until }));
-    if pause.info.is_of_unfinished_pause() {
+    if pause.info.details().is_unfinished_pause {
         object["unfinished"] = true.into();
     }
     object

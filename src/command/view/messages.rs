@@ -97,7 +97,7 @@ pub(in crate::command) fn any_of(keys: &[Key]) -> String {
 
 /// Returns the terms of a request, say `owner pr-7, build 12, first`. Returns `None` if it has none.
 fn terms(info: &OwnerInfo) -> Option<String> {
-    let Terms { sequence, owner, first, ignore_pause, .. } = info.parse_terms();
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.details().terms;
     let parts = [
         owner.map(|owner| format!("owner {owner}")),
         sequence.map(|number| format!("build {number}")),

@@ -8,18 +8,6 @@ use std::collections::btree_map::Entry;
 
 use crate::model::{Holder, Key, LeaseId, OwnerInfo, Record};
 
-/// The field of the owner with the next key.
-const NEXT_KEY: &str = "next_key";
-
-/// Notes in the owner of a request which key the run requests after this one.
-pub(in crate::command) fn set_next_key(info: &mut OwnerInfo, key: &Key) {
-    info.unknown.insert(NEXT_KEY.into(), key.as_str().into());
-}
-
-fn next_key(info: &OwnerInfo) -> Option<Key> {
-    Key::parse(info.unknown.get(NEXT_KEY)?.as_str()?).ok()
-}
-
 /// The key that each waiting holder waits for, by its lease.
 #[derive(Debug, Default)]
 pub(in crate::command) struct WaitingHolders(BTreeMap<LeaseId, Key>);
@@ -34,7 +22,7 @@ impl WaitingHolders {
         let mut others = BTreeMap::new();
         let mut awaited_key = |run: &OwnerInfo| {
             let is_run = |info: &OwnerInfo| (&info.host, info.pid, &info.process) == (&run.host, run.pid, &run.process);
-            let mut key = next_key(run)?;
+            let mut key = run.details().next_key?;
             loop {
                 let record: &Record = match (known.get(&key), others.entry(key.clone())) {
                     (Some(record), _) => record,
@@ -46,7 +34,7 @@ impl WaitingHolders {
                 }
                 let holder = record.holders.iter().find(|holder| is_run(&holder.info))?;
                 // A run takes its keys in order. So even a damaged record leads to no endless loop.
-                key = next_key(&holder.info).filter(|next| *next > key)?;
+                key = holder.info.details().next_key.filter(|next| *next > key)?;
             }
         };
         let holders = known.values().flat_map(|record| &record.holders).filter(|holder| !holder.is_cooling());

@@ -77,7 +77,7 @@ pub(super) fn new_id() -> Result<LeaseId, StoreError> {
 impl Claim {
     pub(crate) fn new(store: Arc<dyn Store>, key: Key, request: AcquireRequest, joining: Joining) -> Self {
         Self {
-            terms: request.info.parse_terms(),
+            terms: request.terms(),
             requester: Requester::new(store, key, request.clone()),
             wanted: request,
             joining,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::month::{Dice, HOUR, MINUTE, Month};
 use crate::job::{Cause, Check, Clocks, GRACE, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, JobNote, Key, LeaseId, Mode, Occurrence, OwnerInfo, Pause,
-    Record, RefusedRun, Starts, Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, JobNote, Key, LeaseId, Mode,
+    Occurrence, OwnerInfo, Pause, Record, RefusedRun, Starts, Timestamp, WaitMode,
 };
 
 /// What has happened in a month. Moments are those of the store.
@@ -234,7 +234,7 @@ impl<'a> Fleet<'a> {
         self.log.attempts.push(Attempt { host, time: occurrence.time, started, succeeded: None, missed_since });
         if code.is_some() {
             let mut exit = CommandExit { exit: code, once_per: true, ..CommandExit::default() };
-            exit.set_occurrence(occurrence);
+            exit = exit.with_details(ExitDetails { occurrence: Some(occurrence), ..ExitDetails::default() });
             self.plan(self.now.after(duration), Event::End { attempt, lease, exit });
         }
         if code == Some(0) && self.month.is_calm { Checked::Settled } else { Checked::Deferred }
@@ -299,8 +299,8 @@ impl<'a> Fleet<'a> {
 /// Returns the old and the new line of a host.
 fn lines(month: &Month, host: usize) -> [Line; 2] {
     [&month.old, &month.new].map(|times| {
-        let mut info = OwnerInfo { host: format!("host{host}"), ..OwnerInfo::default() };
-        info.set_scheduled();
+        let info = OwnerInfo { host: format!("host{host}"), ..OwnerInfo::default() };
+        let info = info.with_details(&Details { is_scheduled: true, ..Details::default() });
         let rule = Rule::Scheduled(Box::new(Timetable { calendar: times.calendar.clone(), limits: month.limits }));
         Line {
             rule,

@@ -49,7 +49,7 @@ pub trait Store: Send + Sync {
         let read = || self.inspect_head(key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
         match (&result, request.mode) {
             // The votes may name only the pause, which is not the reason.
-            (AcquireResult::Busy(_, waiting), _) if request.info.parse_terms().ignore_pause => {
+            (AcquireResult::Busy(_, waiting), _) if request.terms().ignore_pause => {
                 Ok(Decision::Busy(read()?.holders, *waiting))
             }
             (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),

@@ -173,7 +173,7 @@ impl<B: Operations> RecordBackend for B {
     ) -> Result<T, StoreError> {
         let mut call = Call::new(key, Some(request.level), BootInstant::now().after(within));
         // A run that replaces holders waits only briefly, so a crowded server does not turn it away.
-        call.replaces = request.info.replaces();
+        call.replaces = request.terms().replace;
         call.is_newcomer = !call.replaces && !self.client().was_served();
         self.change(call, change).map_err(|failure| self.error(failure))
     }

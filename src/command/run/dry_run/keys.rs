@@ -30,12 +30,12 @@ impl Outlook {
     }
 
     pub(super) fn describe(&self, plan: &Plan) -> String {
-        let terms = &plan.options.terms;
-        let waits = terms.limits.wait != Some(Duration::ZERO) && terms.if_fence.is_none();
+        let request = &plan.options.request;
+        let waits = request.limits.wait != Some(Duration::ZERO) && request.if_fence.is_none();
         match self {
             Self::Free(key) if plan.pool.is_some() => format!("would start, with '{key}'"),
             Self::Free(_) => "would start".into(),
-            Self::Taken(why) if terms.info.replaces() => {
+            Self::Taken(why) if request.details.terms.replace => {
                 format!("would wait, and stop the holders that it may replace: {why}")
             }
             Self::Taken(why) if waits => format!("would wait: {why}"),
@@ -55,7 +55,7 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
     let requests = Requests { plan: &plan.options, enclosing: &plan.enclosing, store };
     let options = requests.options_for(&record.key);
     let request = requests.request(&options)?;
-    let job_option = plan.job_option().filter(|_| record.key == plan.options.terms.key);
+    let job_option = plan.job_option().filter(|_| record.key == plan.options.request.key);
     let decision = match record.foresee(&request) {
         // A run enters the lease of its owner as soon as no other run is inside.
         Decision::Obstructed(Obstacle::Owned(holder)) if job_option.is_none() => match holder.levels.len() {
@@ -68,7 +68,7 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
         Decision::Granted(..) => Outlook::Free(record.key.clone()),
         Decision::Queued => unreachable!("the request does not wait"),
         Decision::Busy(mut holders, waiting) => {
-            holders.retain(|holder| holder.pause.is_none() || !options.info.parse_terms().ignore_pause);
+            holders.retain(|holder| holder.pause.is_none() || !options.details.terms.ignore_pause);
             Outlook::Taken(messages::taken(&record.key, &holders, waiting, store.now()))
         }
         Decision::Refused(refusal) => Outlook::Refused(acquire::describe_refusal(&options, refusal)),

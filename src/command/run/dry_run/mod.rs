@@ -58,14 +58,15 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
         FileBackend::check_rights(directory)?;
     }
     plan.check_nesting(store)?;
-    acquire::check_mode(&plan.options.terms, store)?;
+    acquire::check_mode(&plan.options.request, store)?;
     let keys: Vec<Key> = match &plan.pool {
         Some(pool) => pool.keys.clone(),
         None => plan.options.keys().into_iter().cloned().collect(),
     };
     let filter = KeyFilter::Named(keys);
     let records = retry(&plan.settings, store, || filter.read(store)?.complete())?;
-    let main = records.iter().find(|record| record.key == plan.options.terms.key).expect("each named key has a record");
+    let main =
+        records.iter().find(|record| record.key == plan.options.request.key).expect("each named key has a record");
     plan.find_job(Some(main))?;
     let outlook = keys::outlook(plan, store, &records)?;
     Ok(ask_job(plan, store, main, &outlook)?.unwrap_or_else(|| outlook.describe(plan)))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::memory::Stored;
 use crate::clock::BootInstant;
-use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, OwnerInfo, Record, Terms, Timestamp, Waiter};
+use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, Record, Terms, Timestamp, Waiter};
 use crate::store::engine::overflow;
 
 /// How long after a client the last waiter of a record may have come before the client may skip the overflow queue.
@@ -106,7 +106,7 @@ pub(super) fn has_failed() -> bool {
 /// Notes that a client relies on a level until `deadline`. No incompatible client may do so at the same time.
 pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) {
     let &AcquireRequest { lease, level, mode, attended, .. } = request;
-    let Terms { sequence, owner, ttl_ms, .. } = request.info.parse_terms();
+    let Terms { sequence, owner, ttl_ms, .. } = request.terms();
     let run_of = owner.filter(|_| attended && ttl_ms.is_none());
     give_up(level);
     if is_replaced(level) {
@@ -145,7 +145,10 @@ pub(super) fn lose_early(level: LevelId) {
 /// Notes the holders that a write has stopped for a request with `--replace`.
 fn note_replacements(before: &Record, after: &Record) {
     for was in leases(before).filter(|was| !was.revoked) {
-        if after.events.iter().any(|event| event.lease == was.lease.short() && event.by.iter().any(OwnerInfo::replaces))
+        if after
+            .events
+            .iter()
+            .any(|event| event.lease == was.lease.short() && event.by.iter().any(|by| by.details().terms.replace))
         {
             count(&Counts { replacements: 1, ..Counts::default() });
             if !was.attended || was.entered {

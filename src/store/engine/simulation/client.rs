@@ -15,7 +15,7 @@ use crate::holder::wait::{
     Answer, Attempt, Claim, End, Ended, Goal, Joining, PoolClaim, Step, Wait, WaitLimit, perform,
 };
 use crate::holder::{Lease, Timeouts, new_lease_id};
-use crate::model::{AcquireRequest, CommandExit, Key, LevelState};
+use crate::model::{AcquireRequest, CommandExit, Details, Key, LevelState, Terms};
 use crate::store::{ErrorKind, Store, StoreError, lock};
 
 pub(super) const TTL: Duration = Duration::from_secs(15);
@@ -46,7 +46,8 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
                 // A step of a pipeline acquires the lease, or runs inside it.
                 request.attended = below(3) > 0;
                 let ttl_ms = (!request.attended).then(|| TTL.as_secs() * 1000);
-                request.info.change_terms(|terms| (terms.owner, terms.ttl_ms) = (Some("a".into()), ttl_ms));
+                let terms = Terms { owner: Some("a".into()), ttl_ms, ..Terms::default() };
+                request.info = request.info.with_details(&Details { terms, ..Details::default() });
                 let joining = if request.attended { Joining::Enter } else { Joining::Renew { has_ttl: false } };
                 run.wait_for(Claim::new(Arc::clone(&store), keys[0].clone(), request.clone(), joining))
             }

@@ -9,8 +9,8 @@ use super::network::Network;
 use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, request, up_to};
 use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed, Request,
-    Terms, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Details, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed,
+    Request, Terms, WaitMode,
 };
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
@@ -54,37 +54,39 @@ impl Process {
         let mut request = AcquireRequest { mode: pick(&modes), ..request(lease, TTL, patience) };
         let until = patience.map(|patience| BootInstant::now().after(patience));
         if self.workload.has_terms() {
+            let mut details = Details::default();
             if below(2) == 0 {
-                request.info.change_terms(|terms| *terms = random_terms());
+                details.terms = random_terms();
                 if self.workload == Workload::Replacements && below(4) == 0 {
-                    request.info.change_terms(|terms| (terms.replace, terms.first) = (true, true));
+                    details.terms.replace = true;
+                    details.terms.first = true;
                 }
-                request.attended = request.info.parse_terms().ttl_ms.is_none();
+                request.attended = details.terms.ttl_ms.is_none();
             }
             match below(6) {
-                0 => return self.use_pool(&request, until),
+                0 => return self.use_pool(&request, details.terms, until),
                 1 => {
                     request.attended = true;
-                    request.info.set_keeper(None);
-                    request.info.change_terms(|terms| terms.ttl_ms = terms.owner.as_ref().map(|_| TTL_MS));
+                    details.has_keeper = true;
+                    details.terms.ttl_ms = details.terms.owner.as_ref().map(|_| TTL_MS);
                 }
                 _ => {}
             }
+            request.info = request.info.with_details(&details);
         }
         self.use_or_enter(&self.keys[0], &request, until).map(drop)
     }
 
     /// Reads both keys and requests one that looks free, until it has got one: `dlock run --or`.
-    fn use_pool(&self, request: &AcquireRequest, until: Option<BootInstant>) -> Result<(), Ended> {
+    fn use_pool(&self, request: &AcquireRequest, terms: Terms, until: Option<BootInstant>) -> Result<(), Ended> {
         let mut request = AcquireRequest { patience: WaitMode::None, attended: true, ..request.clone() };
-        request.info.change_terms(|terms| {
-            *terms = Terms { owner: terms.owner.take(), ignore_pause: terms.ignore_pause, ..Terms::default() };
-        });
+        let terms = Terms { owner: terms.owner, ignore_pause: terms.ignore_pause, ..Terms::default() };
+        request.info = request.info.with_details(&Details { terms: terms.clone(), ..Details::default() });
         loop {
             self.live()?;
             let looks_free = |key: &&Key| {
                 let record = self.store.inspect(key).map(|read| read.unwrap_or_else(|| Record::new((*key).clone())));
-                record.is_ok_and(|record| record.looks_free(request.mode, &request.info.parse_terms()))
+                record.is_ok_and(|record| record.looks_free(request.mode, &terms))
             };
             for key in self.keys.iter().filter(looks_free) {
                 request.lease = new_id();
@@ -110,14 +112,16 @@ impl Process {
 
     /// Returns the request with which a run enters the lease of its owner, if there is such a lease.
     fn entry(&self, key: &Key, request: &AcquireRequest) -> Option<AcquireRequest> {
-        let terms = request.info.parse_terms();
+        let terms = request.terms();
         terms.owner.filter(|_| terms.ttl_ms.is_none())?;
         let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(&Request::of(request))? else {
             return None;
         };
         let (lease, mode) = (holder.lease, holder.mode);
         let mut entry = AcquireRequest { lease, level: new_id(), mode, max_reentry: 1, ..request.clone() };
-        entry.info.change_terms(|terms| terms.sequence = None);
+        let mut details = request.info.details();
+        details.terms.sequence = None;
+        entry.info = entry.info.with_details(&details);
         Some(entry)
     }
 
@@ -155,7 +159,7 @@ impl Process {
                 Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(AcquireResult::Queued(_)) => {
-                    let terms = request.info.parse_terms();
+                    let terms = request.terms();
                     let longest = if terms.ignore_pause || terms.replace { POLL } else { Duration::MAX };
                     let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.

@@ -223,7 +223,7 @@ impl Store for Quorum {
     }
 
     fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        let terms = ask.info.parse_terms();
+        let terms = ask.terms();
         if terms.sequence.is_some() {
             self.state().builds.insert(ask.level, terms.clone());
         }
