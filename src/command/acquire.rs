@@ -19,14 +19,15 @@ use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::config::settings::Settings;
 use crate::config::{self, EnclosingLeases, RequestOptions};
+use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::keeper::{Forked, Keeper, kept};
-use crate::model::Refusal;
+use crate::model::{AcquireRequest, Refusal};
 use crate::os::forced_exit;
 use crate::output;
-use crate::store::OpenMode;
+use crate::store::{OpenMode, Store};
 use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
@@ -73,15 +74,7 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
             return Ok(end_by(signal, keeper, &options));
         }
     }
-    let mut request = acquire::new_request(&options, &*store)?;
-    let mut details = options.details.clone();
-    if details.terms.owner.is_some() {
-        details.terms.ttl_ms = request.ttl.map(millis);
-    }
-    if let Some(keeper) = &keeper {
-        keeper.prepare(&mut request, &mut details, &mut events);
-    }
-    request.info = request.info.with_details(&details);
+    let request = request(&options, &*store, keeper.as_ref(), &mut events)?;
     let claim = |joining| Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
     let claim = match acquire.while_pid {
         Some(pid) => claim(Joining::Keep).waiting_for(move |holder| !kept::guards(holder, pid)),
@@ -97,10 +90,13 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     let (lease, is_new) = match wait::wait(claim, limit, &mut held, &mut events, &start_wait)?.conclude(&mut limit)? {
         Answer::Granted(lease) | Answer::Entered(lease, _) => (lease, true),
         Answer::Renewed(lease) => (lease, false),
-        Answer::Obstructed(_, obstacle) => return Ok(obstacle::report(&obstacle, &options, "--while", &*store)?.0),
+        Answer::Obstructed(key, obstacle) => {
+            let skip = obstacle::skip(&obstacle, &options).ok_or_else(|| obstacle::lease_without_keeper(&key))?;
+            return Ok(skip.announce(&*store));
+        }
         Answer::Busy(taken) => {
-            let taken = TakenKey::find(&taken, &options.key);
-            return Ok(limit.in_spare_time(|| acquire::report_busy(&options, settings, &*store, &taken)).0);
+            let skip = acquire::skip_busy(&options, settings, &*store, &TakenKey::find(&taken, &options.key));
+            return Ok(limit.in_spare_time(|| skip.announce(&*store)));
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
         Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),
@@ -135,6 +131,25 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
         _ => {}
     }
     failure.unwrap_or(Ok(ExitStatus::OK))
+}
+
+/// Returns the request for a lease that belongs to its owner or its keeper, if it has one.
+fn request(
+    options: &RequestOptions,
+    store: &dyn Store,
+    keeper: Option<&Keeper>,
+    events: &mut EventLoop,
+) -> Result<AcquireRequest, ExitError> {
+    let mut request = acquire::new_request(options, store)?;
+    let mut details = options.details.clone();
+    if details.terms.owner.is_some() {
+        details.terms.ttl_ms = request.ttl.map(millis);
+    }
+    if let Some(keeper) = keeper {
+        keeper.prepare(&mut request, &mut details, events);
+    }
+    request.info = request.info.with_details(&details);
+    Ok(request)
 }
 
 /// Returns the exit status of a wait that a signal has ended. A keeper gets one when its process ends.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::lease::reason::Reason;
 use super::lease::{enclosing_run, wait_progress};
 use super::store_id;
 use super::view::follow::{Update, follow};
@@ -19,7 +18,7 @@ use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Attempt, Goal, TakenKey, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
-use crate::model::{Key, LevelId, Record, Timestamp};
+use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// The longest time between two reads of a store without spare connections, if it answers quickly.
@@ -79,7 +78,8 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
     } else {
         let (place, waited) = (messages::place(settings, &*store), messages::span(timeout.unwrap_or_default()));
         let message = format!("{}{place}; gave up after {waited}", messages::all_taken(&taken));
-        Reason::of(&taken[0].holders).log(MessageCode::Busy, &message);
+        let (reason, _) = SkipReason::of_busy_key(&taken[0].holders);
+        log::warn!(code = MessageCode::Busy, reason = reason.reported_name(); "{message}");
     }
     Ok(Code::Busy.into())
 }

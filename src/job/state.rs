@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use super::change::covers;
-use crate::model::{Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, Starts, Timestamp};
+use crate::model::{
+    Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
+};
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
 pub(crate) const GRACE: Duration = Duration::from_secs(3600);
@@ -168,9 +170,9 @@ impl<'a> JobState<'a> {
         }
         let ended = self.last_end();
         // A run says more than the refusals that it has caused.
-        let effects: &[&str] =
-            if self.last_failure().is_some() { &["cooling", "attempts", "late", "turn", "done"] } else { &["cooling"] };
-        let is_later = |run: &RefusedRun| !effects.contains(&&*run.reason) && ended.is_none_or(|end| run.at > end.at);
+        let has_failed = self.last_failure().is_some();
+        let is_effect = |run: &RefusedRun| run.skip_reason() == SkipReason::Cooling || has_failed && !run.is_setback();
+        let is_later = |run: &RefusedRun| !is_effect(run) && ended.is_none_or(|end| run.at > end.at);
         match self.record.refused_runs().iter().rfind(|run| run.info.details().is_scheduled && is_later(run)) {
             Some(run) => Some(Attempt::Refused(run)),
             None => ended.map(Attempt::Ended),
@@ -214,7 +216,7 @@ impl<'a> JobState<'a> {
         let was_due = |time: Timestamp| self.due().is_none_or(|due| due <= time);
         match self.last_attempt() {
             Some(Attempt::Running(_)) => true,
-            Some(Attempt::Refused(run)) if run.reason != "done" && was_due(run.at) => true,
+            Some(Attempt::Refused(run)) if run.skip_reason() != SkipReason::Done && was_due(run.at) => true,
             _ => self.last_failure().is_some() || self.open_starts().is_some(),
         }
     }

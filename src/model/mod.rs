@@ -27,6 +27,7 @@ mod refused_run;
 mod replace;
 mod request;
 mod schedule;
+mod skip_reason;
 mod success;
 mod tally;
 mod terms;
@@ -63,6 +64,7 @@ pub use self::request::{
 };
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{Limits, Neighbours, Occurrence};
+pub(crate) use self::skip_reason::SkipReason;
 pub(crate) use self::tally::{Counts, Failure, RunResult, Tally};
 pub(crate) use self::terms::{Request, Terms};
 pub use self::timestamp::Timestamp;

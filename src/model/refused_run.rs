@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Timestamp;
 use super::owner::OwnerInfo;
 use super::unknown::Unknown;
+use super::{SkipReason, Timestamp};
 
 /// A run that did not get a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,8 +43,13 @@ impl RefusedRun {
         }
     }
 
+    /// Returns why the run was skipped.
+    pub(crate) fn skip_reason(&self) -> SkipReason {
+        SkipReason::parse(&self.reason)
+    }
+
     /// Returns whether the refusal kept the run from work that was due. The others are the routine of a schedule.
     pub(crate) fn is_setback(&self) -> bool {
-        !["done", "turn", "attempts", "late"].contains(&&*self.reason)
+        !matches!(self.skip_reason(), SkipReason::Done | SkipReason::Turn | SkipReason::Attempts | SkipReason::Late)
     }
 }

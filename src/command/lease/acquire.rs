@@ -5,7 +5,7 @@ use std::time::Duration;
 use nix::unistd::getppid;
 
 use super::enclosing_run;
-use super::reason::Reason;
+use super::skip::Skip;
 use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::command::view::messages;
 use crate::config::settings::Settings;
@@ -14,14 +14,8 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::TakenKey;
 use crate::holder::{self, Lease, LeaseSet};
 use crate::keeper::kept;
-use crate::model::{
-    self, AcquireRequest, CommandExit, Holder, Key, LeaseId, OwnerInfo, Refusal, RefusedRun, Released, WaitMode,
-};
-use crate::os::time_limit;
+use crate::model::{self, AcquireRequest, CommandExit, Key, LeaseId, Refusal, Released, WaitMode};
 use crate::store::{Store, StoreError};
-
-/// How long a run that did not get the key may take to note that.
-const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that the store supports the mode and the terms of the request.
 pub(in crate::command) fn check_mode(options: &RequestOptions, store: &dyn Store) -> Result<(), ExitError> {
@@ -101,13 +95,13 @@ pub(in crate::command) fn new_request(
     })
 }
 
-/// Reports who holds the key, and notes that in the store. Returns the exit status and the message.
-pub(in crate::command) fn report_busy(
+/// Returns the skip of a request whose key is still taken. Its message says who holds the key.
+pub(in crate::command) fn skip_busy(
     options: &RequestOptions,
     settings: &Settings,
     store: &dyn Store,
     TakenKey { key, holders, waiting, now, .. }: &TakenKey,
-) -> (ExitStatus, String) {
+) -> Skip {
     let gave_up = match options.limits.wait {
         Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
             format!("; gave up after {}", messages::span(wait))
@@ -121,46 +115,17 @@ pub(in crate::command) fn report_busy(
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
     }
-    note_busy(options, store, holders);
     let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
     let mut message = format!("{taken}{}{end}", messages::place(settings, store));
     let own = [options.requester.pid.cast_signed(), getppid().as_raw()];
-    if holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid))) {
+    let is_own = holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid)));
+    if is_own {
         // The script may take this for another instance of itself, and end.
         message.push_str("; that is this very process, which already holds the lock and keeps it after 'exec'");
-        log_error!(Busy, "{message}");
-    } else {
-        Reason::of(holders).log(MessageCode::Busy, &message);
     }
-    (ExitStatus::Code(options.conflict), message)
-}
-
-/// Notes in the store that these holders have kept the key from this run.
-pub(in crate::command) fn note_busy(options: &RequestOptions, store: &dyn Store, holders: &[Holder]) {
-    let pause = holders.iter().find(|holder| holder.pause.is_some());
-    let reason = match pause.or(holders.first()) {
-        Some(holder) if holder.pause.is_some() => "paused",
-        Some(holder) if holder.is_cooling() => "cooling",
-        Some(_) => "held",
-        None => "waiters",
-    };
-    note_refusal(options, store, reason, pause.or(holders.first()).map(|holder| &holder.info));
-}
-
-/// Notes in the store that this run does not get the key. The run ends either way, so an error only matters for `-v`.
-pub(in crate::command) fn note_refusal(
-    options: &RequestOptions,
-    store: &dyn Store,
-    reason: &str,
-    by: Option<&OwnerInfo>,
-) {
-    if time_limit::shorten(NOTE_TIMEOUT).is_zero() {
-        return;
-    }
-    let run = RefusedRun::new(reason, &options.info(), by);
-    if let Err(error) = store.note_refusal(&options.key, &run, NOTE_TIMEOUT) {
-        log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", options.key);
-    }
+    let mut skip = Skip::busy(options, holders, message);
+    skip.is_mistake = is_own;
+    skip
 }
 
 /// Returns why the store refuses the request.

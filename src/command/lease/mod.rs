@@ -3,7 +3,7 @@
 pub(super) mod acquire;
 pub(super) mod enclosing_run;
 pub(super) mod obstacle;
-pub(super) mod reason;
 pub(super) mod replace;
 pub(super) mod script_lease;
+pub(super) mod skip;
 pub(super) mod wait_progress;

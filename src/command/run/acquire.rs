@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::all_keys::{Acquisition, Busy};
 use super::{Plan, Run, Stop, Supervision, advice};
-use crate::command::lease::reason::Reason;
 use crate::command::lease::{acquire, replace};
 use crate::command::retry;
 use crate::holder::wait::{self, Answer};
@@ -84,7 +83,7 @@ impl Run<'_> {
         }
     }
 
-    /// Reports that a key is still taken, or that the job does not need it any more.
+    /// Skips the run because a key is still taken, or because the job does not need it any more.
     fn give_up(&mut self, Busy { options, mut taken }: Busy) -> Stop {
         let store = &*self.store;
         let main = &self.plan.options.request;
@@ -101,13 +100,12 @@ impl Run<'_> {
                 return stop;
             }
         }
-        let (status, message) = acquire::report_busy(&options, &self.plan.settings, store, &taken);
+        self.report.set_holders(&taken.holders, taken.now);
+        let skip = acquire::skip_busy(&options, &self.plan.settings, store, &taken);
         if options.key != main.key && main.details.is_scheduled {
             // The alarm looks for the last attempt at the key of the job.
-            acquire::note_busy(main, store, &taken.holders);
+            return skip.with_trace_at(main).into();
         }
-        self.report.set_holders(&taken.holders, taken.now);
-        self.report.set_skipped(Reason::of(&taken.holders), message);
-        Stop::Status(status)
+        skip.into()
     }
 }

@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal};
 
 use super::{Plan, RunReport};
 use crate::codes::{MessageCode, log_warn};
-use crate::command::lease::reason::Reason;
 use crate::command::view::job_state::CATCH_UP;
-use crate::model::{Key, Mode};
+use crate::model::{Key, Mode, SkipReason};
 use crate::output::{self, Level};
 use crate::store::Store;
 
@@ -24,8 +23,8 @@ pub(super) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) 
     let Some((reason, message)) = report.skip() else { return };
     let advises = (manner.is_cron || manner.is_catch_up || report.is_overdue) && io::stderr().is_terminal();
     if (advises || manner.is_catch_up) && !log::log_enabled!(Level::Warn) {
-        let code = if reason == Some(Reason::Done) { MessageCode::Done } else { MessageCode::Busy };
-        output::print_line(Level::Warn, code.text(), reason.map(Reason::name), message);
+        let code = if reason == Some(&SkipReason::Done) { MessageCode::Done } else { MessageCode::Busy };
+        output::print_line(Level::Warn, code.text(), reason.map(SkipReason::reported_name), message);
     }
     // In the zone of a shell, the line of an overdue job may be for an earlier time.
     let may_catch_up = report.is_overdue && !manner.is_catch_up;
@@ -38,15 +37,21 @@ pub(super) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) 
 }
 
 /// Returns what to do, or `None` if the message about the skipped run says that.
-const fn remedy(reason: Reason, may_catch_up: bool) -> Option<&'static str> {
+const fn remedy(reason: &SkipReason, may_catch_up: bool) -> Option<&'static str> {
     Some(match reason {
-        Reason::Done if !may_catch_up => {
+        SkipReason::Done if !may_catch_up => {
             "to repeat the command, leave out the options that 'dlock run --help' lists under 'Once'"
         }
-        Reason::Done | Reason::Late | Reason::Turn => "to run the job now, add '--catch-up' to this line",
-        Reason::Timeout => "to wait for the key, use '-w DUR'; 'dlock status' shows its holders",
-        Reason::Paused => "to run the job now, use 'dlock resume', or add '--ignore-pause' to this line",
-        Reason::Attempts | Reason::Superseded | Reason::Removed => return None,
+        SkipReason::Done | SkipReason::Late | SkipReason::Turn => "to run the job now, add '--catch-up' to this line",
+        SkipReason::Held | SkipReason::Cooling | SkipReason::Waiters | SkipReason::Timeout => {
+            "to wait for the key, use '-w DUR'; 'dlock status' shows its holders"
+        }
+        SkipReason::Paused => "to run the job now, use 'dlock resume', or add '--ignore-pause' to this line",
+        SkipReason::Attempts
+        | SkipReason::Clock
+        | SkipReason::Superseded
+        | SkipReason::Removed
+        | SkipReason::Other(_) => return None,
     })
 }
 

@@ -66,6 +66,8 @@ impl Acquisition<'_> {
                 Round::Granted => return Ok(None),
                 Round::Busy(busy) => return Ok(Some(busy)),
                 Round::Lost(key) => {
+                    // Only the last wait has given up, and not the run.
+                    *self.limit = self.limit.renewed();
                     self.check_replacement(&leases[&key])?;
                     log_warn!(Waiting, "lost '{key}' while waiting for another key; acquiring all keys again");
                 }
@@ -109,7 +111,7 @@ impl Acquisition<'_> {
     }
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
-    fn check_newer_builds(&mut self, options: &RequestOptions) -> Result<(), Stop> {
+    fn check_newer_builds(&self, options: &RequestOptions) -> Result<(), Stop> {
         let Some(own) = options.details.build().filter(|_| options.key < self.plan.request.key) else { return Ok(()) };
         let Some(record) = self.read(&options.key)? else { return Ok(()) };
         let terms = &options.details.terms;
@@ -126,7 +128,7 @@ impl Acquisition<'_> {
     }
 
     /// Gives up if this run has `--replace`, and has `lost` a lease to a later one. A new request would replace that one in turn.
-    fn check_replacement(&mut self, lost: &Lease) -> Result<(), Stop> {
+    fn check_replacement(&self, lost: &Lease) -> Result<(), Stop> {
         if self.plan.request.details.terms.replace
             && let Some(record) = self.read(lost.key())?
             && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.details().terms.replace)
@@ -140,14 +142,11 @@ impl Acquisition<'_> {
         retry(self.settings, &**self.store, || self.store.inspect(key))
     }
 
-    fn skip(&mut self, obstacle: &Obstacle, options: &RequestOptions) -> Stop {
+    fn skip(&self, obstacle: &Obstacle, options: &RequestOptions) -> Stop {
         let option = if self.plan.once_per.is_some() { "--once-per" } else { "--schedule" };
-        match obstacle::report(obstacle, options, option, &**self.store) {
-            Ok((status, reason, message)) => {
-                self.report.set_skipped(reason, message);
-                Stop::Status(status)
-            }
-            Err(error) => Stop::Error(error),
+        match obstacle::skip(obstacle, options) {
+            Some(skip) => skip.into(),
+            None => obstacle::job_inside_lease(&options.key, option).into(),
         }
     }
 

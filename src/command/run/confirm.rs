@@ -55,12 +55,11 @@ pub(super) fn build_number(
     }
     // With `--slots`, a newer build may have started beside this one.
     let record = retry(settings, store, || store.inspect_head(key))?;
-    if let Some(newer) = record.and_then(|record| record.obstacle(&Request::of(&entry))) {
-        let (status, reason, message) = obstacle::report(&newer, &plan.request, "--sequence", store)?;
-        report.set_skipped(reason, message);
-        return Err(Stop::Status(status));
+    let newer = record.and_then(|record| record.obstacle(&Request::of(&entry)));
+    match newer.and_then(|newer| obstacle::skip(&newer, &plan.request)) {
+        Some(skip) => Err(skip.into()),
+        None => Err(report_loss(key, report)),
     }
-    Err(report_loss(key, report))
 }
 
 /// Reports that the store has refused the last write before the start.

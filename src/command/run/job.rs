@@ -3,19 +3,18 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime};
 
-use super::job_messages::{JobMessages, Skipped};
+use super::job_messages::JobMessages;
 use super::{RunReport, Stop, confirm};
 use crate::child::Environment;
 use crate::codes::log_info;
-use crate::command::lease::acquire;
-use crate::command::lease::reason::Reason;
+use crate::command::lease::skip::{Skip, Trace};
 use crate::config::{RequestOptions, RunOptions};
-use crate::exit::{ExitError, ExitStatus};
+use crate::exit::ExitError;
 use crate::holder::{self, Lease, REQUEST_TIMEOUT};
 use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, programs,
 };
-use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, Starts, Timestamp};
+use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts, Timestamp};
 use crate::store::{Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
@@ -50,7 +49,7 @@ pub(super) struct Job {
 /// The result of a check that has been carried out.
 enum Checked {
     Due,
-    Skipped(Box<Skipped>),
+    Skipped(Box<Skip>),
     WrongClock(ExitError),
 }
 
@@ -102,7 +101,7 @@ impl Job {
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
-        match record.and_then(|record| self.carry_out(store, record, stage)) {
+        match record.and_then(|record| self.carry_out(options, store, record, stage)) {
             Ok(checked) => self.conclude(checked, options, store, report),
             Err(error) => {
                 log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", self.key);
@@ -118,7 +117,7 @@ impl Job {
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
-        let check = || self.carry_out(store, store.inspect_head(&options.key)?, Stage::Holding);
+        let check = || self.carry_out(options, store, store.inspect_head(&options.key)?, Stage::Holding);
         let checked = holder::retry_on(store, options.limits.store, check)?;
         self.conclude(checked, options, store, report)
     }
@@ -131,7 +130,13 @@ impl Job {
     }
 
     /// Decides by this record, and carries out the writes and the warnings.
-    fn carry_out(&mut self, store: &dyn Store, record: Option<Record>, stage: Stage) -> Result<Checked, StoreError> {
+    fn carry_out(
+        &mut self,
+        options: &RequestOptions,
+        store: &dyn Store,
+        record: Option<Record>,
+        stage: Stage,
+    ) -> Result<Checked, StoreError> {
         let clocks = self.clocks(store, record.is_some())?;
         let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
         let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
@@ -160,7 +165,7 @@ impl Job {
                 self.start = Some(start);
                 Checked::Due
             }
-            Verdict::Skipped(cause) => Checked::Skipped(Box::new(messages.skipped(cause))),
+            Verdict::Skipped(cause) => Checked::Skipped(Box::new(self.skip(cause, options))),
             Verdict::WrongClock => Checked::WrongClock(messages.wrong_clock(clocks)),
         })
     }
@@ -185,24 +190,22 @@ impl Job {
         report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
         match checked {
             Checked::Due => Ok(()),
-            Checked::Skipped(skipped) => Err(self.skip(*skipped, options, store, report)),
+            Checked::Skipped(skip) => Err(Stop::Skip(skip)),
             Checked::WrongClock(error) => {
-                acquire::note_refusal(options, store, "clock", None);
+                Trace::new(options, &SkipReason::Clock, None).write(store);
                 Err(error.into())
             }
         }
     }
 
-    /// Tells the user, the store and the report why the run is skipped.
-    fn skip(&self, skipped: Skipped, options: &RequestOptions, store: &dyn Store, report: &mut RunReport) -> Stop {
-        let Skipped { code, reason, message, by, is_noted } = skipped;
-        reason.log(code, &message);
-        if is_noted {
-            acquire::note_refusal(options, store, reason.name(), by.as_ref());
+    fn skip(&self, cause: Cause, options: &RequestOptions) -> Skip {
+        let mut skip = self.messages().skip(cause, options);
+        if let Some(code) = self.done_code
+            && skip.reason == SkipReason::Done
+        {
+            skip.exit_code = code;
         }
-        report.set_skipped(reason, message);
-        let done_code = if reason == Reason::Done { self.done_code } else { None };
-        Stop::Status(ExitStatus::Code(done_code.unwrap_or(options.conflict)))
+        skip
     }
 
     /// Returns the variables that tell the command which attempt it is.
@@ -237,8 +240,7 @@ impl Job {
             && host_time() > deadline
         {
             take_back(lease, start);
-            let skipped = self.messages().skipped(Cause::Late(late));
-            return Err(self.skip(skipped, options, &**lease.store(), report));
+            return Err(self.skip(Cause::Late(late), options).into());
         }
         report.set_attempt(start.starts.count);
         Ok(())

@@ -1,23 +1,13 @@
 //! Puts the verdicts and the warnings of a job into words.
 
 use crate::codes::{MessageCode, log_error, log_warn};
-use crate::command::lease::reason::Reason;
+use crate::command::lease::skip::Skip;
 use crate::command::view::job_state::ending_words;
 use crate::command::view::messages;
+use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
 use crate::job::{Calendar, Cause, Check, Clocks, Late, MAX_PASSED_OVER, Problem, Rule, Start};
-use crate::model::{Key, Occurrence, OwnerInfo, Timestamp};
-
-/// The account of a run that is skipped.
-pub(super) struct Skipped {
-    pub(super) code: MessageCode,
-    pub(super) reason: Reason,
-    pub(super) message: String,
-    /// The run that has done the job.
-    pub(super) by: Option<OwnerInfo>,
-    /// Whether the store gets a note of this refusal.
-    pub(super) is_noted: bool,
-}
+use crate::model::{Key, Occurrence, SkipReason, Timestamp};
 
 /// The messages about one job.
 pub(super) struct JobMessages<'a> {
@@ -28,21 +18,26 @@ pub(super) struct JobMessages<'a> {
 }
 
 impl JobMessages<'_> {
-    /// Returns why the run is skipped.
-    pub(super) fn skipped(&self, cause: Cause) -> Skipped {
+    /// Returns the skip of the run with these options.
+    pub(super) fn skip(&self, cause: Cause, options: &RequestOptions) -> Skip {
         let (code, reason, by) = match cause {
-            Cause::Done { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.end.info)),
-            Cause::DoneWithin { success, .. } => (MessageCode::Done, Reason::Done, Some(&success.info)),
-            Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, Reason::Attempts, None),
-            Cause::Late(_) => (MessageCode::Busy, Reason::Late, None),
-            Cause::Turn => (MessageCode::Busy, Reason::Turn, None),
-            Cause::JustFailed { .. } => (MessageCode::JustFailed, Reason::Turn, None),
+            Cause::Done { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.end.info)),
+            Cause::DoneWithin { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.info)),
+            Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, SkipReason::Attempts, None),
+            Cause::Late(_) => (MessageCode::Busy, SkipReason::Late, None),
+            Cause::Turn => (MessageCode::Busy, SkipReason::Turn, None),
+            Cause::JustFailed { .. } => (MessageCode::JustFailed, SkipReason::Turn, None),
         };
-        let is_noted = !matches!(cause, Cause::Late(Late { is_explained: true, .. }));
-        Skipped { code, reason, message: self.describe(cause), by: by.cloned(), is_noted }
+        let skip = Skip::new(options, reason, by, code, self.describe(cause));
+        match cause {
+            // A new trace would replace the one that says why the job has missed its window.
+            Cause::Late(Late { is_explained: true, .. }) => skip.without_trace(),
+            _ => skip,
+        }
     }
 
-    fn describe(&self, cause: Cause) -> String {
+    /// Returns why the run is skipped.
+    pub(super) fn describe(&self, cause: Cause) -> String {
         let key = self.key;
         let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map(time).unwrap_or_default());
         match cause {

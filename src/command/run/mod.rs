@@ -1,7 +1,7 @@
 //! `dlock run`: holds one or several keys while a command runs.
 //!
-//! [`perform`] lists the steps, and each has a file of its name. If a step ends the run, [`Run::step`] releases its keys.
-//! `dlock guard` uses some of them, too.
+//! [`perform`] lists the steps, and each has a file of its name. If a step ends the run, [`Run::step`] announces a
+//! skip and releases the keys. `dlock guard` uses some of the steps, too.
 
 mod acquire;
 mod admit;
@@ -32,6 +32,7 @@ use self::outage::Window;
 pub(super) use self::plan::Plan;
 pub(super) use self::report::RunReport;
 use super::lease::acquire::release_all;
+use super::lease::skip::Skip;
 use crate::cli::args;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::LeaseSet;
@@ -48,14 +49,17 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
     report::with_report(file.as_deref(), &key, |report| {
         let plan = Plan::read(args, global, report)?;
         let window = if manner.is_cron { Window::of(&plan) } else { None };
-        let result = perform(plan, report).or_else(Stop::into_result);
-        let has_store = result.is_ok();
+        let result = perform(plan, report);
+        let has_store = !matches!(result, Err(Stop::Error(_)));
         let result = match (result, window) {
-            (Err(error), Some(window)) => window.excuse(error, report),
+            (Err(Stop::Error(error)), Some(window)) => Err(window.excuse(error)),
             (result, _) => result,
         };
+        if let Err(Stop::Skip(skip)) = &result {
+            report.set_skipped(skip);
+        }
         advice::explain_skip(manner, report, has_store);
-        result
+        result.or_else(Stop::into_result)
     })
 }
 
@@ -78,9 +82,16 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Takes a step before the command runs. If the run ends there, this releases its keys.
+    /// Takes a step before the command runs. If the run ends there, this announces a skip and releases the keys.
     pub(super) fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
         let result = step(self);
+        if let Err(Stop::Skip(skip)) = &result {
+            self.supervision.limit.in_spare_time(|| skip.announce(&*self.store));
+            if self.plan.pool.is_some() && self.leases.is_empty() {
+                // The threads that have watched the keys may keep the store from being dropped.
+                self.store.close();
+            }
+        }
         if let Err(stop) = &result {
             let leases = mem::replace(&mut self.leases, LeaseSet::new(Arc::clone(&self.store)));
             release_all(leases, &|_| None, matches!(stop, Stop::Error(_)));
@@ -91,6 +102,8 @@ impl Run<'_> {
 
 /// Why a run ends without its command.
 pub(super) enum Stop {
+    /// The run is skipped. The step itself neither prints nor stores that.
+    Skip(Box<Skip>),
     /// dlock has reported the reason, and exits with this status.
     Status(ExitStatus),
     Error(ExitError),
@@ -100,9 +113,16 @@ impl Stop {
     /// Returns the result of the subcommand.
     pub(super) fn into_result(self) -> Result<ExitStatus, ExitError> {
         match self {
+            Self::Skip(skip) => Ok(ExitStatus::Code(skip.exit_code)),
             Self::Status(status) => Ok(status),
             Self::Error(error) => Err(error),
         }
+    }
+}
+
+impl From<Skip> for Stop {
+    fn from(skip: Skip) -> Self {
+        Self::Skip(Box::new(skip))
     }
 }
 

@@ -1,41 +1,40 @@
 //! Lets a run with `--cron` end quietly if the store is down while its job could not start anyway.
 
 use super::job::host_time;
-use super::{Plan, RunReport};
+use super::{Plan, Stop};
 use crate::codes::MessageCode;
-use crate::command::lease::reason::Reason;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::command::lease::skip::Skip;
+use crate::config::RequestOptions;
+use crate::exit::{Code, ExitError};
 use crate::job::Line;
-use crate::model::{Key, Timestamp};
+use crate::model::{SkipReason, Timestamp};
 
 /// What tells, without the store, whether a run is within the window of `--start-within`.
 pub(super) struct Window {
-    key: Key,
+    request: RequestOptions,
     line: Line,
     began: Timestamp,
-    /// The exit code of a skipped run.
-    code: u8,
 }
 
 impl Window {
     /// Returns `None` if the run is no job.
     pub(super) fn of(plan: &Plan) -> Option<Self> {
-        let request = &plan.options.request;
         let line = plan.job.as_ref()?.line.clone();
-        Some(Self { key: request.key.clone(), line, began: host_time(), code: request.conflict })
+        Some(Self { request: plan.options.request.clone(), line, began: host_time() })
     }
 
     /// Turns an unreachable store into a skipped run, if the window has been closed during the whole run.
-    pub(super) fn excuse(self, error: ExitError, report: &mut RunReport) -> Result<ExitStatus, ExitError> {
+    pub(super) fn excuse(self, error: ExitError) -> Stop {
         if error.code != Code::Unreachable || !self.line.is_outside_window(self.began..host_time()) {
-            return Err(error);
+            return error.into();
         }
         let message = format!(
             "'{}' is outside the window of '--start-within', so the run is skipped, and this is no error: {:#}",
-            self.key, error.error
+            self.request.key, error.error
         );
-        Reason::Late.log(MessageCode::Busy, &message);
-        report.set_skipped(Reason::Late, message);
-        Ok(ExitStatus::Code(self.code))
+        // The store cannot take a trace.
+        let skip = Skip::new(&self.request, SkipReason::Late, None, MessageCode::Busy, message).without_trace();
+        skip.log();
+        skip.into()
     }
 }

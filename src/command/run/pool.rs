@@ -6,16 +6,15 @@ use std::sync::Arc;
 use super::Stop;
 use super::all_keys::{Acquisition, Waited};
 use crate::cli::args;
-use crate::codes::MessageCode;
-use crate::command::lease::reason::Reason;
-use crate::command::lease::{acquire, enclosing_run, wait_progress};
+use crate::command::lease::skip::Skip;
+use crate::command::lease::{enclosing_run, wait_progress};
 use crate::command::open_store;
 use crate::command::view::messages;
 use crate::config;
-use crate::exit::{ExitError, ExitStatus};
+use crate::exit::ExitError;
 use crate::holder::LeaseSet;
 use crate::holder::wait::{self, PoolClaim, Reopen, TakenKey};
-use crate::model::Key;
+use crate::model::{Key, SkipReason};
 use crate::store::OpenMode;
 use crate::url_scheme::Scheme;
 
@@ -77,12 +76,12 @@ impl KeyPool {
                 run.report.set_key(&key);
                 Ok(key)
             }
-            Waited::Busy(taken) => Err(Stop::Status(self.give_up(run, &taken))),
+            Waited::Busy(taken) => Err(self.give_up(run, &taken).into()),
         }
     }
 
-    /// Reports who holds the keys, and returns the exit status.
-    fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey]) -> ExitStatus {
+    /// Returns the skip of the run. Its message says who holds the keys.
+    fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey]) -> Skip {
         let options = &run.plan.request;
         let store = &**run.store;
         let end = match (way_out(taken), options.limits.wait) {
@@ -93,14 +92,12 @@ impl KeyPool {
         let first = TakenKey::find(taken, &options.key);
         let holders = messages::all_taken(if taken.is_empty() { std::slice::from_ref(&first) } else { taken });
         let message = format!("no key is free{}: {holders}{end}", messages::place(run.settings, store));
-        let is_paused = |key: &Key| Reason::of(&TakenKey::find(taken, key).holders) == Reason::Paused;
-        let reason = if self.keys.iter().all(is_paused) { Reason::Paused } else { Reason::Timeout };
-        reason.log(MessageCode::Busy, &message);
-        run.limit.in_spare_time(|| acquire::note_busy(options, store, &first.holders));
-        store.close();
         run.report.set_holders(&first.holders, first.now);
-        run.report.set_skipped(reason, message);
-        ExitStatus::Code(options.conflict)
+        let mut skip = Skip::busy(options, &first.holders, message);
+        // The trace tells only of the first key.
+        let is_paused = |key: &Key| TakenKey::find(taken, key).holders.iter().any(|holder| holder.pause.is_some());
+        skip.reason = if self.keys.iter().all(is_paused) { SkipReason::Paused } else { SkipReason::Timeout };
+        skip
     }
 }
 

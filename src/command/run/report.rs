@@ -13,13 +13,13 @@ use super::Stop;
 use super::report_file::Destination;
 use crate::clock::BootInstant;
 use crate::codes::log_error;
-use crate::command::lease::reason::Reason;
+use crate::command::lease::skip::Skip;
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::config::{self, RunOptions};
 use crate::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, Timestamp};
+use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, SkipReason, Timestamp};
 use crate::output;
 use crate::sys;
 
@@ -59,7 +59,7 @@ pub(in crate::command) struct RunReport {
     also: Vec<FurtherKey>,
     command: Option<Status>,
     end: Option<(Outcome, Option<String>)>,
-    reason: Option<Reason>,
+    reason: Option<SkipReason>,
     scheduled: Option<Timestamp>,
     attempt: Option<u32>,
     holders: Option<Vec<Value>>,
@@ -154,9 +154,9 @@ impl RunReport {
     }
 
     /// Records that the command was skipped, and the message that the user saw.
-    pub(super) fn set_skipped(&mut self, reason: Reason, message: String) {
-        self.set_outcome(Outcome::Busy, message);
-        self.reason = Some(reason);
+    pub(super) fn set_skipped(&mut self, skip: &Skip) {
+        self.set_outcome(Outcome::Busy, skip.message.clone());
+        self.reason = Some(skip.reason.clone());
     }
 
     /// Records the scheduled time that the run is for.
@@ -170,9 +170,9 @@ impl RunReport {
     }
 
     /// Returns the reason and the message if the run was skipped.
-    pub(super) fn skip(&self) -> Option<(Option<Reason>, &str)> {
+    pub(super) fn skip(&self) -> Option<(Option<&SkipReason>, &str)> {
         let Some((Outcome::Busy, Some(message))) = &self.end else { return None };
-        Some((self.reason, message))
+        Some((self.reason.as_ref(), message))
     }
 
     /// Returns the report after the run.
@@ -206,7 +206,7 @@ impl RunReport {
             "holders": self.holders,
         });
         if let Some(reason) = self.reason {
-            report["reason"] = reason.name().into();
+            report["reason"] = reason.reported_name().into();
         }
         if let Some(scheduled) = self.scheduled {
             report["scheduled"] = time(scheduled).into();

@@ -6,12 +6,12 @@ use super::{Plan, Run, RunReport, Stop, Supervision};
 use crate::child::Environment;
 use crate::clock::BootInstant;
 use crate::codes::MessageCode;
-use crate::command::lease::reason::Reason;
+use crate::command::lease::skip::Skip;
 use crate::command::view::messages;
 use crate::config::RequestOptions;
 use crate::event::Event;
-use crate::exit::{ExitError, ExitStatus};
-use crate::model::Mode;
+use crate::exit::ExitError;
+use crate::model::{Mode, SkipReason};
 use crate::os::forced_exit;
 
 impl Run<'_> {
@@ -89,9 +89,10 @@ impl Supervision {
             && self.limit.is_missed(BootInstant::now())
         {
             let message = format!("'{}' was acquired too late; gave up after {}", request.key, messages::span(wait));
-            Reason::Timeout.log(MessageCode::Busy, &message);
-            report.set_skipped(Reason::Timeout, message);
-            return Err(Stop::Status(ExitStatus::Code(request.conflict)));
+            // No time is left for a further request.
+            return Err(Skip::new(request, SkipReason::Timeout, None, MessageCode::Busy, message)
+                .without_trace()
+                .into());
         }
         Ok(())
     }

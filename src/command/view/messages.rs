@@ -7,7 +7,7 @@ use crate::config::Origin;
 use crate::config::settings::Settings;
 use crate::holder::wait::TakenKey;
 use crate::job::JobState;
-use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, Terms, Timestamp};
+use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, SkipReason, Terms, Timestamp};
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
 use crate::sys;
@@ -198,20 +198,20 @@ fn others(holders: &[Holder]) -> String {
 /// Returns why a run did not get the key, say `skipped: held by web3 pid 4121 (alice)`.
 pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
     let by = run.by.as_ref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
-    let why = match &*run.reason {
-        "held" => format!("held by {by}"),
-        "cooling" => format!("still taken by --min-hold of {by}"),
-        "paused" => format!("paused by {by}"),
-        "waiters" => "others were waiting".into(),
-        "done" => format!("done by {by}"),
-        "attempts" => "no attempt was left".into(),
-        "late" => "too late to start".into(),
-        "turn" => "another host had its turn".into(),
-        "superseded" => "a newer build was ahead".into(),
-        "removed" => format!("removed from the queue by {by}"),
-        "clock" => "its clock is wrong".into(),
-        // A newer version of dlock knows this reason.
-        other => other.into(),
+    let why = match run.skip_reason() {
+        SkipReason::Held => format!("held by {by}"),
+        SkipReason::Cooling => format!("still taken by --min-hold of {by}"),
+        SkipReason::Paused => format!("paused by {by}"),
+        SkipReason::Waiters => "others were waiting".into(),
+        SkipReason::Done => format!("done by {by}"),
+        SkipReason::Attempts => "no attempt was left".into(),
+        SkipReason::Late => "too late to start".into(),
+        SkipReason::Turn => "another host had its turn".into(),
+        SkipReason::Superseded => "a newer build was ahead".into(),
+        SkipReason::Removed => format!("removed from the queue by {by}"),
+        SkipReason::Clock => "its clock is wrong".into(),
+        // Only a newer version of dlock may store these.
+        other @ (SkipReason::Timeout | SkipReason::Other(_)) => other.name().into(),
     };
     format!("skipped: {why}")
 }

@@ -8,7 +8,7 @@ use super::month::{Dice, HOUR, MINUTE, Month};
 use crate::job::{Cause, Check, Clocks, GRACE, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, JobNote, Key, LeaseId, Mode,
-    Occurrence, OwnerInfo, Pause, Record, RefusedRun, Starts, Timestamp, WaitMode,
+    Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
 };
 
 /// What has happened in a month. Moments are those of the store.
@@ -219,7 +219,7 @@ impl<'a> Fleet<'a> {
         let request = request(lease, line, duration + MINUTE / 2);
         let AcquireResult::Granted(grant) = self.record.acquire(&self.now, &request) else {
             self.check(host, line, Stage::Refused, &mut memory);
-            self.record.note_refusal(&self.now, &RefusedRun::new("held", &line.info, None));
+            self.record.note_refusal(&self.now, &RefusedRun::new(SkipReason::Held.name(), &line.info, None));
             return Checked::Deferred;
         };
         let Checked::Start(occurrence, start) = self.check(host, line, Stage::Holding, &mut memory) else {

@@ -72,8 +72,9 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
             Outlook::Taken(messages::taken(&record.key, &holders, waiting, store.now()))
         }
         Decision::Refused(refusal) => Outlook::Refused(acquire::describe_refusal(&options, refusal)),
-        Decision::Obstructed(obstacle) => {
-            Outlook::Refused(obstacle::describe(&obstacle, &options, job_option.unwrap_or_default())?)
-        }
+        Decision::Obstructed(obstacle) => match obstacle::skip(&obstacle, &options) {
+            Some(skip) => Outlook::Refused(skip.message),
+            None => return Err(obstacle::job_inside_lease(&record.key, job_option.unwrap_or_default())),
+        },
     })
 }

@@ -88,7 +88,7 @@ fn ask_job(plan: &Plan, store: &dyn Store, record: &Record, outlook: &Outlook) -
         Verdict::Start(start) => decision.occurrence.map(|occurrence| {
             format!("would start, as attempt {} for {}", start.starts.count, messages.format(occurrence.time))
         }),
-        Verdict::Skipped(cause) => Some(format!("would not start: {}", messages.skipped(cause).message)),
+        Verdict::Skipped(cause) => Some(format!("would not start: {}", messages.describe(cause))),
         Verdict::WrongClock => return Err(messages.wrong_clock(clocks)),
     })
 }

@@ -31,7 +31,7 @@ use super::observer::Observers;
 use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    Refusal, RefusedRun, Released, Renewed, Schedule, Terms, Timestamp, Unlocked,
+    Refusal, RefusedRun, Released, Renewed, Schedule, SkipReason, Terms, Timestamp, Unlocked,
 };
 use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
@@ -292,12 +292,15 @@ impl Store for Quorum {
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        if run.reason == "paused" {
-            // A read gives the pause to nodes that have lost it.
-            [key, &Key::pauses()].into_iter().try_for_each(|key| self.inspect_within(key, within).map(drop))?;
-        }
-        if ["done", "attempts", "late", "superseded"].contains(&&*run.reason) {
-            self.complete_all_nodes(key);
+        match run.skip_reason() {
+            SkipReason::Paused => {
+                // A read gives the pause to nodes that have lost it.
+                [key, &Key::pauses()].into_iter().try_for_each(|key| self.inspect_within(key, within).map(drop))?;
+            }
+            SkipReason::Done | SkipReason::Attempts | SkipReason::Late | SkipReason::Superseded => {
+                self.complete_all_nodes(key);
+            }
+            _ => {}
         }
         let (key, run) = (key.clone(), run.clone());
         self.gather(within, move |node, within| node.note_refusal(&key, &run, within)).map(drop)

@@ -1,0 +1,94 @@
+//! The end of a request that is skipped: its message, its exit code, and its trace in the store.
+
+use std::time::Duration;
+
+use crate::codes::{MessageCode, log_info};
+use crate::config::RequestOptions;
+use crate::exit::ExitStatus;
+use crate::model::{Holder, Key, OwnerInfo, RefusedRun, SkipReason};
+use crate::os::time_limit;
+use crate::store::Store;
+
+/// How long a skipped run may take to leave a trace.
+const TRACE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A request that ends without its key, although nothing has failed.
+#[must_use]
+pub(in crate::command) struct Skip {
+    pub(in crate::command) reason: SkipReason,
+    pub(in crate::command) message: String,
+    pub(in crate::command) exit_code: u8,
+    /// Whether the message is an error, which `-q` does not hide.
+    pub(super) is_mistake: bool,
+    code: MessageCode,
+    traces: Vec<Trace>,
+}
+
+/// The note of a skipped run in the record of a key. It tells users why a job did not run.
+pub(in crate::command) struct Trace {
+    key: Key,
+    run: RefusedRun,
+}
+
+impl Skip {
+    /// Returns a skip that leaves a trace at the key of `options`. `by` is the run or the user that has caused it.
+    pub(in crate::command) fn new(
+        options: &RequestOptions,
+        reason: SkipReason,
+        by: Option<&OwnerInfo>,
+        code: MessageCode,
+        message: String,
+    ) -> Self {
+        let traces = vec![Trace::new(options, &reason, by)];
+        Self { reason, message, exit_code: options.conflict, is_mistake: false, code, traces }
+    }
+
+    /// Returns the skip of a request whose key these holders still have.
+    pub(in crate::command) fn busy(options: &RequestOptions, holders: &[Holder], message: String) -> Self {
+        let (reason, holder) = SkipReason::of_busy_key(holders);
+        Self::new(options, reason, holder.map(|holder| &holder.info), MessageCode::Busy, message)
+    }
+
+    /// Leaves the same trace at the key of `options`, too.
+    pub(in crate::command) fn with_trace_at(mut self, options: &RequestOptions) -> Self {
+        let by = self.traces.first().and_then(|trace| trace.run.by.as_ref());
+        self.traces.push(Trace::new(options, &self.reason, by));
+        self
+    }
+
+    pub(in crate::command) fn without_trace(self) -> Self {
+        Self { traces: Vec::new(), ..self }
+    }
+
+    /// Tells the user and the store. Returns the exit status.
+    pub(in crate::command) fn announce(&self, store: &dyn Store) -> ExitStatus {
+        self.log();
+        self.traces.iter().for_each(|trace| trace.write(store));
+        ExitStatus::Code(self.exit_code)
+    }
+
+    /// Prints the message. A warning has the reason in the JSON log.
+    pub(in crate::command) fn log(&self) {
+        if self.is_mistake {
+            log::error!(code = self.code; "{}", self.message);
+        } else {
+            log::warn!(code = self.code, reason = self.reason.reported_name(); "{}", self.message);
+        }
+    }
+}
+
+impl Trace {
+    pub(in crate::command) fn new(options: &RequestOptions, reason: &SkipReason, by: Option<&OwnerInfo>) -> Self {
+        Self { key: options.key.clone(), run: RefusedRun::new(reason.name(), &options.info(), by) }
+    }
+
+    /// Stores the trace if there is time. The run ends either way, so an error only matters for `-v`.
+    pub(in crate::command) fn write(&self, store: &dyn Store) {
+        if time_limit::shorten(TRACE_TIMEOUT).is_zero() {
+            return;
+        }
+        if let Err(error) = store.note_refusal(&self.key, &self.run, TRACE_TIMEOUT) {
+            log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", self.key);
+        }
+    }
+}
