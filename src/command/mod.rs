@@ -153,7 +153,7 @@ fn listen_to_signals() -> Result<(EventLoop, PendingSignal), ExitError> {
 fn open(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, ExitError> {
     let first_mode = store_id::mode_to_check(settings, mode);
     let store = open_store(settings, first_mode)?;
-    store.log_in()?;
+    store.connections().log_in()?;
     store_id::check(settings, &*store, None)?;
     Ok(if first_mode == mode { store } else { open_store(settings, mode)? })
 }

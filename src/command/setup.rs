@@ -37,7 +37,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
     let wait = setup.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let wait = wait.unwrap_or(settings.store_timeout.value / 2);
     let store = super::open_store(settings, OpenMode::Lock)?;
-    store.log_in()?;
+    store.connections().log_in()?;
     let (events, signals) = super::listen_to_signals()?;
     let events = RefCell::new(events);
     // A store with another id stays as it is. An error of this read will occur again.

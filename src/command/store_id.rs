@@ -128,7 +128,9 @@ pub(super) fn open_to_wait(
     let store = open_store(settings, first_mode)?;
     if settings.store.value.has_plugin() {
         // The time of the plug-in says nothing about the store, so the limit does not learn it.
-        if let Answer::Signal(signal) = wait::look(&store, &mut { *limit }, events, |store| store.log_in())? {
+        if let Answer::Signal(signal) =
+            wait::look(&store, &mut { *limit }, events, |store| store.connections().log_in())?
+        {
             store.close();
             return Ok(ControlFlow::Break(signal));
         }

@@ -145,7 +145,8 @@ pub(crate) fn retry_on<T>(
     timeout: Duration,
     operation: impl FnMut() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
-    store::retry::retry(timeout, || store.retry_after(), operation).map_err(|error| gave_up_on(error, timeout))
+    store::retry::retry(timeout, || store.connections().retry_after(), operation)
+        .map_err(|error| gave_up_on(error, timeout))
 }
 
 fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {

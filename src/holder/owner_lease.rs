@@ -58,7 +58,7 @@ impl Lease {
                 Ok(Renewed::Revoked | Renewed::NotYours) => return,
                 Err(error) => {
                     log_info!(Retry, "cannot renew '{key}' for its owner: {error}; trying again");
-                    (ttl / 8).min(store.retry_after().max(MAX_BACKOFF * 10))
+                    (ttl / 8).min(store.connections().retry_after().max(MAX_BACKOFF * 10))
                 }
             };
             if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {

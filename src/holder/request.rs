@@ -75,25 +75,27 @@ impl Request<'_> {
         let tasks = Tasks::new();
         let mut errors = Errors::default();
         loop {
-            let wake = match attempts.step(BootInstant::now(), (self.deadline)(), self.store.retry_after()) {
-                Step::Send { until, is_probe } => {
-                    if is_probe {
-                        self.log(&self.silence());
-                        self.store.doubt_connections(true);
+            let wake =
+                match attempts.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
+                    Step::Send { until, is_probe } => {
+                        if is_probe {
+                            self.log(&self.silence());
+                            self.store.connections().doubt(true);
+                        }
+                        let run = |until: BootInstant| {
+                            let (store, attempt, sent) =
+                                (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
+                            move || Ended { sent, until, result: attempt(&*store, until.left()) }
+                        };
+                        // Without a thread, the attempt ends when it is overdue.
+                        if !has_connections || tasks.start("request", run(until)).is_err() {
+                            tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
+                        }
+                        BootInstant::now()
                     }
-                    let run = |until: BootInstant| {
-                        let (store, attempt, sent) = (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
-                        move || Ended { sent, until, result: attempt(&*store, until.left()) }
-                    };
-                    // Without a thread, the attempt ends when it is overdue.
-                    if !has_connections || tasks.start("request", run(until)).is_err() {
-                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
-                    }
-                    BootInstant::now()
-                }
-                Step::Wait(wake) => wake,
-                Step::GiveUp => return Err(self.error(errors, &attempts).unwrap_or_else(|| self.silence())),
-            };
+                    Step::Wait(wake) => wake,
+                    Step::GiveUp => return Err(self.error(errors, &attempts).unwrap_or_else(|| self.silence())),
+                };
             let Some(Ended { sent, until, result }) = tasks.next(wake) else { continue };
             let error = match result {
                 Ok(answer) => {
@@ -103,7 +105,7 @@ impl Request<'_> {
                     let took = BootInstant::now().since(waits_since);
                     let is_late = has_connections && took > self.limits.overdue.max(self.limits.latency);
                     if is_late {
-                        self.store.doubt_connections(false);
+                        self.store.connections().doubt(false);
                     }
                     return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &attempts) });
                 }
@@ -115,7 +117,7 @@ impl Request<'_> {
             } else {
                 self.log(&error);
                 let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
-                let kind = if self.store.retry_after().is_zero() { kind } else { ErrorKind::Crowded };
+                let kind = if self.store.connections().retry_after().is_zero() { kind } else { ErrorKind::Crowded };
                 attempts.note_error(BootInstant::now(), (self.deadline)(), kind);
             }
             // A timeout says nothing about a store that has given a reason before, or if the attempt had little time.

@@ -166,7 +166,7 @@ impl Report {
         let silence = (heartbeat * 2).saturating_sub(ttl.saturating_sub(clock::least_elsewhere(ttl)));
         let store = super::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
-        store.log_in()?;
+        store.connections().log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
         super::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;

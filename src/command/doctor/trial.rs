@@ -71,7 +71,7 @@ pub(super) fn run(
     }
     let mut shards: BTreeMap<Option<String>, Vec<Key>> = BTreeMap::new();
     for key in keys {
-        shards.entry(store.shard_of(&key)).or_default().push(key);
+        shards.entry(store.connections().shard_of(&key)).or_default().push(key);
     }
     shards.retain(|node, _| !node.as_deref().is_some_and(is_silent));
     shards.values().find_map(|keys| run_on(keys, settings, store, ttl).transpose()).transpose()
@@ -170,7 +170,7 @@ impl Trial<'_> {
         let until = BootInstant::now().after(time);
         for _ in (0..count).take_while(|_| !until.left().is_zero()) {
             let request = request(self.ttl, WaitMode::None)?;
-            self.store.doubt_connections(true);
+            self.store.connections().doubt(true);
             match self.store.acquire(&self.key, &request, SHORT_TIMEOUT) {
                 Ok(result) if self.knows_holder(&result) => {}
                 Ok(_) => {

@@ -100,7 +100,7 @@ impl Follower {
             if !on_update(Update::Unreachable(error)) {
                 return;
             }
-            let retry_after = store.as_ref().map_or(Duration::ZERO, |store| store.retry_after());
+            let retry_after = store.as_ref().map_or(Duration::ZERO, |store| store.connections().retry_after());
             thread::sleep(backoff_time(holder::MAX_BACKOFF).max(retry_after.min(timeout)));
         }
     }

@@ -49,10 +49,10 @@ pub(in crate::command) fn change_all(
     let failures: Mutex<BTreeMap<Option<String>, Vec<StoreError>>> = Mutex::default();
     let results = parallel::map(
         &selected.records,
-        store.parallel_requests(),
+        store.connections().parallel_requests(),
         |_| 1,
         |(key, record)| {
-            let server = store.shard_of(key);
+            let server = store.connections().shard_of(key);
             if let Some(error) = lock(&failures).get(&server).and_then(|errors| errors.get(MAX_FAILURES - 1)) {
                 return Err(error.clone());
             }

@@ -166,7 +166,8 @@ pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<Attemp
 impl<F> Wait<F> {
     /// Returns a wait that begins now, and its first step.
     pub(crate) fn start(goal: &impl Goal, limit: WaitLimit) -> (Self, Step) {
-        let (state, step) = State::start(limit, BootInstant::now(), goal.level().is_some(), goal.store().retry_after());
+        let (state, step) =
+            State::start(limit, BootInstant::now(), goal.level().is_some(), goal.store().connections().retry_after());
         let wait = Self {
             state,
             store: Arc::clone(goal.store()),
@@ -193,7 +194,7 @@ impl<F> Wait<F> {
                 News::Failed(error)
             }
         };
-        let step = self.state.next(now, news, goal.level().is_some(), goal.store().retry_after());
+        let step = self.state.next(now, news, goal.level().is_some(), goal.store().connections().retry_after());
         if step == Step::Stop {
             return step;
         }

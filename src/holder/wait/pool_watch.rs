@@ -130,7 +130,7 @@ impl PoolWatch {
                 log_info!(Retry, "{error}; trying again");
                 self.changed.clear();
                 backoff(self.next_pause());
-                clock::sleep(self.store.retry_after());
+                clock::sleep(self.store.connections().retry_after());
             }
         }
     }

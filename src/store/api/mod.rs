@@ -1,5 +1,6 @@
 //! What a store offers to the rest of dlock, and what a backend has to provide.
 
+pub(super) mod connections;
 pub(crate) mod diagnosis;
 pub(super) mod error;
 pub(super) mod examination;

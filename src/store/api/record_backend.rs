@@ -3,8 +3,8 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use super::listing::Listed;
-use super::listing::read_each;
+use super::connections::{Connections, NoConnections};
+use super::listing::{Listed, read_each};
 use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 #[cfg(doc)]
 use crate::store::Store;
@@ -72,15 +72,11 @@ pub trait RecordBackend: Send + Sync {
         self.transact_for_new_lease(key, request.level, within, change)
     }
 
-    /// Returns for how long the server has asked this process to send no request.
+    /// See [`Store::connections`].
     #[doc(hidden)]
-    fn retry_after(&self) -> Duration {
-        Duration::ZERO
+    fn connections(&self) -> &dyn Connections {
+        &NoConnections
     }
-
-    /// See [`Store::doubt_connections`].
-    #[doc(hidden)]
-    fn doubt_connections(&self, _is_silent: bool) {}
 
     /// See [`Store::has_spare_connections`].
     #[doc(hidden)]
@@ -115,18 +111,6 @@ pub trait RecordBackend: Send + Sync {
     #[expect(unused_variables, reason = "most lists have only the keys")]
     fn read_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
         None
-    }
-
-    /// See [`Store::parallel_requests`].
-    #[doc(hidden)]
-    fn parallel_requests(&self) -> usize {
-        super::parallel::USUAL
-    }
-
-    /// See [`Store::log_in`].
-    #[doc(hidden)]
-    fn log_in(&self) -> Result<(), StoreError> {
-        Ok(())
     }
 
     /// See [`Store::now`].

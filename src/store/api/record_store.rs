@@ -11,8 +11,8 @@ use crate::model::{
 };
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Capabilities, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError, StoreUrl,
-    WaitFor, examination,
+    Capabilities, Connections, Inspected, Listing, Observer, RecordBackend, Scope, SetupOutcome, Store, StoreError,
+    StoreUrl, WaitFor, examination,
 };
 
 /// A store that applies the lock rules in the transactions of a backend.
@@ -84,6 +84,7 @@ impl<R: RecordBackend> RecordStore<R> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl<R: RecordBackend> Store for RecordStore<R> {
     fn identity(&self) -> &str {
         self.0.identity()
@@ -109,12 +110,8 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.request(key, request, within, |record, result| record.explain(request, result))
     }
 
-    fn retry_after(&self) -> Duration {
-        self.0.retry_after()
-    }
-
-    fn doubt_connections(&self, is_silent: bool) {
-        self.0.doubt_connections(is_silent);
+    fn connections(&self) -> &dyn Connections {
+        self.0.connections()
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
@@ -194,6 +191,18 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.read(key)
     }
 
+    fn inspect_pauses(&self, _: &Key) -> Result<Option<Record>, StoreError> {
+        self.0.read(&Key::pauses())
+    }
+
+    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
+        Ok(self.0.read(&Key::pauses())?.into_iter().collect())
+    }
+
+    fn inspect_copies(&self, key: &Key, _: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
+        Ok(vec![self.0.read_head(key)?])
+    }
+
     fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         self.0.read_all(keys)
     }
@@ -204,14 +213,6 @@ impl<R: RecordBackend> Store for RecordStore<R> {
 
     fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
         self.0.read_listed(is_wanted)
-    }
-
-    fn parallel_requests(&self) -> usize {
-        self.0.parallel_requests()
-    }
-
-    fn log_in(&self) -> Result<(), StoreError> {
-        self.0.log_in()
     }
 
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {

@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::connections::{Connections, NoConnections};
 use super::diagnosis::Diagnosis;
 use super::error::{ErrorKind, StoreError};
 use super::examination;
@@ -20,6 +21,9 @@ use crate::store::StoreUrl;
 /// A result is a definite yes or no. An error always means that the outcome is unknown. On a remote store, a method
 /// with a `within` parameter returns within that time. All other methods return within the timeout that was passed to
 /// [`open()`](crate::store::open()).
+///
+/// A store that passes requests on to another one should deny `clippy::missing_trait_methods`. If it forgets a method, the
+/// default takes the place of the other store's answer.
 pub trait Store: Send + Sync {
     /// Returns a text that identifies the store. It contains no password.
     fn identity(&self) -> &str;
@@ -66,20 +70,13 @@ pub trait Store: Send + Sync {
         }
     }
 
-    /// Returns for how long the server has asked this process to send no request, with the header `Retry-After`.
+    /// Returns the connections to the servers of the store.
     #[doc(hidden)]
-    fn retry_after(&self) -> Duration {
-        Duration::ZERO
+    fn connections(&self) -> &dyn Connections {
+        &NoConnections
     }
 
-    /// Lets the next request open a new connection, and look again for the server that is in charge.
-    ///
-    /// The caller has got no answer in time. If the server still `is_silent`, another member of its cluster comes first. Requests
-    /// that are on their way go on.
-    #[doc(hidden)]
-    fn doubt_connections(&self, _is_silent: bool) {}
-
-    /// Returns whether a client that only observes may keep its connections. A SQL database has few.
+    /// Asks whether a client that only observes may keep its connections. A SQL database has few.
     #[doc(hidden)]
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
         Ok(true)
@@ -198,13 +195,6 @@ pub trait Store: Send + Sync {
         Ok(vec![self.inspect_head(key)?])
     }
 
-    /// Returns the name of the server that has this key, if the keys are spread over several and it is known.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "most stores have all keys in one place")]
-    fn shard_of(&self, key: &Key) -> Option<String> {
-        None
-    }
-
     /// Returns the store's time as far as this process knows it.
     ///
     /// It serves to display ages. The store itself decides when a lease ends.
@@ -223,18 +213,6 @@ pub trait Store: Send + Sync {
     #[expect(unused_variables, reason = "most lists have only the keys")]
     fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
         None
-    }
-
-    /// Returns how many requests for different keys a caller should send at the same time.
-    #[doc(hidden)]
-    fn parallel_requests(&self) -> usize {
-        super::parallel::USUAL
-    }
-
-    /// Waits for a program that prints the first credentials. It has a time limit of its own.
-    #[doc(hidden)]
-    fn log_in(&self) -> Result<(), StoreError> {
-        Ok(())
     }
 
     /// Asks the store for its time. This is as cheap as the cheapest request.

@@ -16,8 +16,8 @@ use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
-    Capabilities, Changed, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl, WaitFor,
-    examination, parallel,
+    Capabilities, Changed, Connections, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
+    WaitFor, examination, parallel,
 };
 
 /// How often an observer reads the records if the server does not announce their changes.
@@ -60,7 +60,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
         None
     }
 
-    /// See [`Store::log_in`](crate::store::Store::log_in).
+    /// See [`Connections::log_in`].
     fn await_credentials(&self) -> Result<(), Failure<Self>> {
         Ok(())
     }
@@ -148,6 +148,10 @@ impl<B: Operations> RecordBackend for B {
         }
     }
 
+    fn connections(&self) -> &dyn Connections {
+        self
+    }
+
     fn capabilities(&self) -> Capabilities {
         Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: B::LEAST_TTL }
     }
@@ -211,25 +215,6 @@ impl<B: Operations> RecordBackend for B {
         Some(self.list_records(is_wanted)?.map_err(|failure| self.error(failure)))
     }
 
-    fn parallel_requests(&self) -> usize {
-        B::PARALLEL
-    }
-
-    fn log_in(&self) -> Result<(), StoreError> {
-        self.await_credentials().map_err(|failure| self.error(failure))
-    }
-
-    fn retry_after(&self) -> Duration {
-        self.client().retry_after()
-    }
-
-    fn doubt_connections(&self, is_silent: bool) {
-        self.client().idle.doubt();
-        if is_silent {
-            self.prefer_next_server();
-        }
-    }
-
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
         self.has_room_to_observe().map_err(|failure| self.error(failure))
     }
@@ -276,6 +261,27 @@ impl<B: Operations> RecordBackend for B {
 
     fn close(&self) {
         self.disconnect();
+    }
+}
+
+impl<B: Operations> Connections for B {
+    fn retry_after(&self) -> Duration {
+        self.client().retry_after()
+    }
+
+    fn doubt(&self, is_silent: bool) {
+        self.client().idle.doubt();
+        if is_silent {
+            self.prefer_next_server();
+        }
+    }
+
+    fn parallel_requests(&self) -> usize {
+        B::PARALLEL
+    }
+
+    fn log_in(&self) -> Result<(), StoreError> {
+        self.await_credentials().map_err(|failure| self.error(failure))
     }
 }
 

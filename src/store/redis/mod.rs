@@ -53,7 +53,8 @@ use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
 use wait::QueuePosition;
 
 use super::{
-    Capabilities, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, examination, lock,
+    Capabilities, Connections, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, examination,
+    lock,
 };
 use crate::clock::BootInstant;
 use crate::model::{
@@ -248,6 +249,16 @@ impl fmt::Debug for RedisStore {
     }
 }
 
+impl Connections for RedisStore {
+    fn doubt(&self, _is_silent: bool) {
+        self.router.doubt();
+    }
+
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        self.router.cluster()?.server_of(self.slot(key)).ok().map(|server| self.address.name_of(&server))
+    }
+}
+
 impl Store for RedisStore {
     fn identity(&self) -> &str {
         &self.identity
@@ -263,8 +274,8 @@ impl Store for RedisStore {
         }
     }
 
-    fn doubt_connections(&self, _is_silent: bool) {
-        self.router.doubt();
+    fn connections(&self) -> &dyn Connections {
+        self
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -330,10 +341,6 @@ impl Store for RedisStore {
 
     fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
         self.read_copies(key, beside)
-    }
-
-    fn shard_of(&self, key: &Key) -> Option<String> {
-        self.router.cluster()?.server_of(self.slot(key)).ok().map(|server| self.address.name_of(&server))
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {

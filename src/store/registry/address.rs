@@ -157,7 +157,7 @@ impl StoreAddress {
         }
     }
 
-    /// Returns whether [`Store::log_in`] may take time.
+    /// Returns whether [`Connections::log_in`](crate::store::Connections::log_in) may take time.
     pub(crate) fn has_plugin(&self) -> bool {
         match self {
             #[cfg(feature = "kubernetes")]

@@ -16,7 +16,8 @@ use crate::model::{
 use crate::store::api::listing::Listed;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Capabilities, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor, examination,
+    Capabilities, Connections, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
+    examination,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -73,6 +74,7 @@ impl RefreshingStore {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Store for RefreshingStore {
     fn identity(&self) -> &str {
         self.store.identity()
@@ -98,12 +100,8 @@ impl Store for RefreshingStore {
         self.request_within(within, |store, within| store.decide(key, request, within))
     }
 
-    fn retry_after(&self) -> Duration {
-        self.store.retry_after()
-    }
-
-    fn doubt_connections(&self, is_silent: bool) {
-        self.store.doubt_connections(is_silent);
+    fn connections(&self) -> &dyn Connections {
+        self.store.connections()
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
@@ -172,21 +170,9 @@ impl Store for RefreshingStore {
         self.request(|store| store.inspect_copies(key, beside))
     }
 
-    fn shard_of(&self, key: &Key) -> Option<String> {
-        self.store.shard_of(key)
-    }
-
     fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
         // Only Kubernetes has such lists, and it reads its credentials again by itself.
         self.store.inspect_listed(is_wanted)
-    }
-
-    fn parallel_requests(&self) -> usize {
-        self.store.parallel_requests()
-    }
-
-    fn log_in(&self) -> Result<(), StoreError> {
-        self.store.log_in()
     }
 
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -142,7 +142,7 @@ impl Run {
             if is_attempt
                 && self.wait != Some(Duration::ZERO)
                 && !self.has_faults
-                && !goal.store().retry_after().is_zero()
+                && !goal.store().connections().retry_after().is_zero()
             {
                 checks::fail("a waiter that ignores Retry-After");
             }

@@ -36,8 +36,8 @@ use crate::model::{
 use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Capabilities, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor,
-    examination, lock,
+    Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl,
+    WaitFor, examination, lock,
 };
 
 /// Once a majority has answered, the other nodes get as long again, and this much more.
@@ -195,6 +195,12 @@ impl fmt::Debug for Quorum {
     }
 }
 
+impl Connections for Quorum {
+    fn doubt(&self, _is_silent: bool) {
+        self.nodes.iter().for_each(Node::doubt);
+    }
+}
+
 impl Store for Quorum {
     fn identity(&self) -> &str {
         &self.identity
@@ -214,8 +220,8 @@ impl Store for Quorum {
         }
     }
 
-    fn doubt_connections(&self, _is_silent: bool) {
-        self.nodes.iter().for_each(Node::doubt);
+    fn connections(&self) -> &dyn Connections {
+        self
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -65,7 +65,7 @@ impl Node {
         let mut queue = lock(&self.queue);
         if self.pending.load(Ordering::SeqCst) > 0 {
             *queue = None;
-            self.store.doubt_connections(true);
+            self.store.connections().doubt(true);
         }
     }
 

@@ -30,8 +30,8 @@ use crate::model::{
 };
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Capabilities, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl,
-    WaitFor, examination,
+    Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store,
+    StoreError, StoreUrl, WaitFor, examination,
 };
 
 /// Opens the node with a given name, `HOST:PORT`, which need not be in the list.
@@ -196,6 +196,16 @@ fn of_nodes_that_answer(mut results: Vec<Inspected>) -> Result<Vec<Option<Record
     results.into_iter().collect()
 }
 
+impl Connections for Ring {
+    fn doubt(&self, is_silent: bool) {
+        self.nodes.iter().for_each(|node| node.connections().doubt(is_silent));
+    }
+
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        Some(self.node_of(key).describe())
+    }
+}
+
 impl Store for Ring {
     fn identity(&self) -> &str {
         &self.identity
@@ -215,8 +225,8 @@ impl Store for Ring {
         }
     }
 
-    fn doubt_connections(&self, is_silent: bool) {
-        self.nodes.iter().for_each(|node| node.doubt_connections(is_silent));
+    fn connections(&self) -> &dyn Connections {
+        self
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -284,10 +294,6 @@ impl Store for Ring {
         let names: Vec<&str> = self.list.names().collect();
         let copies = fan_out(&names, |name| (self.connect)(name, self.timeout)?.inspect(key));
         of_nodes_that_answer(copies.map_err(|error| os_error("cannot start a thread", &error))?)
-    }
-
-    fn shard_of(&self, key: &Key) -> Option<String> {
-        Some(self.node_of(key).describe())
     }
 
     fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {

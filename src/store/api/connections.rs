@@ -1,0 +1,44 @@
+//! What a caller can learn about the connections of a store, and tell it about them.
+
+use std::time::Duration;
+
+use super::error::StoreError;
+use super::parallel;
+use crate::model::Key;
+
+/// The connections of a store to its servers. No method sends a request, so a wrapper of a store passes them on as a whole.
+pub trait Connections {
+    /// Returns for how long the server has asked this process to send no request, with the header `Retry-After`.
+    fn retry_after(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Lets the next request open a new connection, and look again for the server that is in charge.
+    ///
+    /// The caller has got no answer in time. If the server still `is_silent`, another member of its cluster comes first. Requests
+    /// that are on their way go on.
+    fn doubt(&self, is_silent: bool);
+
+    /// Returns how many requests for different keys a caller should send at the same time.
+    fn parallel_requests(&self) -> usize {
+        parallel::USUAL
+    }
+
+    /// Waits for a program that prints the first credentials. It has a time limit of its own.
+    fn log_in(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Returns the name of the server that has this key, if the keys are spread over several and it is known.
+    #[expect(unused_variables, reason = "most stores have all keys in one place")]
+    fn shard_of(&self, key: &Key) -> Option<String> {
+        None
+    }
+}
+
+/// The connections of a store that has no server.
+pub(super) struct NoConnections;
+
+impl Connections for NoConnections {
+    fn doubt(&self, _: bool) {}
+}
