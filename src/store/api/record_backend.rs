@@ -109,7 +109,7 @@ pub trait RecordBackend: Send + Sync {
     /// See [`Store::inspect_listed`].
     #[doc(hidden)]
     #[expect(unused_variables, reason = "most lists have only the keys")]
-    fn read_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
         None
     }
 

@@ -212,7 +212,7 @@ impl<R: RecordBackend> Store for RecordStore<R> {
     }
 
     fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        self.0.read_listed(is_wanted)
+        self.0.inspect_listed(is_wanted)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {

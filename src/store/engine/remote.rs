@@ -27,6 +27,8 @@ const OBSERVER_POLL: Duration = Duration::from_secs(1);
 pub(in crate::store) type Failure<B> = RequestError<<B as Remote>::Reported>;
 
 /// A store on a server.
+///
+/// A method has the name of the one of [`RecordBackend`] or [`Connections`] that it answers.
 pub(in crate::store) trait Remote: Send + Sync + Sized {
     /// The errors that the server itself reports.
     type Reported: ClassifyError;
@@ -41,7 +43,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     const READ_BATCH: usize = usize::MAX;
 
     /// How many requests for different keys are sent at the same time.
-    const PARALLEL: usize = parallel::USUAL;
+    const PARALLEL_REQUESTS: usize = parallel::USUAL;
 
     fn client(&self) -> &Client<Self::Connection, Self::Version>;
 
@@ -49,56 +51,56 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     fn error(&self, failure: Failure<Self>) -> StoreError;
 
     /// Uses the credentials of `url` for new connections. Returns `false` if it names another kind of store.
-    fn replace_credentials(&self, url: &StoreUrl) -> bool;
+    fn use_credentials(&self, url: &StoreUrl) -> bool;
 
     /// Returns the keys that have a record.
-    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, Failure<Self>>;
+    fn keys(&self, scope: Scope) -> Result<Vec<Key>, Failure<Self>>;
 
     /// See [`Store::inspect_listed`](crate::store::Store::inspect_listed).
     #[expect(unused_variables, reason = "most lists have only the keys")]
-    fn list_records(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, Failure<Self>>> {
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, Failure<Self>>> {
         None
     }
 
     /// See [`Connections::log_in`].
-    fn await_credentials(&self) -> Result<(), Failure<Self>> {
+    fn log_in(&self) -> Result<(), Failure<Self>> {
         Ok(())
     }
 
     /// Asks the server for its time.
-    fn read_clock(&self) -> Result<Timestamp, Failure<Self>>;
+    fn ask_clock(&self) -> Result<Timestamp, Failure<Self>>;
 
     /// See [`Store::examine`](crate::store::Store::examine).
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, Failure<Self>>;
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, Failure<Self>>;
 
     /// Returns the server's time without a request.
-    fn estimate_time(&self) -> Timestamp {
+    fn now(&self) -> Timestamp {
         self.client().clock.now()
     }
 
     /// Returns the resolution of the server's clock.
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         Duration::ZERO
     }
 
     /// Creates the tables or the bucket if they are missing.
     #[expect(unused_variables, reason = "there is nothing to create")]
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, Failure<Self>> {
-        self.read_clock().map(|_| SetupOutcome::NotNeeded)
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, Failure<Self>> {
+        Remote::ask_clock(self).map(|_| SetupOutcome::NotNeeded)
     }
 
     /// Returns the commands with which an administrator can prepare the store.
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         None
     }
 
     /// Returns an observer of one key, or of all keys.
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
         Ok(Box::new(PollingObserver::new(key)))
     }
 
     /// See [`RecordBackend::has_spare_connections`].
-    fn has_room_to_observe(&self) -> Result<bool, Failure<Self>> {
+    fn has_spare_connections(&self) -> Result<bool, Failure<Self>> {
         Ok(true)
     }
 
@@ -106,7 +108,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     fn prefer_next_server(&self) {}
 
     /// Ends the sessions with a server that would otherwise report them as abandoned.
-    fn disconnect(&self) {}
+    fn close(&self) {}
 
     /// Returns the end of an operation that begins now and has no time limit of its own.
     fn until(&self) -> BootInstant {
@@ -142,7 +144,7 @@ impl<B: Operations> RecordBackend for B {
     }
 
     fn use_credentials(&self, url: &StoreUrl) {
-        if self.replace_credentials(url) {
+        if Remote::use_credentials(self, url) {
             // An open session keeps the rights of its user, who may have lost them.
             self.client().idle.clear();
         }
@@ -202,7 +204,7 @@ impl<B: Operations> RecordBackend for B {
         };
         let batches: Vec<&[Key]> = keys.chunks(B::READ_BATCH).collect();
         // A database has few connections to spare, and reads many records at once.
-        let width = if B::READ_BATCH == 1 { B::PARALLEL } else { 1 };
+        let width = if B::READ_BATCH == 1 { B::PARALLEL_REQUESTS } else { 1 };
         let records = parallel::map(&batches, width, |batch| batch.len(), read_batch);
         if width > 1 {
             // `status --watch` would keep the connections of all threads for as long as it runs.
@@ -211,48 +213,48 @@ impl<B: Operations> RecordBackend for B {
         failure.into_inner().map_or_else(|| Ok(records.into_iter().flatten().flatten().collect()), Err)
     }
 
-    fn read_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        Some(self.list_records(is_wanted)?.map_err(|failure| self.error(failure)))
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
+        Some(Remote::inspect_listed(self, is_wanted)?.map_err(|failure| self.error(failure)))
     }
 
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
-        self.has_room_to_observe().map_err(|failure| self.error(failure))
+        Remote::has_spare_connections(self).map_err(|failure| self.error(failure))
     }
 
     fn now(&self) -> Timestamp {
-        self.estimate_time()
+        Remote::now(self)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        self.read_clock().map_err(|failure| self.error(failure))
+        Remote::ask_clock(self).map_err(|failure| self.error(failure))
     }
 
     fn clock_grain(&self) -> Duration {
-        self.resolution()
+        Remote::clock_grain(self)
     }
 
     fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
+        RecordBackend::run_doctor(self, silence).map(examination::Diagnosis::of)
     }
 
     fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.diagnose(silence).map_err(|failure| self.error(failure))
+        Remote::run_doctor(self, silence).map_err(|failure| self.error(failure))
     }
 
     fn set_up(&self) -> Result<SetupOutcome, StoreError> {
-        self.create_store(self.until()).map_err(|failure| self.error(failure))
+        Remote::set_up(self, self.until()).map_err(|failure| self.error(failure))
     }
 
     fn set_up_script(&self) -> Option<String> {
-        self.setup_script()
+        Remote::set_up_script(self)
     }
 
     fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {
-        self.list_keys(scope).map_err(|failure| self.error(failure))
+        Remote::keys(self, scope).map_err(|failure| self.error(failure))
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
-        self.observer(key).map_err(|failure| self.error(failure))
+        Remote::observe(self, key).map_err(|failure| self.error(failure))
     }
 
     fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
@@ -260,7 +262,7 @@ impl<B: Operations> RecordBackend for B {
     }
 
     fn close(&self) {
-        self.disconnect();
+        Remote::close(self);
     }
 }
 
@@ -277,11 +279,11 @@ impl<B: Operations> Connections for B {
     }
 
     fn parallel_requests(&self) -> usize {
-        B::PARALLEL
+        B::PARALLEL_REQUESTS
     }
 
     fn log_in(&self) -> Result<(), StoreError> {
-        self.await_credentials().map_err(|failure| self.error(failure))
+        Remote::log_in(self).map_err(|failure| self.error(failure))
     }
 }
 

@@ -135,7 +135,7 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
                 && record.has_overflow
                 && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
             {
-                let now = self.client().clock.for_rules(self.estimate_time());
+                let now = self.client().clock.for_rules(self.now());
                 match self.with_connection(self.until(), |connection| self.add_overflow(connection, record, now)) {
                     Ok(()) => {}
                     Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),

@@ -202,7 +202,7 @@ pub(super) fn change<S: Transactions + Overflow, T>(
         if !server.client().creates_store {
             return Ok(Attempt::Done(without_store(server, call, &mut change)));
         }
-        server.create_store(call.until)?;
+        server.set_up(call.until)?;
         has_created = true;
         Ok(Attempt::Failed(Delay::NONE))
     })?;
@@ -212,7 +212,7 @@ pub(super) fn change<S: Transactions + Overflow, T>(
 
 /// Returns the result of a change in a store that does not exist.
 fn without_store<T>(server: &impl Remote, call: &Call<'_>, change: &mut impl FnMut(&mut Record, &dyn Clock) -> T) -> T {
-    change(&mut Record::new(call.key.clone()), &server.estimate_time())
+    change(&mut Record::new(call.key.clone()), &server.now())
 }
 
 /// Tries a change once.
@@ -366,7 +366,7 @@ fn release_unread<S: Transactions, T>(
         return Ok(None);
     };
     let started = BootInstant::now();
-    snapshot.now = client.clock.for_rules(server.estimate_time());
+    snapshot.now = client.clock.for_rules(server.now());
     let (write, result) = plan(call, &snapshot, Refill::none(&snapshot.current), Queueing::default(), change);
     if write.after.standing(me) != LevelState::Gone || !server.is_reliable(&snapshot.version, started.since(at)) {
         return Ok(None);

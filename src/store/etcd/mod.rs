@@ -267,14 +267,14 @@ impl Remote for EtcdBackend {
         self.preferred.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+    fn use_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Etcd(address) = url else { return false };
         self.credentials.replace(Login::new(address));
         true
     }
 
     /// Returns the keys that have a record, or with [`Scope::Live`] those that have liveness keys.
-    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let all = self.address.keys_prefix();
         self.run(|connection, until| {
             let mut keys = BTreeSet::new();
@@ -296,27 +296,27 @@ impl Remote for EtcdBackend {
         })
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         self.run(|connection, until| self.time(connection, until))
     }
 
-    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_cluster()
     }
 
-    fn estimate_time(&self) -> Timestamp {
+    fn now(&self) -> Timestamp {
         self.clock()
     }
 
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         clock::PRECISION
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         Some(doctor::script(&self.address))
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::EtcdObserver::new(self, key)?))
     }
 }

@@ -72,7 +72,7 @@ impl KubernetesBackend {
     /// Returns a Lease that no client creates, and whose write gets a stamp.
     pub(super) fn lease_for_dry_run(&self) -> Result<Lease, RequestError> {
         let record = Record::new(Key::parse("dlock:doctor").map_err(|_| RequestError::Protocol)?);
-        let mut lease = Lease(Lease::default().with_record(&self.api.address, &record, &record, self.estimate_time()));
+        let mut lease = Lease(Lease::default().with_record(&self.api.address, &record, &record, self.now()));
         lease.add_write()?;
         lease.ask_for_stamp();
         Ok(lease)

@@ -151,7 +151,7 @@ impl Remote for KubernetesBackend {
     /// A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
     const LEAST_TTL: Duration = Duration::from_secs(2);
 
-    const PARALLEL: usize = 16;
+    const PARALLEL_REQUESTS: usize = 16;
 
     fn client(&self) -> &Client<Connection, Lease> {
         &self.client
@@ -163,16 +163,16 @@ impl Remote for KubernetesBackend {
     }
 
     /// Does nothing: the URL has no credentials, and those of the kubeconfig are read again after each refusal.
-    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+    fn use_credentials(&self, _: &StoreUrl) -> bool {
         false
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         let listed = self.with_connection(self.until(), |connection| self.list(connection, |_, _, _| Some(())));
         Ok(listed.map_err(RequestError::unchanged)?.0.into_keys().collect())
     }
 
-    fn list_records(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, RequestError>> {
+    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, RequestError>> {
         let decode = |key: &Key, lease, time| {
             let read = is_wanted(key).then(|| self.snapshot(key, lease, time))?;
             Some(read.map(|snapshot| snapshot?.into_record()).map_err(|failure| self.error(failure)))
@@ -181,40 +181,40 @@ impl Remote for KubernetesBackend {
         Some(listed.map(|(records, _)| records.into_iter().collect()).map_err(RequestError::unchanged))
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let until = self.until();
         let read = self.with_connection(until, |connection| self.get(connection, &self.api.address.prefix, until));
         Ok(self.client.clock.note_coarse(read.map_err(RequestError::unchanged)?.1))
     }
 
-    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.with_connection(self.until(), |connection| self.examine_server(connection))
     }
 
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         DATE_GRAIN
     }
 
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         self.with_connection(until, |connection| self.check_rights(connection)).map(|()| SetupOutcome::NotNeeded)
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         Some(doctor::role(&self.api.address.namespace))
     }
 
-    fn disconnect(&self) {
+    fn close(&self) {
         self.api.login.stop_plugin();
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(match watch::Listener::new(self, key)? {
             Some(listener) => Box::new(listener),
             None => Box::new(PollingObserver::new(key)),
         })
     }
 
-    fn await_credentials(&self) -> Result<(), RequestError> {
+    fn log_in(&self) -> Result<(), RequestError> {
         self.api.login.await_plugin().map_err(RequestError::unchanged)
     }
 }

@@ -80,7 +80,7 @@ impl Waits for KubernetesBackend {
             state.events.insert(self.api.watch(connection, &selection, version, deadline(wait))?)
         };
         let announced = |lease: Lease| {
-            let now = self.client.clock.for_rules(self.estimate_time());
+            let now = self.client.clock.for_rules(self.now());
             let mut announced = Snapshot::new(wait.key, lease.record(wait.key)?, Liveness::new(), now, lease);
             announced.current.grace = snapshot.current.grace;
             Ok::<_, RequestError>(announced)

@@ -116,7 +116,7 @@ impl Remote for MysqlBackend {
         &self.client
     }
 
-    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+    fn use_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Mysql(address) = url else { return false };
         self.credentials.replace((**address).clone());
         true
@@ -130,7 +130,7 @@ impl Remote for MysqlBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let statement = if scope == Scope::All { self.statements.list() } else { self.statements.list_live() };
         let (statements, until) = ([format!("SELECT {CLOCK}"), statement], self.until());
         let listed = self.with_connection(until, |connection| {
@@ -141,36 +141,36 @@ impl Remote for MysqlBackend {
         Ok(rows::keys(&self.address.table, results.pop().unwrap_or_default().rows))
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let (statements, until) = ([format!("SELECT {CLOCK}")], self.until());
         self.note_clock(&self.with_connection(until, |connection| {
             self.read_or_leave(connection, until, |connection, until| connection.execute(&statements, until))
         })?)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         self.create_tables(until).map(|()| SetupOutcome::Ready)
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         let access = &self.address.access;
         Some(schema::script(&self.address.table, &access.database, &access.user))
     }
 
-    fn has_room_to_observe(&self) -> Result<bool, RequestError> {
+    fn has_spare_connections(&self) -> Result<bool, RequestError> {
         let until = self.until();
         self.with_connection(until, |connection| crowd::has_spare_connections(connection, until))
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::VersionObserver::new(self, key)?))
     }
 
-    fn disconnect(&self) {
+    fn close(&self) {
         self.client.watchers.close(|| ());
         self.client.idle.clear();
     }

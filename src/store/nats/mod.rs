@@ -128,7 +128,7 @@ impl Remote for NatsBackend {
         self.first_server.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+    fn use_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Nats(address) = url else { return false };
         self.credentials.replace((**address).clone());
         true
@@ -151,12 +151,12 @@ impl Remote for NatsBackend {
         if may_pass { StoreError { trouble: ErrorKind::Unreachable, ..error } } else { error }
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         self.with_connection(self.until(), |connection| self.list_subjects(connection)).map_err(RequestError::unchanged)
     }
 
     /// Returns the server's time, whether or not the bucket exists.
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let probe = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
         let time = self.with_connection(self.until(), |connection| {
             let snapshot = self.read_snapshot(connection, &probe, true, self.until())?;
@@ -165,12 +165,12 @@ impl Remote for NatsBackend {
         time.map_err(RequestError::unchanged)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
     /// Creates the bucket if it is missing, and checks its settings.
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         let read_info = |connection: &mut Connection| schema::read_info(connection, &self.address, self.until());
         self.with_connection(until, |connection| {
             if read_info(connection)?.is_none() {
@@ -181,11 +181,11 @@ impl Remote for NatsBackend {
         })
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         Some(schema::script(&self.address))
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
     }
 }

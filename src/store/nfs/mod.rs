@@ -91,39 +91,39 @@ impl Remote for NfsBackend {
         error
     }
 
-    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+    fn use_credentials(&self, _: &StoreUrl) -> bool {
         false
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         let until = self.until();
         self.with_connection(until, |connection| connection.ask(&Request::List, until))
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let until = self.until();
         let time = self.with_connection(until, |connection| self.time(connection, Duration::ZERO, until))?;
         Ok(self.client.clock.note_coarse(time))
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
         let facts = self.with_connection(until, |connection| connection.ask(&Request::Examine, until))?;
         Ok(doctor::diagnose(&self.address, &facts, silence))
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(match key {
             Some(_) => Box::new(PollingObserver::new(key)),
             None => Box::new(watch::Watch::new(Self::new(&self.address, self.until().left()))?),
         })
     }
 
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         lock(&self.last_time).map_or(FINE_GRAIN, |time| time.grain)
     }
 
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         let request = Request::SetUp { may_be_local: self.address.may_be_local };
         self.with_connection(until, |connection| connection.ask(&request, until)).map(|()| SetupOutcome::Ready)
     }

@@ -27,9 +27,9 @@ impl Watch {
     /// Returns the keys that have changed since the last call.
     fn look(&mut self) -> Result<BTreeSet<Key>, RequestError> {
         // That also finds a store which has been moved or unmounted.
-        self.backend.read_clock()?;
+        self.backend.ask_clock()?;
         let before = mem::take(&mut self.heads);
-        for key in self.backend.list_keys(Scope::All)? {
+        for key in self.backend.keys(Scope::All)? {
             let known = before.get(&key).copied();
             let request = Request::Read { key: key.clone(), known };
             let until = self.backend.until();

@@ -128,7 +128,7 @@ impl Remote for PostgresBackend {
         &self.client
     }
 
-    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+    fn use_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::Postgres(address) = url else { return false };
         self.credentials.replace((**address).clone());
         true
@@ -138,7 +138,7 @@ impl Remote for PostgresBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn list_keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
         let statement = if scope == Scope::All { &self.statements.list } else { &self.statements.list_live };
         let until = self.until();
         let rows =
@@ -146,33 +146,33 @@ impl Remote for PostgresBackend {
         Ok(rows::keys(&self.address.table, rows))
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         self.note_clock(&self.execute(&[plain(CLOCK)], self.until())?)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
-    fn create_store(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
+    fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         self.create_tables(until).map(|()| SetupOutcome::Ready)
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         Some(schema::script(&self.address.table, &self.address.access.user))
     }
 
-    fn has_room_to_observe(&self) -> Result<bool, RequestError> {
+    fn has_spare_connections(&self) -> Result<bool, RequestError> {
         let until = self.until();
         self.with_connection(until, |connection| crowd::has_spare_connections(connection, until))
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
     }
 
     /// Ends the sessions of all connections that are idle or wait for an unlock. Monitoring reports abandoned ones.
-    fn disconnect(&self) {
+    fn close(&self) {
         // A holder that polls is in no read that could be cancelled.
         if let Some(cancel) = self.cancel.get().filter(|_| !self.must_poll()) {
             self.client.watchers.close(|| cancel.begin());

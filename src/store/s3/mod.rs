@@ -97,7 +97,7 @@ impl Remote for S3Backend {
     const READ_BATCH: usize = 1;
 
     /// Each request takes tens of milliseconds, and S3 takes thousands in a second.
-    const PARALLEL: usize = 32;
+    const PARALLEL_REQUESTS: usize = 32;
 
     fn client(&self) -> &Client<Connection, Version> {
         &self.client
@@ -108,38 +108,38 @@ impl Remote for S3Backend {
         failure.into_store_error(&self.address)
     }
 
-    fn replace_credentials(&self, url: &StoreUrl) -> bool {
+    fn use_credentials(&self, url: &StoreUrl) -> bool {
         let StoreUrl::S3(address) = url else { return false };
         self.credentials.use_file(address.creds.clone());
         true
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         let mut keys: Vec<Key> = self.list(KEYS)?.keys().filter_map(|name| url::key_of(name)).collect();
         keys.sort_unstable();
         Ok(keys)
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let until = self.until();
         let (_, time) = self.with_connection(until, |connection| self.ask_time(connection, until))?;
         Ok(self.client.clock.note_coarse(time))
     }
 
-    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server()
     }
 
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         let own = Self::new(&self.address, self.until().left());
         Ok(Box::new(watch::Watch::new(Self { credentials: Arc::clone(&self.credentials), ..own }, key.cloned())?))
     }
 
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         DATE_GRAIN
     }
 
-    fn setup_script(&self) -> Option<String> {
+    fn set_up_script(&self) -> Option<String> {
         Some(policy::of(&self.address))
     }
 }

@@ -100,23 +100,23 @@ impl Remote for MemoryBackend {
         failure.into_store_error(&"memory")
     }
 
-    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+    fn use_credentials(&self, _: &StoreUrl) -> bool {
         false
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         self.network.request(self.until(), |tables| tables.keys.keys().cloned().collect())
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         Ok(self.client.clock.note(self.network.request(self.until(), |tables| tables.now())?))
     }
 
-    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         Ok(Diagnosis::default())
     }
 
-    fn resolution(&self) -> Duration {
+    fn clock_grain(&self) -> Duration {
         if self.bug == Some(Bug::CoarseClockPassesForExact) { Duration::ZERO } else { self.grain }
     }
 }
@@ -137,7 +137,7 @@ impl Server for MemoryBackend {
             (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
         })?;
         let (record, version) = stored.unzip();
-        let time = CoarseTime { shown: now, grain: self.resolution(), sent };
+        let time = CoarseTime { shown: now, grain: self.clock_grain(), sent };
         Ok(Some(self.client.clock.snapshot(key, record, time, version.unwrap_or(0))))
     }
 

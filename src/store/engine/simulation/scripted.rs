@@ -78,19 +78,19 @@ impl Remote for Scripted {
         failure.into_store_error(&"scripted")
     }
 
-    fn replace_credentials(&self, _: &StoreUrl) -> bool {
+    fn use_credentials(&self, _: &StoreUrl) -> bool {
         false
     }
 
-    fn list_keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
         Ok(Vec::new())
     }
 
-    fn read_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         Ok(Timestamp::default())
     }
 
-    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         Ok(Diagnosis::default())
     }
 }
