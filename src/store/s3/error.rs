@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::request::elements;
 use super::url::Address;
+use super::xml;
 use crate::clock::wall_clock;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
@@ -52,12 +52,15 @@ impl Reported {
         let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(wall_clock()));
         let word = |text: &str| text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect();
         let body = String::from_utf8_lossy(&response.body);
-        let code: String = elements(&body, "Code").next().map(word).unwrap_or_default();
+        let code: String = xml::text(&body, "Code").as_deref().map(word).unwrap_or_default();
         let is_skewed = |skew: &Duration| *skew > MAX_SKEW || code == "RequestTimeTooSkewed";
         if let (400 | 403, Some(skew)) = (response.status, skew.filter(is_skewed)) {
             return Self::Skew(skew);
         }
-        let region = response.header("x-amz-bucket-region").or_else(|| elements(&body, "Region").next()).map(word);
+        let region = response
+            .header("x-amz-bucket-region")
+            .map(word)
+            .or_else(|| xml::text(&body, "Region").as_deref().map(word));
         Self::Status { status: response.status, code, action, region, retry_after: response.retry_after() }
     }
 

@@ -23,6 +23,7 @@ mod transact;
 mod url;
 mod wait;
 mod watch;
+mod xml;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Once};

@@ -17,6 +17,7 @@ use super::auth::{Found, are_equal};
 use super::error::{Reported, RequestError};
 use super::runtime::block_on;
 use super::url::PLAIN;
+use super::xml;
 use crate::clock::BootInstant;
 use crate::model::Timestamp;
 use crate::store::engine::{CoarseTime, Remote as _, Server as _};
@@ -127,17 +128,15 @@ impl S3Backend {
             if let Some(time) = response.date() {
                 self.client.clock.note_coarse(time);
             }
-            let page = String::from_utf8_lossy(&response.body);
-            if !page.contains("<ListBucketResult") {
-                return Err(RequestError::Protocol);
-            }
-            names.extend(page.split("<Contents>").skip(1).filter_map(|object| {
-                let [name, etag] = ["Key", "ETag"].map(|element| elements(object, element).next());
-                Some((name?.strip_prefix(&prefix)?.to_owned(), etag.unwrap_or_default().to_owned()))
+            let body = String::from_utf8_lossy(&response.body);
+            let page = xml::elements(&body, "ListBucketResult").next().ok_or(RequestError::Protocol)?;
+            names.extend(xml::elements(&page, "Contents").filter_map(|object| {
+                let name = xml::text(&object, "Key")?.strip_prefix(&prefix)?.to_owned();
+                Some((name, xml::text(&object, "ETag").unwrap_or_default()))
             }));
-            let token = elements(&page, "NextContinuationToken").find(|token| !token.is_empty());
+            let token = xml::text(&page, "NextContinuationToken").filter(|token| !token.is_empty());
             let Some(token) = token else { return Ok(names) };
-            next = format!("continuation-token={}&", utf8_percent_encode(token, PLAIN));
+            next = format!("continuation-token={}&", utf8_percent_encode(&token, PLAIN));
         }
     }
 
@@ -209,7 +208,8 @@ impl S3Backend {
 fn with_true_status(response: Response) -> Response {
     // The body of a record is JSON, and may have any text.
     let body = response.body.trim_ascii_start();
-    let is_error = response.status == 200 && body.starts_with(b"<") && memchr::memmem::find(body, b"<Error>").is_some();
+    let is_error =
+        response.status == 200 && body.starts_with(b"<") && xml::has_element(&String::from_utf8_lossy(body), "Error");
     if is_error { response.with_status(500) } else { response }
 }
 
@@ -219,9 +219,4 @@ pub(super) fn hash(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}");
         text
     })
-}
-
-/// Returns the texts of the XML elements with this name. Entities stay as they are: the names that dlock writes need none.
-pub(super) fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
-    xml.split('<').filter_map(move |element| element.strip_prefix(name)?.strip_prefix('>'))
 }

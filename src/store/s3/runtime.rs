@@ -20,7 +20,7 @@ use ureq::http::Response;
 
 use super::error::Reported;
 use super::profile::{Section, Setting};
-use super::request::elements;
+use super::xml;
 use crate::clock::BootInstant;
 use crate::store::net::http::{self, Connection, Request, Security};
 use crate::sys::{self, SignalState};
@@ -195,8 +195,8 @@ impl HttpSend for Host {
         let mut connection = Connection::new(server.clone(), Arc::clone(&self.security));
         let answer = connection.send::<Reported>(Request::from_parts(head, &body), until);
         let is_passing = |answer: &http::Response| {
-            let body = String::from_utf8_lossy(&answer.body);
-            matches!(answer.status, 408 | 429 | 500..) || elements(&body, "Code").any(|code| PASSING.contains(&code))
+            let code = xml::text(&String::from_utf8_lossy(&answer.body), "Code").unwrap_or_default();
+            matches!(answer.status, 408 | 429 | 500..) || PASSING.contains(&code.as_str())
         };
         self.may_pass.store(answer.as_ref().map_or(!is_metadata, is_passing), Ordering::Relaxed);
         let answer = answer.map_err(|_| Error::unexpected(format!("{server} does not answer")))?;
