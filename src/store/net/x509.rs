@@ -2,14 +2,15 @@
 //!
 //! Nothing here checks a signature.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode, Length, Reader, SliceReader, Tag, TagNumber};
 use rustls::pki_types::UnixTime;
 
-/// The tags of DER for the optional fields `version` and `extensions`, and for a time with a year of two digits.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const UTC_TIME: u8 = 0x17;
+/// The tags of the optional fields `version` and `extensions`.
+const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 
 /// The object identifiers `commonName`, `subjectAltName` and `nameConstraints`.
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
@@ -20,10 +21,10 @@ pub(super) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
 const KEY_PURPOSES: &[u8] = &[0x55, 0x1d, 37];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 
-/// An element of DER.
+/// An element of DER. Its content is parsed only when it is needed, so an odd field that dlock does not use is no error.
 #[derive(Clone, Copy)]
 struct Element<'a> {
-    tag: u8,
+    tag: Tag,
     content: &'a [u8],
     /// The tag, the length and the content.
     whole: &'a [u8],
@@ -32,15 +33,11 @@ struct Element<'a> {
 impl<'a> Element<'a> {
     /// Returns the first element of `der`.
     fn first(der: &'a [u8]) -> Option<Self> {
-        let [tag, first, rest @ ..] = der else { return None };
-        let (start, length) = if *first < 0x80 {
-            (2, usize::from(*first))
-        } else {
-            let length = rest.get(..usize::from(first & 0x7f)).filter(|length| length.len() <= 4)?;
-            (2 + length.len(), length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
-        };
-        let whole = der.get(..start.checked_add(length)?)?;
-        Some(Self { tag: *tag, content: &whole[start..], whole })
+        let mut reader = SliceReader::new(der).ok()?;
+        let tag = Tag::decode(&mut reader).ok()?;
+        let length = read_length(&mut reader).ok()?;
+        let content = reader.read_slice(length).ok()?;
+        Some(Self { tag, content, whole: der.get(..reader.position().try_into().ok()?)? })
     }
 
     /// Returns the elements inside this one.
@@ -55,19 +52,25 @@ impl<'a> Element<'a> {
     }
 
     fn time(self) -> Option<UnixTime> {
-        let century = match self.tag {
-            UTC_TIME if self.content < b"50".as_slice() => "20",
-            UTC_TIME => "19",
-            _ => "",
+        let time = AnyRef::new(self.tag, self.content).ok()?;
+        // `der` refuses the years before 1970. Two digits stand for the years from 1950.
+        let since_1970 = match (self.tag, self.content) {
+            (Tag::UtcTime, [b'5' | b'6', ..]) => Duration::ZERO,
+            (Tag::UtcTime, _) => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+            (_, digits) if digits.get(..4)? < b"1970".as_slice() => Duration::ZERO,
+            _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
         };
-        let text = format!("{century}{}", str::from_utf8(self.content).ok()?);
-        let [year, month, day, hour, minute, rest] = [0..4, 4..6, 6..8, 8..10, 10..12, 12..15].map(|at| text.get(at));
-        if year? < "1970" {
-            return Some(UnixTime::since_unix_epoch(Duration::ZERO));
-        }
-        let text = format!("{}-{}-{}T{}:{}:{}", year?, month?, day?, hour?, minute?, rest?);
-        Some(UnixTime::since_unix_epoch(humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH).ok()?))
+        Some(UnixTime::since_unix_epoch(since_1970))
     }
+}
+
+/// Reads a length, even one with more bytes than it needs. `der` refuses that, but OpenSSL accepts such a certificate.
+fn read_length(reader: &mut SliceReader) -> der::Result<Length> {
+    let Some(first @ 0x81..=0x84) = reader.peek_byte() else { return Length::decode(reader) };
+    let mut bytes = [0; 4];
+    reader.read_byte()?;
+    reader.read_into(&mut bytes[usize::from(0x84 - first)..])?;
+    Ok(u32::from_be_bytes(bytes).into())
 }
 
 /// The fields of a certificate.
@@ -146,10 +149,21 @@ mod tests {
             (b"\x17\x0d500101000000Z", Some(0)),
             (b"\x17\x0d490101000000Z", Some(2_493_072_000)),
             (b"\x18\x0f20500101000000Z", Some(2_524_608_000)),
+            (b"\x18\x0f19691231235959Z", Some(0)),
+            (b"\x18\x0f99991231235959Z", Some(253_402_300_799)),
             (b"\x17\x0b4901010000Z", None),
         ] {
             assert_eq!(Element::first(der).and_then(Element::time).map(|time| time.as_secs()), seconds, "{der:?}");
         }
+    }
+
+    #[test]
+    fn the_common_name_is_found_in_a_subject_that_only_openssl_accepts() {
+        // The organization is a `UniversalString`, and the length of the common name has two bytes too many.
+        let sample = b"\x30\x2c\x30\x2a\x02\x01\x01\x30\x00\x30\x00\x30\x00\
+                       \x30\x1d\x31\x0d\x30\x0b\x06\x03\x55\x04\x0a\x1c\x04\0\0\0o\
+                       \x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x0c\x82\x00\x01h\x30\x00";
+        assert_eq!(Certificate::parse(sample).and_then(|read| read.common_name()), Some(&b"h"[..]));
     }
 
     #[test]
