@@ -33,6 +33,9 @@
 -- key is held or waited for. The record gets one when the key becomes free. If all holders and waiters died, the next
 -- caller that is granted any key sets the TTL: see retire(). A key with a schedule or a build number has no TTL until it is
 -- forgotten.
+--
+-- Lua allows 200 local names at a time. So each section after the helpers declares the functions that later ones use, and
+-- keeps all other names in a block of its own.
 
 local op, stamp = ARGV[1]:match('^(%l+) ?(%x*)$')
 local ring = stamp ~= '' and table.remove(KEYS)
@@ -42,18 +45,12 @@ local clock, key = ARGV[2], ARGV[3]
 local LAYOUT = 1
 local OFFER = 1000000       -- microseconds, as in the model
 local OFFERS = 16           -- offers at the same time, as in the model
-local AHEAD = 10000000      -- microseconds, MAX_CLOCK_SKEW in the model
 local MAX_EVENTS = 32
 local MAX_INTERVENTIONS = 8
 local MAX_HOSTS = 8         -- hosts whose last refused run is kept
-local MAX_MARKS = 16
-local MAX_FAILURES = 3
 local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences still rise, since they contain the clock
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
 local WAKE_KEPT = 60        -- seconds that a message waits for a client that is reconnecting
-local LONG_OVER = 60000000  -- microseconds after a key's last lease ended; a live holder or waiter has called by then
-local REMOVAL_KEPT = 86400000000  -- microseconds, as in the model
-local RETIRED = 4           -- maximum number of abandoned keys that get a TTL in one call
 
 -- Calls a Redis command. Raises an error that names the command: server versions wrap errors in different ways, and
 -- none of them names it.
@@ -291,385 +288,6 @@ local function leave_queue(lease)
   end
 end
 
--- The tally, as in src/model/tally.rs and src/model/periods.rs ----------------------------------------------
-
--- The places of the numbers in a cell.
-local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
-local UNITS = {hours = {micros = 3600e6, kept = 48}, days = {micros = 86400e6, kept = 35}}
-
--- Returns a row of `kept` cells in which `change` has replaced that of a period. New cells begin as `between`.
-local function change_cell(row, kept, period, between, change)
-  local start = row:find(';', 1, true)
-  local newest, cells = tonumber(row:sub(1, start - 1)), row:sub(start)
-  if newest - period >= kept then newest, cells = period, (';?'):rep(kept) end
-  if period > newest then
-    cells = (';' .. between):rep(math.min(period - newest, kept)) .. cells
-    newest, cells = period, cells:match((';[^;]*'):rep(kept))
-  end
-  local before, cell, after = cells:match('^(' .. (';[^;]*'):rep(newest - period) .. ';)([^;]*)()')
-  return int(newest) .. before .. change(cell) .. cells:sub(after)
-end
-
--- Returns the tally unless an older version has forgotten the key since, and the number of leases that have ended.
-local function read_tally()
-  local text, ended = changed.tally or fields.tally, counts.grants or tonumber(fields.grants or 0)
-  local tally = text and cjson.decode(text)
-  if tally and fields.forgotten and tonumber(tally.fence) <= cjson.decode(fields.forgotten).fence then tally = nil end
-  for _, hold in ipairs(holds) do ended = ended - math.min(#hold.levels, 1) end
-  return tally, math.max(ended, 0)
-end
-
-local function add_to_tally(hold, at, result, done)
-  local tally, ended = read_tally()
-  local before = math.max(ended - 1, 0)
-  tally = tally or {fence = hold.fence, ended = before, failed = 0, periods = {}}
-  local function mark(cell) return cell:sub(1, 1) == '?' and cell or '?' .. cell end
-  local function add_run(cell)
-    if not result then return cell end
-    local numbers = {(cell:find(',') and cell or '0,0,0,0,0'):match('(%d+),(%d+),(%d+),(%d+),(%d+)')}
-    numbers[result] = int(numbers[result] + 1)
-    local took = result == OK and math.floor((at - hold.granted_at) / 1000) or 0
-    if took > tonumber(numbers[LONGEST]) then numbers[LONGEST] = int(took) end
-    return cell:match('^%??') .. table.concat(numbers, ',')
-  end
-  for name, unit in pairs(UNITS) do
-    local period = math.floor(at / unit.micros)
-    local row = tally.periods[name] or int(period) .. (before == 0 and ';' or ';?'):rep(unit.kept)
-    if tally.ended ~= before then
-      row = change_cell(row, unit.kept, tonumber(row:match('%d+')), '?', mark)
-      row = change_cell(row, unit.kept, period, '?', mark)
-    end
-    tally.periods[name] = change_cell(row, unit.kept, period, '', add_run)
-  end
-  if result == FAILED or result == LOST then
-    tally.failed, tally.failures = tally.failed + 1, tally.failures or {}
-    table.insert(tally.failures, {fence = hold.fence, at = int(at), micros = int(math.max(at - hold.granted_at, 0)),
-      host = cjson.decode(hold.info).host, exit = done.exit, signal = done.signal})
-    if #tally.failures > MAX_FAILURES then table.remove(tally.failures, 1) end
-  end
-  tally.ended = ended
-  changed.tally = cjson.encode(tally)
-end
-
-local function restart_tally(forgotten)
-  local tally = {fence = int(forgotten.fence + 1), ended = tonumber(fields.grants or 0), failed = 0, periods = {}}
-  for name, unit in pairs(UNITS) do
-    tally.periods[name] = int(math.floor(forgotten.at / unit.micros)) .. (';'):rep(unit.kept)
-  end
-  changed.tally = cjson.encode(tally)
-end
-
--- Counts a lease whose last level has just been removed. A damaged tally is no reason to keep a key, so it begins anew.
-local function count_end(hold, at, result, ending)
-  local done = ending and cjson.decode(ending) or {}
-  if ending then
-    local has_command = not done.also and (done.exit or done.signal)
-    result = not has_command and HELD or done.exit == 76 and LOST or is_success(ending) and OK or FAILED
-  end
-  if not pcall(add_to_tally, hold, at, result, done) then set_field('tally', nil) end
-end
-
--- Modes and the queue ---------------------------------------------------------------------------------------
-
-local function add(crowd, mode)
-  crowd.count = crowd.count + 1
-  crowd.shared = crowd.shared and mode == 'shared'
-  crowd.slots = crowd.slots and type(mode) == 'table'
-  if crowd.slots then crowd.size = math.min(crowd.size, mode.slots) end
-end
-
-local function crowd_of_holds()
-  local crowd = {count = 0, shared = true, slots = true, size = math.huge, owners = {}}
-  for _, hold in ipairs(holds) do
-    if hold.pause then crowd.paused = true else add(crowd, hold.mode) end
-    local owner = terms_of(hold.info).owner
-    if owner then crowd.owners[owner] = true end
-    crowd.revoked = crowd.revoked or hold.revoked
-  end
-  return crowd
-end
-
--- Returns whether a request or a waiter is compatible with a crowd.
-local function fits(crowd, other)
-  local mode, terms = other.mode, terms_of(other.info)
-  if crowd.paused and not terms.ignore_pause or terms.owner and crowd.owners[terms.owner] then return false end
-  if terms.replace and crowd.revoked then return false end
-  if mode == 'exclusive' then return crowd.count == 0 end
-  if mode == 'shared' then return crowd.shared end
-  return crowd.slots and crowd.count < math.min(crowd.size, mode.slots)
-end
-
--- Whether the queue is known to be empty.
-local is_queue_empty = false
-
--- Finds the waiters at the head of the queue that fit all holders and all waiters ahead of them.
---
--- Returns at most `most` of them, and stops after the lease `last`. Also returns the first waiter that does not fit, if
--- any, and the crowd of holders and waiters that a new waiter would have to fit. Reads no more of the queue than it
--- needs.
-local function line_up(most, last)
-  local crowd, fit, from = crowd_of_holds(), {}, 0
-  while true do
-    local some = is_queue_empty and {} or call('ZRANGE', queue, from, from + math.min(#fit, BATCH - 1))
-    if #some == 0 then
-      is_queue_empty = from == 0
-      return fit, nil, crowd
-    end
-    if crowd.count > 0 and not crowd.shared and not crowd.slots then return fit, some[1], crowd end
-    for at, text in ipairs(call('HMGET', waiters, unpack(some))) do
-      local waiter = text and cjson.decode(text)
-      if not waiter then
-        leave_queue(some[at])
-        return line_up(most, last)
-      end
-      if #fit == most or not fits(crowd, waiter) then return fit, some[at], crowd end
-      add(crowd, waiter.mode)
-      fit[#fit + 1] = some[at]
-      if some[at] == last then return fit, nil, crowd end
-    end
-    from = #fit
-  end
-end
-
--- Returns the terms of the waiters that have any, by their leases. This reads the whole queue.
-local function waiting_terms()
-  local all, found = call('HGETALL', waiters), {}
-  for at = 1, #all, 2 do
-    if all[at + 1]:find('terms', 1, true) then found[all[at]] = terms_of(cjson.decode(all[at + 1]).info) end
-  end
-  return found
-end
-
--- Moves a waiter forward. The tickets stay in their places, because they give the order, also to older versions.
-local function move_up(lease, place)
-  local passed, moves = call('ZRANGE', queue, place, call('ZRANK', queue, lease), 'WITHSCORES'), {}
-  for at = 1, #passed, 2 do moves[at], moves[at + 1] = passed[at + 1], passed[at - 2] or lease end
-  in_batches('ZADD', queue, moves)
-  set_field('told', int(math.min(tonumber(fields.told or 0), passed[2] - 1)))
-end
-
--- Moves all waiters that ignore pauses to the head of the queue. Returns the place of a new one with these terms.
-local function pass_pause(terms)
-  local line, known, passing, place = call('ZRANGE', queue, 0, -1), waiting_terms(), 0, 0
-  for _, first in ipairs({true, false}) do
-    for _, lease in ipairs(line) do
-      local other = known[lease] or {}
-      if other.ignore_pause and (other.first or false) == first then
-        if call('ZRANK', queue, lease) > passing then move_up(lease, passing) end
-        passing = passing + 1
-      end
-    end
-    if first or not terms.first then place = passing end
-  end
-  return place
-end
-
--- Returns the place ahead of other waiters to which its terms entitle a new caller, as in src/model/queue.rs.
-local function place_ahead(ask)
-  local terms = ask.terms
-  if not terms.first and not terms.ignore_pause then return end
-  local paused = crowd_of_holds().paused
-  local place = paused and terms.ignore_pause and pass_pause(terms)
-  if call('ZSCORE', queue, ask.lease) or not place and not terms.first then return end
-  if terms.replace and terms.ignore_pause then place = 0 end
-  if not place then
-    local known = waiting_terms()
-    place = 0
-    for at, lease in ipairs(call('ZRANGE', queue, 0, -1)) do
-      local other = known[lease] or {}
-      if other.first and not terms.replace or paused and other.ignore_pause and place == at - 1 then place = at end
-    end
-  end
-  if place < call('ZCARD', queue) then return place end
-end
-
--- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
-
-local function belongs_to(hold, owner)
-  local terms = terms_of(hold.info)
-  return terms.owner == owner and terms.ttl_ms and find_level(hold.lease) and not hold.revoked
-end
-
-local function superseded(own, newest)
-  if not is_lower(own, newest) then return end
-  local state = newest == fields.sequence and 'newer has held' or 'newer waits'
-  for _, hold in ipairs(holds) do
-    if #hold.levels > 0 and terms_of(hold.info).sequence == newest then state = 'newer holds' end
-  end
-  return {'refused', 'lost', state, newest}
-end
-
-local function is_kept_out(terms) return not terms.ignore_pause and crowd_of_holds().paused end
-
-local function may_supersede(one, other) return not (other.ignore_pause and is_kept_out(one)) end
-
--- Returns the refusal of a request that may neither get the key nor wait for it, or nil.
-local function obstacle(ask)
-  local terms, newest = ask.terms, fields.sequence
-  if ask.level ~= ask.lease then return superseded(terms.sequence, newest) end
-  for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
-    if removal.lease == ask.lease then return {'refused', 'lost', 'removed', removal.by} end
-  end
-  for _, hold in ipairs(terms.owner and holds or {}) do
-    if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
-  end
-  if not terms.sequence then return end
-  local rivals = waiting_terms()
-  for _, hold in ipairs(holds) do
-    local other = terms_of(hold.info)
-    if other.tentative and find_level(hold.lease) then rivals[hold.lease] = other end
-  end
-  for _, other in pairs(rivals) do
-    if (not newest or is_lower(newest, other.sequence)) and may_supersede(other, terms) then newest = other.sequence end
-  end
-  return superseded(terms.sequence, newest)
-end
-
-local function dismiss(lease)
-  leave_queue(lease)
-  tell(lease, 'dismissed')
-end
-
--- Sends away the waiters with a lower build number than `terms`, and those of `owner`. Both may be missing.
-local function dismiss_all(terms, owner)
-  for lease, other in pairs((terms.sequence or owner) and waiting_terms() or {}) do
-    local is_older = is_lower(other.sequence, terms.sequence) and may_supersede(terms, other)
-    if is_older or owner and other.owner == owner then dismiss(lease) end
-  end
-end
-
-local function apply_terms(lease, terms)
-  local before = fields.sequence
-  local number = not terms.tentative and terms.sequence or nil
-  if not fields.sequence or is_lower(fields.sequence, number) then set_field('sequence', number) end
-  -- The number has to stay, even if another lease of the same build is taken back.
-  for _, hold in ipairs(number and holds or {}) do
-    local has_number = terms_of(hold.info).sequence == number
-    for _, level in ipairs(hold.levels) do
-      has_number = has_number or level.step ~= nil and level.step.build_number == number
-    end
-    if has_number then
-      hold.sequence_before, changed['h:' .. hold.lease] = number, hold
-      if hold.lease == lease then hold.sequence_before = before end
-    end
-  end
-  -- No pause keeps this request out, whatever its terms.
-  dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
-end
-
-local function take_back_sequence(id)
-  local hold, _, level = find_level(id)
-  if not hold then return end
-  local own = level.step and level.step.build_number
-    or id == hold.lease and #hold.levels == 1 and terms_of(hold.info).sequence
-  if own and own == fields.sequence then set_field('sequence', hold.sequence_before) end
-end
-
--- Forgets that a waiter was removed. With `by`, notes that this user has removed it now.
-local function note_removal(lease, by)
-  local kept = {}
-  for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
-    if removal.lease ~= lease and (not by or now < removal.at + REMOVAL_KEPT) then kept[#kept + 1] = removal end
-  end
-  kept[#kept + 1] = by and {lease = lease, at = int(now), by = by}
-  set_field('removed', #kept > 0 and cjson.encode(kept) or nil)
-end
-
-local function remove_waiter(lease, by)
-  if find_level(lease) then return {'held'} end
-  dismiss(lease)
-  note_removal(lease, by)
-  return {'removed'}
-end
-
--- Operations ------------------------------------------------------------------------------------------------
-
--- Removes a level. The end of a step raises the fence, like that of a hold.
-local function remove_level(hold, place)
-  if table.remove(hold.levels, place).step then fence = fence + 1 end
-  changed['h:' .. hold.lease] = hold
-end
-
--- Notes if the last run has left the lease of an owner. An unlock that has waited for it then takes effect.
-local function note_last_run(hold)
-  if hold.entered and (#hold.levels == 0 or #hold.levels == 1 and hold.levels[1].id == hold.lease) then
-    hold.attended, hold.entered = false, nil
-    if hold.revoked then hold.levels = {} end
-    changed['h:' .. hold.lease] = hold
-  end
-end
-
--- Removes ended levels and holds, waiters that did not take an offer in time, and waiters without a sign of life.
---
--- Keeps the caller in the queue: its call is a sign of life, and it can still take an offer that it was slow to take.
-local function prune(caller)
-  local at = 1
-  while at <= #holds do
-    local hold = holds[at]
-    local was_cooling = #hold.levels == 0
-    local last = was_cooling and tonumber(hold.hold_until or now) or 0
-    for _, level in ipairs(hold.levels) do last = math.max(last, tonumber(level['until'])) end
-    for place = #hold.levels, 1, -1 do
-      if not is_before(hold.levels[place]['until']) then
-        remove_level(hold, place)
-      end
-    end
-    note_last_run(hold)
-    if #hold.levels > 0 then
-      at = at + 1
-    else
-      local kept = is_before(hold.hold_until) and not hold.revoked
-      if not was_cooling then
-        count('expiries')
-        count_end(hold, math.min(last, now), LOST)
-      end
-      if not (was_cooling and (kept or hold.pause)) then
-        -- The hold may have ended long before this call.
-        note(was_cooling and 'cooled' or 'expired', hold, hold.granted_at, nil, math.min(last, now))
-      end
-      if kept then at = at + 1 else finish(at) end
-    end
-  end
-  for lease, since in pairs(offered) do
-    if lease ~= caller and since + OFFER <= now then leave_queue(lease) end
-  end
-  for _, lease in ipairs(call('ZRANGEBYSCORE', life, '-inf', int(now))) do
-    if lease ~= caller then leave_queue(lease) end
-  end
-end
-
--- Returns the part of a key's names between the store's prefix and the part's name. Must match RedisStore::part_name().
-local function stem(of)
-  local tag = of:gsub('[%c{}%%\128-\255]', function(byte) return ('%%%02X'):format(byte:byte()) end)
-  return ':{' .. tag .. '}:'
-end
-
--- Returns the start of all names that belong to another key.
-local function start_of(other) return record:sub(1, -#(stem(key) .. 'record') - 1) .. stem(other) end
-
--- Returns 1 if a pause may include this key although its record does not say so.
---
--- In a cluster, the list of pauses is on another node. A user may also lack access to it. A node of a quorum may have
--- lost it.
-local function may_be_paused()
-  if fields.pauses_seen then return 0 end
-  if node then return 1 end
-  local list = redis.pcall('HGETALL', start_of('dlock:pauses') .. 'record')
-  if list.err then return 1 end
-  for at = 1, #list, 2 do
-    if list[at]:sub(1, 2) == 'h:' then return 1 end
-  end
-  return 0
-end
-
--- Returns the grant of the level `id`. A step has a fencing token of its own, which the runs nested in it share.
-local function granted(hold, id)
-  local token = hold.fence
-  for _, level in ipairs(id ~= hold.lease and hold.levels or {}) do token = level.step and level.step.fence or token end
-  return {'granted', token, #hold.levels, int(math.max(tonumber(hold.granted_at) - tonumber(hold.asked_at), 0)),
-    may_be_paused(), hold.slot or hold.mode == 'exclusive' and 1 or 0}
-end
-
 local function next_ticket()
   last_ticket = last_ticket + 1
   return int(last_ticket)
@@ -677,566 +295,1006 @@ end
 
 local function later(span) return int(now + tonumber(span)) end
 
--- Returns whether the fence differs from the one that the caller expects.
-local function contradicts(ask)
-  if not ask.if_fence then return false end
-  if ask.fence then return tonumber(ask.if_fence) < fence end
-  return ask.if_fence ~= int(fence)
-end
+-- The tally, as in src/model/tally.rs and src/model/periods.rs ----------------------------------------------
 
--- Returns the refusal if a proposed fence cannot be used, or nil.
-local function objection(ask)
-  local ahead = tonumber(ask.fence) - now
-  if ahead >= AHEAD then return {'refused', 'ahead', int(ahead)} end
-  if not ask.again and tonumber(ask.fence) <= fence then return {'refused', 'fence', int(fence)} end
-end
+-- The places of the numbers in a cell.
+local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
 
--- Raises the fence for a grant, and returns the fencing token of that grant.
-local function next_fence(ask)
-  -- A counter alone would repeat values after a failover or a restored snapshot. The clock does not.
-  local own = tonumber(ask.fence or math.max(fence + 1, now))
-  fence = math.max(fence, own)
-  return int(own)
-end
+local restart_tally, count_end
+do
+  local UNITS = {hours = {micros = 3600e6, kept = 48}, days = {micros = 86400e6, kept = 35}}
+  local MAX_FAILURES = 3
 
-local function enter_again(ask)
-  local hold, refusal = find(ask.lease), obstacle(ask)
-  if refusal then return refusal end
-  if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
-  local terms, inner = ask.terms, ask.mode
-  if terms.owner and not belongs_to(hold, terms.owner) then return {'refused', 'lost'} end
-  local is_inside = not terms.inside
-  for _, id in ipairs(terms.inside or {}) do is_inside = is_inside or find_level(id) == hold end
-  if not is_inside then return {'refused', 'lost'} end
-  if contradicts(ask) then return {'refused', 'fence', int(fence)} end
-  local contained = hold.mode == 'exclusive' or hold.mode == inner
-    or type(hold.mode) == 'table' and type(inner) == 'table'
-  if not contained then return {'refused', 'narrower', cjson.encode({mode = hold.mode})} end
-  if #hold.levels > tonumber(ask.max_reentry) then return {'refused', 'too deep', ask.max_reentry} end
-  refusal = ask.fence and objection(ask)
-  if refusal then return refusal end
-  local step
-  if terms.owner and not terms.ttl_ms then
-    step = {fence = next_fence(ask), process = cjson.decode(ask.info).process, build_number = terms.sequence}
-    if terms.sequence then hold.sequence_before = fields.sequence end
+  -- Returns a row of `kept` cells in which `change` has replaced that of a period. New cells begin as `between`.
+  local function change_cell(row, kept, period, between, change)
+    local start = row:find(';', 1, true)
+    local newest, cells = tonumber(row:sub(1, start - 1)), row:sub(start)
+    if newest - period >= kept then newest, cells = period, (';?'):rep(kept) end
+    if period > newest then
+      cells = (';' .. between):rep(math.min(period - newest, kept)) .. cells
+      newest, cells = period, cells:match((';[^;]*'):rep(kept))
+    end
+    local before, cell, after = cells:match('^(' .. (';[^;]*'):rep(newest - period) .. ';)([^;]*)()')
+    return int(newest) .. before .. change(cell) .. cells:sub(after)
   end
-  apply_terms(ask.lease, ask.terms)
-  hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step}
-  if ask.min_hold ~= '0' then
-    hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
+
+  -- Returns the tally unless an older version has forgotten the key since, and the number of leases that have ended.
+  local function read_tally()
+    local text, ended = changed.tally or fields.tally, counts.grants or tonumber(fields.grants or 0)
+    local tally = text and cjson.decode(text)
+    if tally and fields.forgotten and tonumber(tally.fence) <= cjson.decode(fields.forgotten).fence then tally = nil end
+    for _, hold in ipairs(holds) do ended = ended - math.min(#hold.levels, 1) end
+    return tally, math.max(ended, 0)
   end
-  if ask.terms.owner and not hold.attended then hold.attended, hold.entered = true, true end
-  changed['h:' .. hold.lease] = hold
-  return granted(hold, ask.level)
+
+  local function add_to_tally(hold, at, result, done)
+    local tally, ended = read_tally()
+    local before = math.max(ended - 1, 0)
+    tally = tally or {fence = hold.fence, ended = before, failed = 0, periods = {}}
+    local function mark(cell) return cell:sub(1, 1) == '?' and cell or '?' .. cell end
+    local function add_run(cell)
+      if not result then return cell end
+      local numbers = {(cell:find(',') and cell or '0,0,0,0,0'):match('(%d+),(%d+),(%d+),(%d+),(%d+)')}
+      numbers[result] = int(numbers[result] + 1)
+      local took = result == OK and math.floor((at - hold.granted_at) / 1000) or 0
+      if took > tonumber(numbers[LONGEST]) then numbers[LONGEST] = int(took) end
+      return cell:match('^%??') .. table.concat(numbers, ',')
+    end
+    for name, unit in pairs(UNITS) do
+      local period = math.floor(at / unit.micros)
+      local row = tally.periods[name] or int(period) .. (before == 0 and ';' or ';?'):rep(unit.kept)
+      if tally.ended ~= before then
+        row = change_cell(row, unit.kept, tonumber(row:match('%d+')), '?', mark)
+        row = change_cell(row, unit.kept, period, '?', mark)
+      end
+      tally.periods[name] = change_cell(row, unit.kept, period, '', add_run)
+    end
+    if result == FAILED or result == LOST then
+      tally.failed, tally.failures = tally.failed + 1, tally.failures or {}
+      table.insert(tally.failures, {fence = hold.fence, at = int(at), micros = int(math.max(at - hold.granted_at, 0)),
+        host = cjson.decode(hold.info).host, exit = done.exit, signal = done.signal})
+      if #tally.failures > MAX_FAILURES then table.remove(tally.failures, 1) end
+    end
+    tally.ended = ended
+    changed.tally = cjson.encode(tally)
+  end
+
+  function restart_tally(forgotten)
+    local tally = {fence = int(forgotten.fence + 1), ended = tonumber(fields.grants or 0), failed = 0, periods = {}}
+    for name, unit in pairs(UNITS) do
+      tally.periods[name] = int(math.floor(forgotten.at / unit.micros)) .. (';'):rep(unit.kept)
+    end
+    changed.tally = cjson.encode(tally)
+  end
+
+  -- Counts a lease whose last level has just been removed. A damaged tally is no reason to keep a key, so it begins anew.
+  function count_end(hold, at, result, ending)
+    local done = ending and cjson.decode(ending) or {}
+    if ending then
+      local has_command = not done.also and (done.exit or done.signal)
+      result = not has_command and HELD or done.exit == 76 and LOST or is_success(ending) and OK or FAILED
+    end
+    if not pcall(add_to_tally, hold, at, result, done) then set_field('tally', nil) end
+  end
 end
 
--- Returns the lowest number of a slot that no hold has.
-local function free_slot()
-  local used, slot = {}, 1
-  for _, hold in ipairs(holds) do used[hold.slot or 0] = true end
-  while used[slot] do slot = slot + 1 end
-  return slot
+-- Modes and the queue ---------------------------------------------------------------------------------------
+
+-- Whether the queue is known to be empty.
+local is_queue_empty = false
+
+local crowd_of_holds, fits, line_up, waiting_terms, move_up, place_ahead
+do
+  local function add(crowd, mode)
+    crowd.count = crowd.count + 1
+    crowd.shared = crowd.shared and mode == 'shared'
+    crowd.slots = crowd.slots and type(mode) == 'table'
+    if crowd.slots then crowd.size = math.min(crowd.size, mode.slots) end
+  end
+
+  function crowd_of_holds()
+    local crowd = {count = 0, shared = true, slots = true, size = math.huge, owners = {}}
+    for _, hold in ipairs(holds) do
+      if hold.pause then crowd.paused = true else add(crowd, hold.mode) end
+      local owner = terms_of(hold.info).owner
+      if owner then crowd.owners[owner] = true end
+      crowd.revoked = crowd.revoked or hold.revoked
+    end
+    return crowd
+  end
+
+  -- Returns whether a request or a waiter is compatible with a crowd.
+  function fits(crowd, other)
+    local mode, terms = other.mode, terms_of(other.info)
+    if crowd.paused and not terms.ignore_pause or terms.owner and crowd.owners[terms.owner] then return false end
+    if terms.replace and crowd.revoked then return false end
+    if mode == 'exclusive' then return crowd.count == 0 end
+    if mode == 'shared' then return crowd.shared end
+    return crowd.slots and crowd.count < math.min(crowd.size, mode.slots)
+  end
+
+  -- Finds the waiters at the head of the queue that fit all holders and all waiters ahead of them.
+  --
+  -- Returns at most `most` of them, and stops after the lease `last`. Also returns the first waiter that does not fit, if
+  -- any, and the crowd of holders and waiters that a new waiter would have to fit. Reads no more of the queue than it
+  -- needs.
+  function line_up(most, last)
+    local crowd, fit, from = crowd_of_holds(), {}, 0
+    while true do
+      local some = is_queue_empty and {} or call('ZRANGE', queue, from, from + math.min(#fit, BATCH - 1))
+      if #some == 0 then
+        is_queue_empty = from == 0
+        return fit, nil, crowd
+      end
+      if crowd.count > 0 and not crowd.shared and not crowd.slots then return fit, some[1], crowd end
+      for at, text in ipairs(call('HMGET', waiters, unpack(some))) do
+        local waiter = text and cjson.decode(text)
+        if not waiter then
+          leave_queue(some[at])
+          return line_up(most, last)
+        end
+        if #fit == most or not fits(crowd, waiter) then return fit, some[at], crowd end
+        add(crowd, waiter.mode)
+        fit[#fit + 1] = some[at]
+        if some[at] == last then return fit, nil, crowd end
+      end
+      from = #fit
+    end
+  end
+
+  -- Returns the terms of the waiters that have any, by their leases. This reads the whole queue.
+  function waiting_terms()
+    local all, found = call('HGETALL', waiters), {}
+    for at = 1, #all, 2 do
+      if all[at + 1]:find('terms', 1, true) then found[all[at]] = terms_of(cjson.decode(all[at + 1]).info) end
+    end
+    return found
+  end
+
+  -- Moves a waiter forward. The tickets stay in their places, because they give the order, also to older versions.
+  function move_up(lease, place)
+    local passed, moves = call('ZRANGE', queue, place, call('ZRANK', queue, lease), 'WITHSCORES'), {}
+    for at = 1, #passed, 2 do moves[at], moves[at + 1] = passed[at + 1], passed[at - 2] or lease end
+    in_batches('ZADD', queue, moves)
+    set_field('told', int(math.min(tonumber(fields.told or 0), passed[2] - 1)))
+  end
+
+  -- Moves all waiters that ignore pauses to the head of the queue. Returns the place of a new one with these terms.
+  local function pass_pause(terms)
+    local line, known, passing, place = call('ZRANGE', queue, 0, -1), waiting_terms(), 0, 0
+    for _, first in ipairs({true, false}) do
+      for _, lease in ipairs(line) do
+        local other = known[lease] or {}
+        if other.ignore_pause and (other.first or false) == first then
+          if call('ZRANK', queue, lease) > passing then move_up(lease, passing) end
+          passing = passing + 1
+        end
+      end
+      if first or not terms.first then place = passing end
+    end
+    return place
+  end
+
+  -- Returns the place ahead of other waiters to which its terms entitle a new caller, as in src/model/queue.rs.
+  function place_ahead(ask)
+    local terms = ask.terms
+    if not terms.first and not terms.ignore_pause then return end
+    local paused = crowd_of_holds().paused
+    local place = paused and terms.ignore_pause and pass_pause(terms)
+    if call('ZSCORE', queue, ask.lease) or not place and not terms.first then return end
+    if terms.replace and terms.ignore_pause then place = 0 end
+    if not place then
+      local known = waiting_terms()
+      place = 0
+      for at, lease in ipairs(call('ZRANGE', queue, 0, -1)) do
+        local other = known[lease] or {}
+        if other.first and not terms.replace or paused and other.ignore_pause and place == at - 1 then place = at end
+      end
+    end
+    if place < call('ZCARD', queue) then return place end
+  end
 end
 
-local function grant(ask, ticket)
-  local asked_at = int(now)
-  if ticket then
-    local waiter = call('HGET', waiters, ask.lease)
-    if waiter then asked_at = cjson.decode(waiter).asked_at end
-    leave_queue(ask.lease)
+-- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
+
+local belongs_to, is_kept_out, may_supersede, obstacle, dismiss_all
+local apply_terms, take_back_sequence, note_removal, remove_waiter
+do
+  local REMOVAL_KEPT = 86400000000 -- microseconds, as in the model
+
+  function belongs_to(hold, owner)
+    local terms = terms_of(hold.info)
+    return terms.owner == owner and terms.ttl_ms and find_level(hold.lease) and not hold.revoked
   end
-  local hold = {lease = ask.lease, mode = ask.mode, fence = next_fence(ask), granted_at = int(now), asked_at = asked_at,
-    levels = {{id = ask.level, ticket = ticket or next_ticket(), ['until'] = later(ask.ttl)}},
-    attended = ask.attended, revoked = false, info = ask.info}
-  if ask.min_hold ~= '0' then hold.hold_until = later(ask.min_hold) end
-  if type(ask.mode) == 'table' then hold.slot = free_slot() end
-  hold.sequence_before = ask.terms.sequence and fields.sequence
-  apply_terms(ask.lease, ask.terms)
-  holds[#holds + 1] = hold
-  changed['h:' .. ask.lease] = hold
-  count('grants')
-  note('granted', hold, asked_at)
-  return granted(hold, ask.level)
+
+  local function superseded(own, newest)
+    if not is_lower(own, newest) then return end
+    local state = newest == fields.sequence and 'newer has held' or 'newer waits'
+    for _, hold in ipairs(holds) do
+      if #hold.levels > 0 and terms_of(hold.info).sequence == newest then state = 'newer holds' end
+    end
+    return {'refused', 'lost', state, newest}
+  end
+
+  function is_kept_out(terms) return not terms.ignore_pause and crowd_of_holds().paused end
+
+  function may_supersede(one, other) return not (other.ignore_pause and is_kept_out(one)) end
+
+  -- Returns the refusal of a request that may neither get the key nor wait for it, or nil.
+  function obstacle(ask)
+    local terms, newest = ask.terms, fields.sequence
+    if ask.level ~= ask.lease then return superseded(terms.sequence, newest) end
+    for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
+      if removal.lease == ask.lease then return {'refused', 'lost', 'removed', removal.by} end
+    end
+    for _, hold in ipairs(terms.owner and holds or {}) do
+      if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
+    end
+    if not terms.sequence then return end
+    local rivals = waiting_terms()
+    for _, hold in ipairs(holds) do
+      local other = terms_of(hold.info)
+      if other.tentative and find_level(hold.lease) then rivals[hold.lease] = other end
+    end
+    for _, other in pairs(rivals) do
+      if (not newest or is_lower(newest, other.sequence)) and may_supersede(other, terms) then newest = other.sequence end
+    end
+    return superseded(terms.sequence, newest)
+  end
+
+  local function dismiss(lease)
+    leave_queue(lease)
+    tell(lease, 'dismissed')
+  end
+
+  -- Sends away the waiters with a lower build number than `terms`, and those of `owner`. Both may be missing.
+  function dismiss_all(terms, owner)
+    for lease, other in pairs((terms.sequence or owner) and waiting_terms() or {}) do
+      local is_older = is_lower(other.sequence, terms.sequence) and may_supersede(terms, other)
+      if is_older or owner and other.owner == owner then dismiss(lease) end
+    end
+  end
+
+  function apply_terms(lease, terms)
+    local before = fields.sequence
+    local number = not terms.tentative and terms.sequence or nil
+    if not fields.sequence or is_lower(fields.sequence, number) then set_field('sequence', number) end
+    -- The number has to stay, even if another lease of the same build is taken back.
+    for _, hold in ipairs(number and holds or {}) do
+      local has_number = terms_of(hold.info).sequence == number
+      for _, level in ipairs(hold.levels) do
+        has_number = has_number or level.step ~= nil and level.step.build_number == number
+      end
+      if has_number then
+        hold.sequence_before, changed['h:' .. hold.lease] = number, hold
+        if hold.lease == lease then hold.sequence_before = before end
+      end
+    end
+    -- No pause keeps this request out, whatever its terms.
+    dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
+  end
+
+  function take_back_sequence(id)
+    local hold, _, level = find_level(id)
+    if not hold then return end
+    local own = level.step and level.step.build_number
+      or id == hold.lease and #hold.levels == 1 and terms_of(hold.info).sequence
+    if own and own == fields.sequence then set_field('sequence', hold.sequence_before) end
+  end
+
+  -- Forgets that a waiter was removed. With `by`, notes that this user has removed it now.
+  function note_removal(lease, by)
+    local kept = {}
+    for _, removal in ipairs(cjson.decode(fields.removed or '[]')) do
+      if removal.lease ~= lease and (not by or now < removal.at + REMOVAL_KEPT) then kept[#kept + 1] = removal end
+    end
+    kept[#kept + 1] = by and {lease = lease, at = int(now), by = by}
+    set_field('removed', #kept > 0 and cjson.encode(kept) or nil)
+  end
+
+  function remove_waiter(lease, by)
+    if find_level(lease) then return {'held'} end
+    dismiss(lease)
+    note_removal(lease, by)
+    return {'removed'}
+  end
 end
 
--- Returns the caller's ticket if it is in the queue, and whether it fits all holders and all waiters ahead of it.
---
--- `place` is where a new waiter would stand, if that is not the end.
-local function admits(ask, place)
-  if ask.fence then
-    -- The queues of a quorum's nodes may differ in order, so a waiter must not wait for another waiter here.
-    local ticket = call('ZSCORE', queue, ask.lease) or nil
-    return ticket, fits(crowd_of_holds(), ask) and (ask.again or ticket or (place or call('ZCARD', queue)) == 0)
+-- The ends of levels and holds ------------------------------------------------------------------------------
+
+local remove_level, note_last_run, prune, unlock_lease
+do
+  -- Removes a level. The end of a step raises the fence, like that of a hold.
+  function remove_level(hold, place)
+    if table.remove(hold.levels, place).step then fence = fence + 1 end
+    changed['h:' .. hold.lease] = hold
   end
-  if place then
-    local fit, _, crowd = line_up(place)
-    return nil, #fit == place and fits(crowd, ask)
+
+  -- Notes if the last run has left the lease of an owner. An unlock that has waited for it then takes effect.
+  function note_last_run(hold)
+    if hold.entered and (#hold.levels == 0 or #hold.levels == 1 and hold.levels[1].id == hold.lease) then
+      hold.attended, hold.entered = false, nil
+      if hold.revoked then hold.levels = {} end
+      changed['h:' .. hold.lease] = hold
+    end
   end
-  local fit, misfit, crowd = line_up(nil, ask.lease)
-  local ticket = (#fit > 0 or misfit) and call('ZSCORE', queue, ask.lease) or nil
-  local admitted = not ticket and not misfit and fits(crowd, ask)
-  for _, lease in ipairs(fit) do admitted = admitted or lease == ask.lease end
-  return ticket, admitted
+
+  -- Removes ended levels and holds, waiters that did not take an offer in time, and waiters without a sign of life.
+  --
+  -- Keeps the caller in the queue: its call is a sign of life, and it can still take an offer that it was slow to take.
+  function prune(caller)
+    local at = 1
+    while at <= #holds do
+      local hold = holds[at]
+      local was_cooling = #hold.levels == 0
+      local last = was_cooling and tonumber(hold.hold_until or now) or 0
+      for _, level in ipairs(hold.levels) do last = math.max(last, tonumber(level['until'])) end
+      for place = #hold.levels, 1, -1 do
+        if not is_before(hold.levels[place]['until']) then
+          remove_level(hold, place)
+        end
+      end
+      note_last_run(hold)
+      if #hold.levels > 0 then
+        at = at + 1
+      else
+        local kept = is_before(hold.hold_until) and not hold.revoked
+        if not was_cooling then
+          count('expiries')
+          count_end(hold, math.min(last, now), LOST)
+        end
+        if not (was_cooling and (kept or hold.pause)) then
+          -- The hold may have ended long before this call.
+          note(was_cooling and 'cooled' or 'expired', hold, hold.granted_at, nil, math.min(last, now))
+        end
+        if kept then at = at + 1 else finish(at) end
+      end
+    end
+    for lease, since in pairs(offered) do
+      if lease ~= caller and since + OFFER <= now then leave_queue(lease) end
+    end
+    for _, lease in ipairs(call('ZRANGEBYSCORE', life, '-inf', int(now))) do
+      if lease ~= caller then leave_queue(lease) end
+    end
+  end
+
+  -- Asks an attended holder to give the key back, or takes it at once if `force` is set. An unattended or cooling lease
+  -- ends at once, too. Returns the event, or nil if nothing has changed.
+  function unlock_lease(lease, force, by)
+    local hold, at = find(lease)
+    if not hold then return end
+    local ends = force or not hold.attended or #hold.levels == 0
+    local word, text = ends and 'evicted' or 'revoked', nil
+    if hold.pause then
+      text = event('resumed', hold, now - tonumber(hold.granted_at), nil, by)
+    elseif ends or not hold.revoked then
+      note(word, hold, hold.granted_at, by)
+      text = noted[#noted]
+      if ends then count('evictions') else hold.revoked, changed['h:' .. lease] = true, hold end
+    end
+    if ends then finish(at) end
+    if ends and #hold.levels > 0 then count_end(hold, now, LOST) end
+    for _, level in ipairs(hold.levels) do tell(level.id, word) end
+    return text
+  end
 end
 
--- Removes the TTL that an older version of dlock gave the queue.
---
--- Before Redis 7 this would rewrite the whole queue for each waiter, so there the queue keeps its TTL until it is
--- empty. A waiter that loses its place enters the queue again.
-local function keep_line()
-  if not redis.REDIS_VERSION_NUM then return end
-  for _, name in ipairs({queue, waiters, life}) do
-    if may_expire(name) then
-      local is_hash = name == waiters
-      local all = is_hash and call('HGETALL', name) or call('ZRANGE', name, 0, -1, 'WITHSCORES')
-      -- ZADD takes the score first.
-      for at = 1, is_hash and 0 or #all, 2 do all[at], all[at + 1] = all[at + 1], all[at] end
-      call('DEL', name)
-      in_batches(is_hash and 'HSET' or 'ZADD', name, all)
+-- Other keys ------------------------------------------------------------------------------------------------
+
+local may_be_paused, retire
+do
+  local LONG_OVER = 60000000 -- microseconds after a key's last lease ended; a live holder or waiter has called by then
+  local RETIRED = 4 -- maximum number of abandoned keys that get a TTL in one call
+
+  -- Returns the part of a key's names between the store's prefix and the part's name. Must match RedisStore::part_name().
+  local function stem(of)
+    local tag = of:gsub('[%c{}%%\128-\255]', function(byte) return ('%%%02X'):format(byte:byte()) end)
+    return ':{' .. tag .. '}:'
+  end
+
+  -- Returns the start of all names that belong to another key.
+  local function start_of(other) return record:sub(1, -#(stem(key) .. 'record') - 1) .. stem(other) end
+
+  -- Returns 1 if a pause may include this key although its record does not say so.
+  --
+  -- In a cluster, the list of pauses is on another node. A user may also lack access to it. A node of a quorum may have
+  -- lost it.
+  function may_be_paused()
+    if fields.pauses_seen then return 0 end
+    if node then return 1 end
+    local list = redis.pcall('HGETALL', start_of('dlock:pauses') .. 'record')
+    if list.err then return 1 end
+    for at = 1, #list, 2 do
+      if list[at]:sub(1, 2) == 'h:' then return 1 end
+    end
+    return 0
+  end
+
+  -- Returns when the last lease or sign of life of another key ends.
+  --
+  -- Returns nothing if that cannot be read: the slot is moving to another node, or a newer version wrote the record.
+  local function last_use(others_record, others_life)
+    local found, signs = redis.pcall('HGETALL', others_record), redis.pcall('ZRANGE', others_life, -1, -1, 'WITHSCORES')
+    if found.err or signs.err then return end
+    local last = tonumber(signs[2] or 0)
+    for at = 1, #found, 2 do
+      if found[at] == 'layout' and tonumber(found[at + 1]) > LAYOUT then return end
+      if found[at]:sub(1, 2) == 'h:' then
+        local is_read, hold = pcall(cjson.decode, found[at + 1])
+        if not is_read then return end
+        hold.levels = hold.levels or {}
+        last = math.max(last, ends_at(hold))
+      end
+    end
+    return last
+  end
+
+  -- Sets a TTL on keys whose holders and waiters all died and that no caller has requested since.
+  function retire()
+    for _, other in ipairs(call('ZRANGEBYSCORE', in_use, '-inf', int(now - LONG_OVER), 'LIMIT', 0, RETIRED)) do
+      local start = start_of(other)
+      local last = last_use(start .. 'record', start .. 'life')
+      if last and last <= now - LONG_OVER then
+        for _, part in ipairs({'record', 'queue', 'waiters', 'life'}) do call('EXPIRE', start .. part, KEPT) end
+        call('ZREM', in_use, other)
+      else
+        call('ZADD', in_use, int(last or now), other)
+      end
     end
   end
 end
 
--- Asks an attended holder to give the key back, or takes it at once if `force` is set. An unattended or cooling lease
--- ends at once, too. Returns the event, or nil if nothing has changed.
-local function unlock_lease(lease, force, by)
-  local hold, at = find(lease)
-  if not hold then return end
-  local ends = force or not hold.attended or #hold.levels == 0
-  local word, text = ends and 'evicted' or 'revoked', nil
-  if hold.pause then
-    text = event('resumed', hold, now - tonumber(hold.granted_at), nil, by)
-  elseif ends or not hold.revoked then
-    note(word, hold, hold.granted_at, by)
-    text = noted[#noted]
-    if ends then count('evictions') else hold.revoked, changed['h:' .. lease] = true, hold end
+-- Acquire ---------------------------------------------------------------------------------------------------
+
+local acquire
+do
+  local AHEAD = 10000000 -- microseconds, MAX_CLOCK_SKEW in the model
+
+  -- Returns the grant of the level `id`. A step has a fencing token of its own, which the runs nested in it share.
+  local function granted(hold, id)
+    local token = hold.fence
+    for _, level in ipairs(id ~= hold.lease and hold.levels or {}) do token = level.step and level.step.fence or token end
+    return {'granted', token, #hold.levels, int(math.max(tonumber(hold.granted_at) - tonumber(hold.asked_at), 0)),
+      may_be_paused(), hold.slot or hold.mode == 'exclusive' and 1 or 0}
   end
-  if ends then finish(at) end
-  if ends and #hold.levels > 0 then count_end(hold, now, LOST) end
-  for _, level in ipairs(hold.levels) do tell(level.id, word) end
-  return text
-end
 
--- Returns the build number in the data of a user, and the key for which it counts if that is another one.
-local function build_of(info)
-  local main, number = info:match('"build_of":%[(".-"),(%d+)%]')
-  return number or terms_of(info).sequence, main
-end
-
--- Returns the same for the step inside a hold, or else for the hold.
-local function build_in(hold)
-  for _, level in ipairs(hold.levels) do
-    if level.step and level.step.build_number then return level.step.build_number end
+  -- Returns whether the fence differs from the one that the caller expects.
+  local function contradicts(ask)
+    if not ask.if_fence then return false end
+    if ask.fence then return tonumber(ask.if_fence) < fence end
+    return ask.if_fence ~= int(fence)
   end
-  return build_of(hold.info)
-end
 
--- Tells whether a run with a schedule may stop a holder, as in src/model/replace.rs.
-local function is_for_time_before(hold, time)
-  if not is_scheduled(hold) then return tonumber(hold.asked_at) < time end
-  local starts = fields.starts and cjson.decode(fields.starts)
-  return starts and tonumber(starts.fence) == tonumber(hold.fence) and tonumber(starts.time) < time
-end
+  -- Returns the refusal if a proposed fence cannot be used, or nil.
+  local function objection(ask)
+    local ahead = tonumber(ask.fence) - now
+    if ahead >= AHEAD then return {'refused', 'ahead', int(ahead)} end
+    if not ask.again and tonumber(ask.fence) <= fence then return {'refused', 'fence', int(fence)} end
+  end
 
--- Makes room for a request with --replace, as in src/model/replace.rs.
-local function replace(ask)
-  local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
-  local number, main = build_of(ask.info)
-  local known = queued and {} or waiting_terms()
-  for _, lease in ipairs(next(known) and call('ZRANGE', queue, 0, -1) or {}) do
-    if known[lease] and known[lease].replace and may_supersede(ask.terms, known[lease]) then
-      local other, others_main = build_of(cjson.decode(call('HGET', waiters, lease)).info)
-      if not number or not other or other == number and others_main == main then remove_waiter(lease, by) end
+  -- Raises the fence for a grant, and returns the fencing token of that grant.
+  local function next_fence(ask)
+    -- A counter alone would repeat values after a failover or a restored snapshot. The clock does not.
+    local own = tonumber(ask.fence or math.max(fence + 1, now))
+    fence = math.max(fence, own)
+    return int(own)
+  end
+
+  local function enter_again(ask)
+    local hold, refusal = find(ask.lease), obstacle(ask)
+    if refusal then return refusal end
+    if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
+    local terms, inner = ask.terms, ask.mode
+    if terms.owner and not belongs_to(hold, terms.owner) then return {'refused', 'lost'} end
+    local is_inside = not terms.inside
+    for _, id in ipairs(terms.inside or {}) do is_inside = is_inside or find_level(id) == hold end
+    if not is_inside then return {'refused', 'lost'} end
+    if contradicts(ask) then return {'refused', 'fence', int(fence)} end
+    local contained = hold.mode == 'exclusive' or hold.mode == inner
+      or type(hold.mode) == 'table' and type(inner) == 'table'
+    if not contained then return {'refused', 'narrower', cjson.encode({mode = hold.mode})} end
+    if #hold.levels > tonumber(ask.max_reentry) then return {'refused', 'too deep', ask.max_reentry} end
+    refusal = ask.fence and objection(ask)
+    if refusal then return refusal end
+    local step
+    if terms.owner and not terms.ttl_ms then
+      step = {fence = next_fence(ask), process = cjson.decode(ask.info).process, build_number = terms.sequence}
+      if terms.sequence then hold.sequence_before = fields.sequence end
     end
-  end
-  if is_kept_out(ask.terms) then return end
-  local asked_at = queued and tonumber(cjson.decode(queued).asked_at) or math.huge
-  local spares_since = ask.terms.spares_since
-  for _, hold in ipairs({unpack(holds)}) do
-    local other, others_main = build_in(hold)
-    local is_older = tonumber(hold.asked_at) <= asked_at and (not spares_since or is_for_time_before(hold, spares_since))
-      and (not number or others_main == main and is_lower(other, number))
-    if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end
-  end
-end
-
-local function acquire(ask)
-  local hold = find_level(ask.level)
-  if hold then
-    -- Write the hold again, so that a WAIT after this call covers it.
+    apply_terms(ask.lease, ask.terms)
+    hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step}
+    if ask.min_hold ~= '0' then
+      hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
+    end
+    if ask.terms.owner and not hold.attended then hold.attended, hold.entered = true, true end
     changed['h:' .. hold.lease] = hold
     return granted(hold, ask.level)
   end
-  hold = find(ask.lease)
-  if ask.again and hold then
-    -- Adds a level to a lease that other nodes have already granted.
-    hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl)}
-    changed['h:' .. hold.lease] = hold
-    return granted(hold, ask.level)
+
+  -- Returns the lowest number of a slot that no hold has.
+  local function free_slot()
+    local used, slot = {}, 1
+    for _, hold in ipairs(holds) do used[hold.slot or 0] = true end
+    while used[slot] do slot = slot + 1 end
+    return slot
   end
-  if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
-  -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
-  if hold then return {'refused', 'lost'} end
-  local refusal = not ask.again and obstacle(ask)
-  if refusal then
-    leave_queue(ask.lease)
-    return refusal
-  end
-  if contradicts(ask) then return {'refused', 'fence', int(fence)} end
-  if ask.terms.replace and ask.good_for ~= '0' and not ask.if_fence then replace(ask) end
-  local place = place_ahead(ask)
-  local ticket, admitted = admits(ask, place)
-  if admitted and not (ask.if_fence and crowd_of_holds().count > 0) then
-    return ask.fence and objection(ask) or grant(ask, ticket and int(ticket))
-  end
-  -- The next grant changes the fence, so waiting for an old fence is useless.
-  if ask.good_for == '0' or ask.if_fence then
-    if ticket then leave_queue(ask.lease) end
-    local busy = {'busy', call('ZCARD', queue), int(now)}
-    for _, other in ipairs(holds) do
-      busy[#busy + 1], busy[#busy + 2] = other.lease, encode(other)
+
+  local function grant(ask, ticket)
+    local asked_at = int(now)
+    if ticket then
+      local waiter = call('HGET', waiters, ask.lease)
+      if waiter then asked_at = cjson.decode(waiter).asked_at end
+      leave_queue(ask.lease)
     end
-    return busy
-  end
-  if not ticket then
-    call('ZADD', queue, next_ticket(), ask.lease)
-    is_queue_empty = false
-    call('HSET', waiters, ask.lease, cjson.encode({mode = ask.mode, asked_at = int(now), info = ask.info}))
-    if place then move_up(ask.lease, place) end
-    dismiss_all(ask.terms)
-  end
-  call('ZADD', life, later(ask.good_for), ask.lease)
-  if not ticket then keep_line() end
-  return {'queued', call('ZRANK', queue, ask.lease)}
-end
-
--- Extends a level. Never shortens it, and never revives a level that has ended.
-local function renew(id, ttl)
-  local hold, _, level = find_level(id)
-  if not hold then return {'not yours'} end
-  if hold.revoked then return {'revoked'} end
-  level['until'] = int(math.max(tonumber(level['until']), now + tonumber(ttl)))
-  changed['h:' .. hold.lease] = hold
-  return {'until', level['until']}
-end
-
--- Notes how a level has ended, as in src/model/success.rs. Returns the event for the end of its lease, and its ending.
-local function note_ending(hold, id, own)
-  local is_outermost, ending = id == hold.lease, hold.ending or own
-  local is_job = hold.mode == 'exclusive' and (is_outermost or hold.ending)
-  if is_outermost and #hold.levels > 0 then hold.ending = ending end
-  local secondary = not is_job and is_success(ending)
-  local text = event('released', hold, now - tonumber(hold.granted_at), ending, nil, nil, secondary)
-  if is_outermost and is_job and is_success(own) then
-    changed.success = text
-    if cjson.decode(own).scheduled then changed.scheduled_success = text end
-  elseif secondary and #hold.levels == 0 then
-    changed.secondary_success = now
-  end
-  return text, ending
-end
-
--- Returns whether nothing has happened to the key since the grant of this hold.
-local function is_last_event(hold)
-  for _, other in ipairs(holds) do
-    if other ~= hold and not other.pause then return false end
-  end
-  return tonumber(hold.fence) == fence and not hold.revoked
-end
-
--- Leaves the queue, or removes one level. Removing the last level ends the hold.
-local function release(id, own)
-  own = own ~= '' and own or nil
-  local hold, at, _, place = find_level(id)
-  if not hold then
-    local recorded = fields.success and is_success(own) and cjson.decode(own).once_per and cjson.decode(fields.success)
-    if recorded and recorded.lease == id:sub(1, 8) then
-      -- Write the success again, so that a WAIT after this call covers it.
-      changed.success = fields.success
-      return {'freed'}
-    end
-    if not call('ZSCORE', queue, id) then return {'not yours'} end
-    leave_queue(id)
-    return {'unqueued'}
-  end
-  remove_level(hold, place)
-  note_last_run(hold)
-  if hold.revoked then call('DEL', wake .. id) end
-  local text, ending = note_ending(hold, id, own)
-  if #hold.levels > 0 then return {'left'} end
-  if not ending and id == hold.lease and is_last_event(hold) then
-    -- The server may have evicted the grant.
-    local last = call('LRANGE', events, 0, 0)[1]
-    if last and cjson.decode(last).fence == hold.fence then call('LTRIM', events, 1, -1) end
-  else
-    noted[#noted + 1] = text
-  end
-  if ending then note_attempt(hold, text) end
-  -- If no command ran, there is no reason to keep the key taken for the minimum hold time.
-  local is_cooling = is_before(hold.hold_until) and not hold.revoked
-    and ending and not cjson.decode(ending).not_started
-  if is_cooling or op ~= 'withdraw' then count_end(hold, now, nil, ending) end
-  if is_cooling then return {'cooling'} end
-  finish(at)
-  return {'freed'}
-end
-
--- Undoes a grant or leaves the queue after most nodes of a quorum refused the proposal. Also removes the events of the
--- grant, because the key was never held.
-local function withdraw(lease)
-  local hold, before = find(lease), #noted
-  take_back_sequence(lease)
-  local answer = release(lease, '')
-  if answer[1] ~= 'freed' or not hold then return answer end
-  local kept = {}
-  for _, text in ipairs(call('LRANGE', events, 0, -1)) do
-    local event = cjson.decode(text)
-    if event.lease ~= lease:sub(1, 8) or event.fence ~= hold.fence then kept[#kept + 1] = text end
-  end
-  call('DEL', events)
-  if #kept > 0 then
-    call('RPUSH', events, unpack(kept))
-    if not is_kept() then call('EXPIRE', events, KEPT) end
-  end
-  noted[before + 1] = nil
-  counts.grants = (counts.grants or tonumber(fields.grants or 1)) - 1
-  return answer
-end
-
--- Unlocks the leases in the arguments from number `first` on. The events record who asked for it.
-local function unlock(force, by, first)
-  local ended, told = 0, 0
-  for number = first, #ARGV do
-    local text = unlock_lease(ARGV[number], force, by)
-    if text then note_intervention(text) end
-    if find(ARGV[number]) then told = told + 1 elseif text then ended = ended + 1 end
-  end
-  return {'unlocked', ended, told}
-end
-
--- Adds a holder without levels, so that the key is not granted for a time. `instead_of` is a level that was granted the
--- key by mistake.
-local function pause(ask)
-  if ask.instead_of then take_back_sequence(ask.instead_of) end
-  local before = #noted
-  if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' and #noted > before then
-    noted[#noted] = noted[#noted]:sub(1, -2) .. ',"withdrawn":true}'
-  end
-  local hold = find(ask.lease)
-  -- A client that found the pause in the list may repeat it.
-  local is_known = hold and hold.info == ask.info
-  if hold then
-    hold.hold_until, hold.info = later(ask.left), ask.info
-  else
-    hold = {lease = ask.lease, mode = 'exclusive', fence = ask.fence, granted_at = int(now), asked_at = int(now),
-      levels = {}, hold_until = later(ask.left), attended = false, revoked = false, info = ask.info, pause = ask.pattern}
+    local hold = {lease = ask.lease, mode = ask.mode, fence = next_fence(ask), granted_at = int(now), asked_at = asked_at,
+      levels = {{id = ask.level, ticket = ticket or next_ticket(), ['until'] = later(ask.ttl)}},
+      attended = ask.attended, revoked = false, info = ask.info}
+    if ask.min_hold ~= '0' then hold.hold_until = later(ask.min_hold) end
+    if type(ask.mode) == 'table' then hold.slot = free_slot() end
+    hold.sequence_before = ask.terms.sequence and fields.sequence
+    apply_terms(ask.lease, ask.terms)
     holds[#holds + 1] = hold
+    changed['h:' .. ask.lease] = hold
+    count('grants')
+    note('granted', hold, asked_at)
+    return granted(hold, ask.level)
   end
-  if not is_known then note_intervention(event('paused', hold, tonumber(ask.left))) end
-  changed['h:' .. hold.lease] = hold
-  changed.pauses_seen = '1'
-  return {'paused'}
-end
 
--- Removes the past of a free key, as in src/model/forget.rs.
-local function forget(state)
-  for _, hold in ipairs(holds) do
-    if not hold.pause then return {'held'} end
+  -- Returns the caller's ticket if it is in the queue, and whether it fits all holders and all waiters ahead of it.
+  --
+  -- `place` is where a new waiter would stand, if that is not the end.
+  local function admits(ask, place)
+    if ask.fence then
+      -- The queues of a quorum's nodes may differ in order, so a waiter must not wait for another waiter here.
+      local ticket = call('ZSCORE', queue, ask.lease) or nil
+      return ticket, fits(crowd_of_holds(), ask) and (ask.again or ticket or (place or call('ZCARD', queue)) == 0)
+    end
+    if place then
+      local fit, _, crowd = line_up(place)
+      return nil, #fit == place and fits(crowd, ask)
+    end
+    local fit, misfit, crowd = line_up(nil, ask.lease)
+    local ticket = (#fit > 0 or misfit) and call('ZSCORE', queue, ask.lease) or nil
+    local admitted = not ticket and not misfit and fits(crowd, ask)
+    for _, lease in ipairs(fit) do admitted = admitted or lease == ask.lease end
+    return ticket, admitted
   end
-  local of_pauses = {}
-  for _, text in ipairs(cjson.decode(fields.interventions or '[]')) do
-    local kind = cjson.decode(text).kind
-    if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
-  end
-  local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
-  for field in past:gmatch('%S+') do
-    fields[field], changed[field], gone[#gone + 1] = nil, nil, field
-  end
-  if #of_pauses > 0 then changed.interventions = cjson.encode(of_pauses) end
-  call('DEL', events)
-  restart_tally(cjson.decode(state))
-  noted, changed.forgotten = {}, state
-  next_ticket()
-  return {'forgotten'}
-end
 
--- Replaces the starts of the job, as in src/model/job_note.rs.
-local function note_start(id, starts)
-  local hold = find_level(id)
-  if not hold then return {'not yours'} end
-  if hold.revoked then return {'revoked'} end
-  changed.starts = starts
-  next_ticket()
-  return {'noted'}
-end
-
-local function raise_mark(name, rank)
-  if not (fields.schedule or fields.success) then return {'no job'} end
-  local kept = {}
-  for _, mark in ipairs(cjson.decode(fields.marks or '[]')) do
-    if mark.name ~= name then
-      kept[#kept + 1] = mark
-    elseif not is_lower(mark.rank, rank) then
-      return {'reached'}
+  -- Removes the TTL that an older version of dlock gave the queue.
+  --
+  -- Before Redis 7 this would rewrite the whole queue for each waiter, so there the queue keeps its TTL until it is
+  -- empty. A waiter that loses its place enters the queue again.
+  local function keep_line()
+    if not redis.REDIS_VERSION_NUM then return end
+    for _, name in ipairs({queue, waiters, life}) do
+      if may_expire(name) then
+        local is_hash = name == waiters
+        local all = is_hash and call('HGETALL', name) or call('ZRANGE', name, 0, -1, 'WITHSCORES')
+        -- ZADD takes the score first.
+        for at = 1, is_hash and 0 or #all, 2 do all[at], all[at + 1] = all[at + 1], all[at] end
+        call('DEL', name)
+        in_batches(is_hash and 'HSET' or 'ZADD', name, all)
+      end
     end
   end
-  kept[#kept + 1] = {name = name, rank = rank}
-  if #kept > MAX_MARKS then table.remove(kept, 1) end
-  changed.marks = cjson.encode(kept)
-  next_ticket()
-  return {'noted'}
-end
 
--- Takes over the parts of a key's past that other nodes of a quorum have, as far as they are newer.
-local function restore(past)
-  local function number(text, name) return text and tonumber(cjson.decode(text)[name]) or 0 end
-  -- The key was forgotten after the caller has read it.
-  if number(fields.forgotten, 'at') > number(past.forgotten, 'at') then return {'outdated'} end
-  if #raw == 0 then set_field('forgotten', past.forgotten) end
-  local ages = {success = 'fence', scheduled_success = 'fence', attempt = 'fence', starts = 'fence', schedule = 'at'}
-  for field, age in pairs(ages) do
-    if number(past[field], age) > number(changed[field] or fields[field], age) then set_field(field, past[field]) end
+  -- Returns the build number in the data of a user, and the key for which it counts if that is another one.
+  local function build_of(info)
+    local main, number = info:match('"build_of":%[(".-"),(%d+)%]')
+    return number or terms_of(info).sequence, main
   end
-  if not fields.sequence or is_lower(fields.sequence, past.sequence) then set_field('sequence', past.sequence) end
-  -- The caller's tally lacks the runs that have ended after its read.
-  if past.tally and #holds == 0 and fence <= tonumber(past.fence) then
-    local tally = cjson.decode(past.tally)
-    tally.ended = tonumber(fields.grants or 0)
-    set_field('tally', cjson.encode(tally))
-  end
-  -- A later 'forget' outdates the past by this fence.
-  if #holds == 0 then fence = math.max(fence, tonumber(past.fence)) end
-  return {'restored'}
-end
 
--- Updates what a voter of a quorum knows about itself. Returns nothing if it must not vote for this list.
---
--- A voter stores since when it has been running without a restart, and the longest TTL of leases that may still live.
--- After a restart it may have forgotten leases for that long. The caller that counts the votes takes this into account.
--- While leases may live that one node list agreed to, the voter does not vote for another list: majorities of two lists
--- may have no node in common.
-local function note_tenure(ttl, list)
-  local known, longest = {}, 0
-  local all = call('HGETALL', node)
-  for at = 1, #all, 2 do known[all[at]] = all[at + 1] end
-  local listed = tonumber(known.listed or 0)
-  if list and known.list and known.list ~= list and listed > now then return end
-  list = list or known.list
-  if list then
-    call('HSET', node, 'list', list, 'listed', int(math.max(known.list == list and listed or 0, now + ttl)))
+  -- Returns the same for the step inside a hold, or else for the hold.
+  local function build_in(hold)
+    for _, level in ipairs(hold.levels) do
+      if level.step and level.step.build_number then return level.step.build_number end
+    end
+    return build_of(hold.info)
   end
-  local run = call('INFO', 'server'):match('run_id:(%x+)')
-  if known.run ~= run then
-    local state = known.run and 'restarted' or 'new'
-    call('HSET', node, 'run', run, 'since', int(now), 'state', state)
-    known.run, known.since, known.state = run, now, state
+
+  -- Tells whether a run with a schedule may stop a holder, as in src/model/replace.rs.
+  local function is_for_time_before(hold, time)
+    if not is_scheduled(hold) then return tonumber(hold.asked_at) < time end
+    local starts = fields.starts and cjson.decode(fields.starts)
+    return starts and tonumber(starts.fence) == tonumber(hold.fence) and tonumber(starts.time) < time
   end
-  for name, last in pairs(known) do
-    local other = tonumber(name:match('^ttl:(%d+)$'))
-    if other and tonumber(last) < now then
-      call('HDEL', node, name)
-    elseif other then
-      longest = math.max(longest, other)
+
+  -- Makes room for a request with --replace, as in src/model/replace.rs.
+  local function replace(ask)
+    local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
+    local number, main = build_of(ask.info)
+    local known = queued and {} or waiting_terms()
+    for _, lease in ipairs(next(known) and call('ZRANGE', queue, 0, -1) or {}) do
+      if known[lease] and known[lease].replace and may_supersede(ask.terms, known[lease]) then
+        local other, others_main = build_of(cjson.decode(call('HGET', waiters, lease)).info)
+        if not number or not other or other == number and others_main == main then remove_waiter(lease, by) end
+      end
+    end
+    if is_kept_out(ask.terms) then return end
+    local asked_at = queued and tonumber(cjson.decode(queued).asked_at) or math.huge
+    local spares_since = ask.terms.spares_since
+    for _, hold in ipairs({unpack(holds)}) do
+      local other, others_main = build_in(hold)
+      local is_older = tonumber(hold.asked_at) <= asked_at and (not spares_since or is_for_time_before(hold, spares_since))
+        and (not number or others_main == main and is_lower(other, number))
+      if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end
     end
   end
-  call('HSET', node, 'ttl:' .. int(ttl), int(math.max(now + ttl, tonumber(known['ttl:' .. int(ttl)] or 0))))
-  return run, known.founder or '', known.state, int(math.max(now - tonumber(known.since), 0)),
-    int(math.max(longest, ttl))
-end
 
--- Returns when the last lease or sign of life of another key ends.
---
--- Returns nothing if that cannot be read: the slot is moving to another node, or a newer version wrote the record.
-local function last_use(others_record, others_life)
-  local found, signs = redis.pcall('HGETALL', others_record), redis.pcall('ZRANGE', others_life, -1, -1, 'WITHSCORES')
-  if found.err or signs.err then return end
-  local last = tonumber(signs[2] or 0)
-  for at = 1, #found, 2 do
-    if found[at] == 'layout' and tonumber(found[at + 1]) > LAYOUT then return end
-    if found[at]:sub(1, 2) == 'h:' then
-      local is_read, hold = pcall(cjson.decode, found[at + 1])
-      if not is_read then return end
-      hold.levels = hold.levels or {}
-      last = math.max(last, ends_at(hold))
+  function acquire(ask)
+    local hold = find_level(ask.level)
+    if hold then
+      -- Write the hold again, so that a WAIT after this call covers it.
+      changed['h:' .. hold.lease] = hold
+      return granted(hold, ask.level)
     end
+    hold = find(ask.lease)
+    if ask.again and hold then
+      -- Adds a level to a lease that other nodes have already granted.
+      hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl)}
+      changed['h:' .. hold.lease] = hold
+      return granted(hold, ask.level)
+    end
+    if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
+    -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
+    if hold then return {'refused', 'lost'} end
+    local refusal = not ask.again and obstacle(ask)
+    if refusal then
+      leave_queue(ask.lease)
+      return refusal
+    end
+    if contradicts(ask) then return {'refused', 'fence', int(fence)} end
+    if ask.terms.replace and ask.good_for ~= '0' and not ask.if_fence then replace(ask) end
+    local place = place_ahead(ask)
+    local ticket, admitted = admits(ask, place)
+    if admitted and not (ask.if_fence and crowd_of_holds().count > 0) then
+      return ask.fence and objection(ask) or grant(ask, ticket and int(ticket))
+    end
+    -- The next grant changes the fence, so waiting for an old fence is useless.
+    if ask.good_for == '0' or ask.if_fence then
+      if ticket then leave_queue(ask.lease) end
+      local busy = {'busy', call('ZCARD', queue), int(now)}
+      for _, other in ipairs(holds) do
+        busy[#busy + 1], busy[#busy + 2] = other.lease, encode(other)
+      end
+      return busy
+    end
+    if not ticket then
+      call('ZADD', queue, next_ticket(), ask.lease)
+      is_queue_empty = false
+      call('HSET', waiters, ask.lease, cjson.encode({mode = ask.mode, asked_at = int(now), info = ask.info}))
+      if place then move_up(ask.lease, place) end
+      dismiss_all(ask.terms)
+    end
+    call('ZADD', life, later(ask.good_for), ask.lease)
+    if not ticket then keep_line() end
+    return {'queued', call('ZRANK', queue, ask.lease)}
   end
-  return last
 end
 
--- Sets a TTL on keys whose holders and waiters all died and that no caller has requested since.
-local function retire()
-  for _, other in ipairs(call('ZRANGEBYSCORE', in_use, '-inf', int(now - LONG_OVER), 'LIMIT', 0, RETIRED)) do
-    local start = start_of(other)
-    local last = last_use(start .. 'record', start .. 'life')
-    if last and last <= now - LONG_OVER then
-      for _, part in ipairs({'record', 'queue', 'waiters', 'life'}) do call('EXPIRE', start .. part, KEPT) end
-      call('ZREM', in_use, other)
+-- Renew and release -----------------------------------------------------------------------------------------
+
+local renew, release, withdraw
+do
+  -- Extends a level. Never shortens it, and never revives a level that has ended.
+  function renew(id, ttl)
+    local hold, _, level = find_level(id)
+    if not hold then return {'not yours'} end
+    if hold.revoked then return {'revoked'} end
+    level['until'] = int(math.max(tonumber(level['until']), now + tonumber(ttl)))
+    changed['h:' .. hold.lease] = hold
+    return {'until', level['until']}
+  end
+
+  -- Notes how a level has ended, as in src/model/success.rs. Returns the event for the end of its lease, and its ending.
+  local function note_ending(hold, id, own)
+    local is_outermost, ending = id == hold.lease, hold.ending or own
+    local is_job = hold.mode == 'exclusive' and (is_outermost or hold.ending)
+    if is_outermost and #hold.levels > 0 then hold.ending = ending end
+    local secondary = not is_job and is_success(ending)
+    local text = event('released', hold, now - tonumber(hold.granted_at), ending, nil, nil, secondary)
+    if is_outermost and is_job and is_success(own) then
+      changed.success = text
+      if cjson.decode(own).scheduled then changed.scheduled_success = text end
+    elseif secondary and #hold.levels == 0 then
+      changed.secondary_success = now
+    end
+    return text, ending
+  end
+
+  -- Returns whether nothing has happened to the key since the grant of this hold.
+  local function is_last_event(hold)
+    for _, other in ipairs(holds) do
+      if other ~= hold and not other.pause then return false end
+    end
+    return tonumber(hold.fence) == fence and not hold.revoked
+  end
+
+  -- Leaves the queue, or removes one level. Removing the last level ends the hold.
+  function release(id, own)
+    own = own ~= '' and own or nil
+    local hold, at, _, place = find_level(id)
+    if not hold then
+      local recorded = fields.success and is_success(own) and cjson.decode(own).once_per and cjson.decode(fields.success)
+      if recorded and recorded.lease == id:sub(1, 8) then
+        -- Write the success again, so that a WAIT after this call covers it.
+        changed.success = fields.success
+        return {'freed'}
+      end
+      if not call('ZSCORE', queue, id) then return {'not yours'} end
+      leave_queue(id)
+      return {'unqueued'}
+    end
+    remove_level(hold, place)
+    note_last_run(hold)
+    if hold.revoked then call('DEL', wake .. id) end
+    local text, ending = note_ending(hold, id, own)
+    if #hold.levels > 0 then return {'left'} end
+    if not ending and id == hold.lease and is_last_event(hold) then
+      -- The server may have evicted the grant.
+      local last = call('LRANGE', events, 0, 0)[1]
+      if last and cjson.decode(last).fence == hold.fence then call('LTRIM', events, 1, -1) end
     else
-      call('ZADD', in_use, int(last or now), other)
+      noted[#noted + 1] = text
     end
+    if ending then note_attempt(hold, text) end
+    -- If no command ran, there is no reason to keep the key taken for the minimum hold time.
+    local is_cooling = is_before(hold.hold_until) and not hold.revoked
+      and ending and not cjson.decode(ending).not_started
+    if is_cooling or op ~= 'withdraw' then count_end(hold, now, nil, ending) end
+    if is_cooling then return {'cooling'} end
+    finish(at)
+    return {'freed'}
+  end
+
+  -- Undoes a grant or leaves the queue after most nodes of a quorum refused the proposal. Also removes the events of the
+  -- grant, because the key was never held.
+  function withdraw(lease)
+    local hold, before = find(lease), #noted
+    take_back_sequence(lease)
+    local answer = release(lease, '')
+    if answer[1] ~= 'freed' or not hold then return answer end
+    local kept = {}
+    for _, text in ipairs(call('LRANGE', events, 0, -1)) do
+      local event = cjson.decode(text)
+      if event.lease ~= lease:sub(1, 8) or event.fence ~= hold.fence then kept[#kept + 1] = text end
+    end
+    call('DEL', events)
+    if #kept > 0 then
+      call('RPUSH', events, unpack(kept))
+      if not is_kept() then call('EXPIRE', events, KEPT) end
+    end
+    noted[before + 1] = nil
+    counts.grants = (counts.grants or tonumber(fields.grants or 1)) - 1
+    return answer
   end
 end
+
+-- Unlock, pause and forget ----------------------------------------------------------------------------------
+
+local unlock, pause, forget
+do
+  -- Unlocks the leases in the arguments from number `first` on. The events record who asked for it.
+  function unlock(force, by, first)
+    local ended, told = 0, 0
+    for number = first, #ARGV do
+      local text = unlock_lease(ARGV[number], force, by)
+      if text then note_intervention(text) end
+      if find(ARGV[number]) then told = told + 1 elseif text then ended = ended + 1 end
+    end
+    return {'unlocked', ended, told}
+  end
+
+  -- Adds a holder without levels, so that the key is not granted for a time. `instead_of` is a level that was granted the
+  -- key by mistake.
+  function pause(ask)
+    if ask.instead_of then take_back_sequence(ask.instead_of) end
+    local before = #noted
+    if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' and #noted > before then
+      noted[#noted] = noted[#noted]:sub(1, -2) .. ',"withdrawn":true}'
+    end
+    local hold = find(ask.lease)
+    -- A client that found the pause in the list may repeat it.
+    local is_known = hold and hold.info == ask.info
+    if hold then
+      hold.hold_until, hold.info = later(ask.left), ask.info
+    else
+      hold = {lease = ask.lease, mode = 'exclusive', fence = ask.fence, granted_at = int(now), asked_at = int(now),
+        levels = {}, hold_until = later(ask.left), attended = false, revoked = false, info = ask.info, pause = ask.pattern}
+      holds[#holds + 1] = hold
+    end
+    if not is_known then note_intervention(event('paused', hold, tonumber(ask.left))) end
+    changed['h:' .. hold.lease] = hold
+    changed.pauses_seen = '1'
+    return {'paused'}
+  end
+
+  -- Removes the past of a free key, as in src/model/forget.rs.
+  function forget(state)
+    for _, hold in ipairs(holds) do
+      if not hold.pause then return {'held'} end
+    end
+    local of_pauses = {}
+    for _, text in ipairs(cjson.decode(fields.interventions or '[]')) do
+      local kind = cjson.decode(text).kind
+      if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
+    end
+    local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
+    for field in past:gmatch('%S+') do
+      fields[field], changed[field], gone[#gone + 1] = nil, nil, field
+    end
+    if #of_pauses > 0 then changed.interventions = cjson.encode(of_pauses) end
+    call('DEL', events)
+    restart_tally(cjson.decode(state))
+    noted, changed.forgotten = {}, state
+    next_ticket()
+    return {'forgotten'}
+  end
+end
+
+-- Jobs ------------------------------------------------------------------------------------------------------
+
+local note_start, raise_mark
+do
+  local MAX_MARKS = 16
+
+  -- Replaces the starts of the job, as in src/model/job_note.rs.
+  function note_start(id, starts)
+    local hold = find_level(id)
+    if not hold then return {'not yours'} end
+    if hold.revoked then return {'revoked'} end
+    changed.starts = starts
+    next_ticket()
+    return {'noted'}
+  end
+
+  function raise_mark(name, rank)
+    if not (fields.schedule or fields.success) then return {'no job'} end
+    local kept = {}
+    for _, mark in ipairs(cjson.decode(fields.marks or '[]')) do
+      if mark.name ~= name then
+        kept[#kept + 1] = mark
+      elseif not is_lower(mark.rank, rank) then
+        return {'reached'}
+      end
+    end
+    kept[#kept + 1] = {name = name, rank = rank}
+    if #kept > MAX_MARKS then table.remove(kept, 1) end
+    changed.marks = cjson.encode(kept)
+    next_ticket()
+    return {'noted'}
+  end
+end
+
+-- Nodes of a quorum -----------------------------------------------------------------------------------------
+
+local restore, note_tenure
+do
+  -- Takes over the parts of a key's past that other nodes of a quorum have, as far as they are newer.
+  function restore(past)
+    local function number(text, name) return text and tonumber(cjson.decode(text)[name]) or 0 end
+    -- The key was forgotten after the caller has read it.
+    if number(fields.forgotten, 'at') > number(past.forgotten, 'at') then return {'outdated'} end
+    if #raw == 0 then set_field('forgotten', past.forgotten) end
+    local ages = {success = 'fence', scheduled_success = 'fence', attempt = 'fence', starts = 'fence', schedule = 'at'}
+    for field, age in pairs(ages) do
+      if number(past[field], age) > number(changed[field] or fields[field], age) then set_field(field, past[field]) end
+    end
+    if not fields.sequence or is_lower(fields.sequence, past.sequence) then set_field('sequence', past.sequence) end
+    -- The caller's tally lacks the runs that have ended after its read.
+    if past.tally and #holds == 0 and fence <= tonumber(past.fence) then
+      local tally = cjson.decode(past.tally)
+      tally.ended = tonumber(fields.grants or 0)
+      set_field('tally', cjson.encode(tally))
+    end
+    -- A later 'forget' outdates the past by this fence.
+    if #holds == 0 then fence = math.max(fence, tonumber(past.fence)) end
+    return {'restored'}
+  end
+
+  -- Updates what a voter of a quorum knows about itself. Returns nothing if it must not vote for this list.
+  --
+  -- A voter stores since when it has been running without a restart, and the longest TTL of leases that may still live.
+  -- After a restart it may have forgotten leases for that long. The caller that counts the votes takes this into account.
+  -- While leases may live that one node list agreed to, the voter does not vote for another list: majorities of two lists
+  -- may have no node in common.
+  function note_tenure(ttl, list)
+    local known, longest = {}, 0
+    local all = call('HGETALL', node)
+    for at = 1, #all, 2 do known[all[at]] = all[at + 1] end
+    local listed = tonumber(known.listed or 0)
+    if list and known.list and known.list ~= list and listed > now then return end
+    list = list or known.list
+    if list then
+      call('HSET', node, 'list', list, 'listed', int(math.max(known.list == list and listed or 0, now + ttl)))
+    end
+    local run = call('INFO', 'server'):match('run_id:(%x+)')
+    if known.run ~= run then
+      local state = known.run and 'restarted' or 'new'
+      call('HSET', node, 'run', run, 'since', int(now), 'state', state)
+      known.run, known.since, known.state = run, now, state
+    end
+    for name, last in pairs(known) do
+      local other = tonumber(name:match('^ttl:(%d+)$'))
+      if other and tonumber(last) < now then
+        call('HDEL', node, name)
+      elseif other then
+        longest = math.max(longest, other)
+      end
+    end
+    call('HSET', node, 'ttl:' .. int(ttl), int(math.max(now + ttl, tonumber(known['ttl:' .. int(ttl)] or 0))))
+    return run, known.founder or '', known.state, int(math.max(now - tonumber(known.since), 0)),
+      int(math.max(longest, ttl))
+  end
+end
+
+-- Write the record ------------------------------------------------------------------------------------------
 
 -- Whether the record may have a TTL, or nil if that is not known yet. Operations that write nothing do not need it.
 local volatile
 
--- Returns whether the server would create a missing key.
---
--- A cluster node refuses to create keys while their slot is moving away. A record that was deleted to be created again
--- would be lost.
-local function may_make()
-  return not redis.pcall('HMGET', record .. ':none', '').err
-end
-
--- Writes the changed fields of the record. A record that `stays` has no TTL afterwards.
---
--- No command in dlock's ACL rule can remove a TTL. So a record that may have one is deleted and created again.
-local function write_changes(stays)
-  local writes = {}
-  for field, value in pairs(changed) do
-    if type(value) == 'table' then
-      value = encode(value)
-    elseif type(value) == 'number' then
-      value = int(value)
-    end
-    writes[#writes + 1], writes[#writes + 2] = field, value
-  end
-  if #writes > 0 and not fields.layout then writes[#writes + 1], writes[#writes + 2] = 'layout', int(LAYOUT) end
-  if #writes + #gone == 0 and volatile == nil then return end
-  -- The record of a free key has a TTL.
-  if stays and volatile == nil then volatile = #raw > 0 and (next(packed) == nil or may_expire(record)) end
-  if stays and volatile and may_make() then
-    local all = {}
-    for at = 1, #raw, 2 do all[raw[at]] = raw[at + 1] end
-    for _, field in ipairs(gone) do all[field] = nil end
-    for at = 1, #writes, 2 do all[writes[at]] = writes[at + 1] end
-    writes = {}
-    for field, value in pairs(all) do writes[#writes + 1], writes[#writes + 2] = field, value end
-    call('DEL', record)
-  else
-    in_batches('HDEL', record, gone)
-  end
-  in_batches('HSET', record, writes)
-  if not stays then call('EXPIRE', record, KEPT) end
-end
-
 -- The channel of observers.
 local changes = wake and wake:sub(1, -#'wake:' - 1) .. 'changes'
 
--- Stores a schedule, and removes the TTL that the key had before or got from an older version of dlock.
-local function set_schedule(text)
-  if fields.schedule ~= text then changed.schedule, changed.last_ticket = text, next_ticket() end
-  call('ZADD', in_use, '+inf', key)
-  local is_volatile = not redis.REDIS_VERSION_NUM or may_expire(events)
-  local texts = is_volatile and may_make() and call('LRANGE', events, 0, -1) or {}
-  if #texts > 0 then
-    call('DEL', events)
-    call('RPUSH', events, unpack(texts))
+local write_changes, set_schedule
+do
+  -- Returns whether the server would create a missing key.
+  --
+  -- A cluster node refuses to create keys while their slot is moving away. A record that was deleted to be created again
+  -- would be lost.
+  local function may_make()
+    return not redis.pcall('HMGET', record .. ':none', '').err
   end
-  write_changes(true)
-  if changed.schedule then redis.pcall('PUBLISH', changes, key) end
-  return {'scheduled'}
+
+  -- Writes the changed fields of the record. A record that `stays` has no TTL afterwards.
+  --
+  -- No command in dlock's ACL rule can remove a TTL. So a record that may have one is deleted and created again.
+  function write_changes(stays)
+    local writes = {}
+    for field, value in pairs(changed) do
+      if type(value) == 'table' then
+        value = encode(value)
+      elseif type(value) == 'number' then
+        value = int(value)
+      end
+      writes[#writes + 1], writes[#writes + 2] = field, value
+    end
+    if #writes > 0 and not fields.layout then writes[#writes + 1], writes[#writes + 2] = 'layout', int(LAYOUT) end
+    if #writes + #gone == 0 and volatile == nil then return end
+    -- The record of a free key has a TTL.
+    if stays and volatile == nil then volatile = #raw > 0 and (next(packed) == nil or may_expire(record)) end
+    if stays and volatile and may_make() then
+      local all = {}
+      for at = 1, #raw, 2 do all[raw[at]] = raw[at + 1] end
+      for _, field in ipairs(gone) do all[field] = nil end
+      for at = 1, #writes, 2 do all[writes[at]] = writes[at + 1] end
+      writes = {}
+      for field, value in pairs(all) do writes[#writes + 1], writes[#writes + 2] = field, value end
+      call('DEL', record)
+    else
+      in_batches('HDEL', record, gone)
+    end
+    in_batches('HSET', record, writes)
+    if not stays then call('EXPIRE', record, KEPT) end
+  end
+
+  -- Stores a schedule, and removes the TTL that the key had before or got from an older version of dlock.
+  function set_schedule(text)
+    if fields.schedule ~= text then changed.schedule, changed.last_ticket = text, next_ticket() end
+    call('ZADD', in_use, '+inf', key)
+    local is_volatile = not redis.REDIS_VERSION_NUM or may_expire(events)
+    local texts = is_volatile and may_make() and call('LRANGE', events, 0, -1) or {}
+    if #texts > 0 then
+      call('DEL', events)
+      call('RPUSH', events, unpack(texts))
+    end
+    write_changes(true)
+    if changed.schedule then redis.pcall('PUBLISH', changes, key) end
+    return {'scheduled'}
+  end
 end
+
+-- Carry out the operation -----------------------------------------------------------------------------------
 
 -- A server that is out of memory lets a script continue if its first write needed no memory. So existing leases can
 -- still be renewed and released.

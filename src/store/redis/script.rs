@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "6f9e3933d8e994d14611f9e790edec1f47f64c25";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "b094278e5030cf28c5ad3039d6e7e38daf1863eb";
 
 #[cfg(test)]
 mod tests {

@@ -22,6 +22,7 @@ mod restart;
 mod ring;
 mod ring_lists;
 mod schedules;
+mod script;
 mod sentinel;
 mod successes;
 
