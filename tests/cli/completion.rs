@@ -50,7 +50,7 @@ const BACKSPACE: &str = "\u{7f}";
 fn prepare(store: &Store, program: &mut Command) {
     let (bin, here) = (store.path("bin"), store.path("here"));
     if fs::create_dir(&bin).is_ok() {
-        symlink(DLOCK, bin.join("dlock")).expect("a link to dlock");
+        symlink(DLOCK.path(), bin.join("dlock")).expect("a link to dlock");
         let own = bin.join("very-own-command");
         fs::write(&own, "#!/bin/sh\necho \"I got $1\"\n").expect("a command");
         fs::set_permissions(&own, fs::Permissions::from_mode(0o755)).expect("it is made executable");
@@ -265,7 +265,7 @@ fn completion_does_not_wait_for_a_silent_pipe() {
     let store = Store::new();
     mkfifo(&store.path("url"), Mode::S_IRWXU).expect("a pipe that nobody writes to");
     let url = store.path("url").display().to_string();
-    let mut keys = command(DLOCK);
+    let mut keys = command(DLOCK.path());
     keys.args(["keys", "--", "dlock", "--store-file", &url, "unlock", ""]);
     assert_shorter!(fastest_of_three(&mut keys), Duration::from_secs(1));
 }

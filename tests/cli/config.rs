@@ -24,7 +24,7 @@ fn write(store: &Store, name: &str, text: &str) -> PathBuf {
 
 /// Returns a dlock command without a store. Its home is `home` in the test's directory.
 pub(crate) fn dlock(store: &Store, args: &[&str]) -> Command {
-    let mut dlock = command(DLOCK);
+    let mut dlock = command(DLOCK.path());
     dlock.args(args).env_remove("DLOCK_CONFIG").env_remove("XDG_STATE_HOME");
     dlock.env("HOME", store.path("home")).current_dir(store.dir.path());
     dlock

@@ -13,7 +13,7 @@ use crate::support::{DLOCK, Done, Running, Store, command, finish};
 fn typed(store: &Store, line: &str) -> Done {
     let script = format!("dlock() {{ \"$0\" \"$@\"; }}; {line}");
     let mut shell = command("sh");
-    finish(shell.args(["-c", &script, DLOCK]).current_dir(store.dir.path()).env("DLOCK_STORE", store.url()))
+    finish(shell.args(["-c", &script, DLOCK.path()]).current_dir(store.dir.path()).env("DLOCK_STORE", store.url()))
 }
 
 fn write_program(store: &Store, name: &str, text: &str) {
@@ -293,7 +293,7 @@ fn narrow_tables_omit_the_least_useful_columns_first() {
         (&["status", "--watch"], 80, &[key, "exclusive", note]),
         (&["status", "--watch"], 40, &[key, "exclusive"]),
     ] {
-        let mut terminal = Terminal::start_sized(&store, command(DLOCK).args(args), 24, columns);
+        let mut terminal = Terminal::start_sized(&store, command(DLOCK.path()).args(args), 24, columns);
         let screen = terminal.await_screen(|screen| whole.iter().all(|text| screen.contains(text)));
         assert!(!screen.contains("LEASE") && !screen.contains("WAITED"), "{screen}");
         if args[0] == "status" {

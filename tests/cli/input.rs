@@ -191,7 +191,7 @@ fn a_deleted_working_directory_breaks_only_relative_paths() {
     let script = "mkdir gone && cd gone && rmdir ../gone && exec \"$@\"";
     let run = |store_url: &str| {
         let mut shell = command("sh");
-        shell.args(["-c", script, "sh", DLOCK, "run", "k", "--", "echo", "in"]);
+        shell.args(["-c", script, "sh", DLOCK.path(), "run", "k", "--", "echo", "in"]);
         finish(shell.env("DLOCK_STORE", store_url).current_dir(store.dir.path()))
     };
     run(&format!("file:{}", store.path("locks").display())).is(0, "in\n", "");
@@ -253,7 +253,7 @@ fn a_nested_command_sees_either_the_url_or_the_url_file() {
 
 #[test]
 fn help_begins_with_the_daily_verbs_and_groups_the_options() {
-    let help = |args: &[&str]| finish(command(DLOCK).args(args).env("COLUMNS", "80"));
+    let help = |args: &[&str]| finish(command(DLOCK.path()).args(args).env("COLUMNS", "80"));
     let done = help(&["--help"]);
     let groups: Vec<&str> = done.stdout.split("\n\n").filter(|part| part.starts_with("Verbs ")).collect();
     assert!(done.status.success() && groups.len() == 4, "{}", done.stdout);
@@ -409,7 +409,7 @@ fn dlock_warns_about_probable_typos_and_continues() {
         run(&[]).says(0, &[warning]);
         run(&["-q"]).is(0, "", "");
     }
-    let long = store.run(&["run", "--note", &"é".repeat(501), "k", "--", DLOCK, "status", "--json", "k"]);
+    let long = store.run(&["run", "--note", &"é".repeat(501), "k", "--", DLOCK.path(), "status", "--json", "k"]);
     assert!(long.stdout.contains(&format!("\"{}\"", "é".repeat(500))), "{long:#?}");
     let composed = store.hold("café");
     store.run(&["run", "-n", "cafe\u{301}", "--", "true"]).says(0, &["is another lock"]);

@@ -209,7 +209,7 @@ fn metrics_print_nothing_if_the_store_fails() {
 #[test]
 fn metrics_exit_with_69_if_the_server_is_unreachable() {
     let args = ["metrics", "-S", "redis://127.0.0.1:1", "--store-timeout", "100ms"];
-    let done = finish(crate::support::command(crate::support::DLOCK).args(args));
+    let done = finish(crate::support::command(crate::support::DLOCK.path()).args(args));
     done.says(69, &["127.0.0.1:1"]);
     assert_eq!(done.stdout, "");
 }

@@ -22,7 +22,7 @@ fn name_the_same_store(plain: &Store, urls: &[String]) {
         assert_eq!(identity(&pasted), identity(plain), "{url}");
         pasted.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k'"]);
         // The inner run only gets the key if the URL that it inherits names the same store.
-        pasted.run(&["run", "own", "--", DLOCK, "run", "-n", "own", "--", "true"]).is(0, "", "");
+        pasted.run(&["run", "own", "--", DLOCK.path(), "run", "-n", "own", "--", "true"]).is(0, "", "");
     }
     holder.finish().is(0, "", "");
 }

@@ -116,7 +116,7 @@ fn a_failed_fence_comparison_is_reported_as_busy(store: &Store) {
     assert_eq!((&report["outcome"], &report["exit"]), (&"busy".into(), &75.into()));
     assert_eq!((&report["error"], &report["holders"]), (&message(&done).into(), &Value::Null));
     let file = store.path("inner.json");
-    let inner = [DLOCK, "run", "--report", path(&file), "--max-reentry", "0", "k", "--", "true"];
+    let inner = [DLOCK.path(), "run", "--report", path(&file), "--max-reentry", "0", "k", "--", "true"];
     assert_rule_eq!(store.run(&[&["run", "k", "--"][..], &inner].concat()).status.code(), Some(75));
     assert_eq!(read(&file)["outcome"], "busy");
 }
@@ -294,7 +294,18 @@ fn a_report_replaces_the_whole_file_and_follows_links() {
     symlink(store.path("inner"), &link).expect("a link");
     let report = |file: &std::path::Path| {
         let mut shell = command("sh");
-        shell.args(["-c", "umask 027; exec \"$@\"", "sh", DLOCK, "run", "k", "--report", path(file), "--", "true"]);
+        shell.args([
+            "-c",
+            "umask 027; exec \"$@\"",
+            "sh",
+            DLOCK.path(),
+            "run",
+            "k",
+            "--report",
+            path(file),
+            "--",
+            "true",
+        ]);
         finish(shell.env("DLOCK_STORE", store.url())).is(0, "", "");
     };
     report(&link);

@@ -10,7 +10,7 @@ use crate::support::{DLOCK, Running, Store, command, host_name};
 
 /// Starts dlock on a terminal with this many columns.
 fn on_terminal(store: &Store, columns: u16, args: &[&str]) -> Terminal {
-    let mut dlock = command(DLOCK);
+    let mut dlock = command(DLOCK.path());
     Terminal::start_sized(store, dlock.args(args), 24, columns)
 }
 
@@ -88,8 +88,8 @@ fn the_progress_line_respects_quiet_json_and_dumb_terminals(store: &Store) {
     let holder = store.hold("k");
     let mut quiet = on_terminal(store, beside_host(80), &["run", "-q", "k", "--", "true"]);
     let mut json = on_terminal(store, beside_host(80), &["run", "--log-format", "json", "k", "--", "true"]);
-    let mut dumb = Terminal::start(store, command(DLOCK).args(["run", "k", "--", "true"]).env("TERM", "dumb"));
-    let mut plain = command(DLOCK);
+    let mut dumb = Terminal::start(store, command(DLOCK.path()).args(["run", "k", "--", "true"]).env("TERM", "dumb"));
+    let mut plain = command(DLOCK.path());
     plain.args(["run", "k", "--", "true"]).env("NO_COLOR", "1");
     let mut plain = Terminal::start_sized(store, &mut plain, 24, beside_host(80));
     store.await_waiting("k", 4);
@@ -369,7 +369,7 @@ mod watched_by_programs {
         let mut command = crate::support::command("bash");
         let script = format!(
             "'{}' status --watch --json | head -n 1 >/dev/null; exit ${{PIPESTATUS[0]}}",
-            crate::support::DLOCK
+            crate::support::DLOCK.path()
         );
         command.args(["-c", &script]).env("DLOCK_STORE", store.url());
         let start = std::time::Instant::now();

@@ -174,13 +174,13 @@ fn status_tables(store: &Store) {
 fn status_tables_on_terminals(store: &Store) {
     let _scene = scene(store);
     let show = |columns: u16| {
-        let mut terminal = Terminal::start_sized(store, command(DLOCK).arg("status"), 24, columns);
+        let mut terminal = Terminal::start_sized(store, command(DLOCK.path()).arg("status"), 24, columns);
         assert!(terminal.ends().success());
         masked_table(&terminal.screen())
     };
     assert_matches_snapshot!(store, "status_at_80_columns", show(80));
     assert_matches_snapshot!(store, "status_at_40_columns", show(40));
-    let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["status", "--watch"]), 24, 80);
+    let mut terminal = Terminal::start_sized(store, command(DLOCK.path()).args(["status", "--watch"]), 24, 80);
     let screen = terminal.await_screen(|screen| screen.lines().count() == 4);
     assert_matches_snapshot!(store, "status_watched_at_80_columns", masked_table(&screen));
     terminal.types("\u{3}");
@@ -242,7 +242,7 @@ fn messages_about_the_end_of_a_run(store: &Store) {
         say(&["run", "--max-run", "0.1", "k", "--", "sleep", "100"]),
         say(&["run", "k", "--", "/none"]),
         say(&["run", "k", "--", "/"]),
-        say(&["run", "k", "--", DLOCK, "run", "--max-reentry", "0", "k", "--", "true"]),
+        say(&["run", "k", "--", DLOCK.path(), "run", "--max-reentry", "0", "k", "--", "true"]),
         say(&["-v", "run", "k", "--", "true"]),
     ];
     assert_matches_snapshot!(store, "words_about_runs", masked_line(store, &said.concat()));
@@ -265,7 +265,8 @@ fn messages_about_leases_of_scripts(store: &Store) {
 #[test(quick(file, redis), calm)]
 fn the_progress_line_of_a_waiter(store: &Store) {
     let _scene = scene(store);
-    let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["run", "deploy/prod", "--", "true"]), 24, 250);
+    let mut terminal =
+        Terminal::start_sized(store, command(DLOCK.path()).args(["run", "deploy/prod", "--", "true"]), 24, 250);
     let screen = terminal.await_screen(|screen| screen.contains("waiting 1s"));
     terminal.types("\u{3}");
     terminal.ends();
@@ -296,7 +297,7 @@ fn history_of_a_key(store: &Store) {
     let extra = u16::try_from(extra).expect("the names are short");
     for columns in [80, 40] {
         let width = if columns == 80 { columns + extra } else { columns };
-        let mut terminal = Terminal::start_sized(store, command(DLOCK).args(["history", "k"]), 24, width);
+        let mut terminal = Terminal::start_sized(store, command(DLOCK.path()).args(["history", "k"]), 24, width);
         assert!(terminal.ends().success());
         let screen = masked(&terminal.screen());
         if columns == 80 {

@@ -113,7 +113,7 @@ fn check_prints_the_remaining_seconds_of_a_lease(store: &Store) {
     assert!(left.is_ok_and(|left| left <= most) || done.status.code() == Some(76), "{done:?}");
     wait_for("the end of the lease", || store.run(&["check", "short", &short]).status.code() == Some(76));
     // Inside a run, the environment names the key and the lease.
-    let inside = store.run(&["run", "--ttl", "100s", "r", "--", crate::support::DLOCK, "check"]);
+    let inside = store.run(&["run", "--ttl", "100s", "r", "--", crate::support::DLOCK.path(), "check"]);
     if store.beats() {
         let left: u64 = inside.stdout.trim().parse().expect("seconds");
         assert!((80..99).contains(&left), "{left}");
@@ -158,7 +158,7 @@ fn min_hold_applies_after_a_release(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_does_not_wait_for_its_enclosing_run(store: &Store) {
-    let done = store.run(&["run", "k", "--", crate::support::DLOCK, "acquire", "k"]);
+    let done = store.run(&["run", "k", "--", crate::support::DLOCK.path(), "acquire", "k"]);
     done.says(75, &["'k' is already held by the enclosing dlock run"]);
 }
 
@@ -179,7 +179,7 @@ fn acquire_json_has_key_lease_fence_and_end(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_records_the_calling_script_as_the_holder(store: &Store) {
-    let script = format!("'{}' acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK);
+    let script = format!("'{}' acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK.path());
     let mut shell = crate::support::command("sh");
     shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     let mut script = Running::start(&mut shell);

@@ -214,7 +214,7 @@ fn min_hold_keeps_all_keys_taken(store: &Store) {
 
 #[test(quick(file, redis), all(every_store))]
 fn a_longer_min_hold_of_an_inner_run_counts(store: &Store) {
-    store.run(&["run", "k", "--", DLOCK, "run", "--min-hold", "1h", "k", "--", "true"]).is(0, "", "");
+    store.run(&["run", "k", "--", DLOCK.path(), "run", "--min-hold", "1h", "k", "--", "true"]).is(0, "", "");
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' stays taken for"]);
 }
 

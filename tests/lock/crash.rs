@@ -323,7 +323,7 @@ fn dlock_dies_of_sigquit_without_a_core_dump() {
         skipped("this machine writes no cores");
         return;
     }
-    let done = abort(&format!("'{}' run k -- sh -c 'ulimit -c 0; kill -QUIT $$'", crate::support::DLOCK));
+    let done = abort(&format!("'{}' run k -- sh -c 'ulimit -c 0; kill -QUIT $$'", crate::support::DLOCK.path()));
     done.died_of(SIGQUIT);
     assert!(!done.status.core_dumped(), "{done:#?}");
 }

@@ -197,7 +197,7 @@ fn a_guard_interrupted_while_waiting_does_not_record_its_fence() {
 #[test]
 fn a_resource_and_a_lock_of_the_same_name_are_independent() {
     let store = Store::new();
-    store.run(&["run", "db", "--", DLOCK, "guard", "db", "--", "echo", "in"]).is(0, "in\n", "");
+    store.run(&["run", "db", "--", DLOCK.path(), "guard", "db", "--", "echo", "in"]).is(0, "in\n", "");
     let locked = store.hold("db");
     guarded(&store, u64::MAX, "echo in").is(0, "in\n", "");
     locked.finish().is(0, "", "");

@@ -20,7 +20,7 @@ const PRINT_KEY: &str = "echo $DLOCK_KEY";
 fn waiting(store: &Store, options: &[&str]) -> Running {
     let log = tempfile::NamedTempFile::new_in(store.dir.path()).expect("a file").into_temp_path();
     let mut shell = crate::support::command("sh");
-    shell.args(["-c", "exec \"$@\" 2>\"$0\""]).arg(&log).args([DLOCK, "-v"]).args(either(options, PRINT_KEY));
+    shell.args(["-c", "exec \"$@\" 2>\"$0\""]).arg(&log).args([DLOCK.path(), "-v"]).args(either(options, PRINT_KEY));
     let run = Running::start(shell.env("DLOCK_STORE", store.url()));
     wait_for("a run that waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("waiting for 'b' or 'a'")));
     run
@@ -120,10 +120,10 @@ fn an_inner_run_enters_the_key_of_the_outer_run(store: &Store) {
     let inside = |outer: &[&str], inner: &[&str]| {
         store.run(&[&["run", "a"], outer, &["--"], inner, &either(&[], PRINT_KEY)].concat())
     };
-    inside(&[], &[DLOCK]).is(0, "a\n", "");
-    inside(&["--shared"], &[DLOCK]).is(0, "b\n", "");
-    inside(&["--shared", "--also", "b"], &[DLOCK]).says(75, &["cannot be reentered"]);
-    inside(&["--also", "b"], &["env", "-u", "DLOCK_HELD", DLOCK]).says(75, &["has lost DLOCK_HELD"]);
+    inside(&[], &[DLOCK.path()]).is(0, "a\n", "");
+    inside(&["--shared"], &[DLOCK.path()]).is(0, "b\n", "");
+    inside(&["--shared", "--also", "b"], &[DLOCK.path()]).says(75, &["cannot be reentered"]);
+    inside(&["--also", "b"], &["env", "-u", "DLOCK_HELD", DLOCK.path()]).says(75, &["has lost DLOCK_HELD"]);
 }
 
 #[test(quick(file, redis))]

@@ -11,7 +11,7 @@ fn nested(depth: usize, last: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for _ in 0..depth {
         if !words.is_empty() {
-            words.push(DLOCK.into());
+            words.push(DLOCK.path().into());
         }
         words.extend(["run", "k", "--"].map(String::from));
     }

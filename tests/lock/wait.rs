@@ -45,7 +45,7 @@ fn it_returns_when_a_holder_dies_or_a_pause_ends(store: &Store) {
 fn it_does_not_wait_for_the_run_that_waits_for_it() {
     let store = Store::new();
     // A shell that runs the tests in the background ignores SIGINT, and dlock would take this for a background job.
-    let run = ["run", "k", "--wait-for-background", "--", DLOCK, "wait", "k"];
+    let run = ["run", "k", "--wait-for-background", "--", DLOCK.path(), "wait", "k"];
     store.run(&run).says(75, &["held by the enclosing dlock run"]);
 }
 

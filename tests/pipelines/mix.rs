@@ -61,7 +61,7 @@ impl Round {
             shell.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", "sh \"$@\"; :", "init"]);
         }
         shell.args(["-c", script.lines]).current_dir(store.dir.path());
-        shell.envs([("DLOCK", DLOCK), ("DLOCK_STORE", store.url())]);
+        shell.envs([("DLOCK", DLOCK.path()), ("DLOCK_STORE", store.url())]);
         Running::start(shell.envs([("KEY", &*self.key), ("NAME", name)]))
     }
 

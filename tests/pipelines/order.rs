@@ -124,7 +124,7 @@ fn each_holder_of_a_slot_has_its_own_number(store: &Store) {
 
 #[test(quick(file, redis))]
 fn a_nested_run_has_the_slot_of_its_lease(store: &Store) {
-    let inner = [DLOCK, "run", "k", "--slots", "2", "--", "sh", "-c", "echo $DLOCK_SLOT"];
+    let inner = [DLOCK.path(), "run", "k", "--slots", "2", "--", "sh", "-c", "echo $DLOCK_SLOT"];
     store.run(&[&["run", "k", "--"], &inner[..]].concat()).is(0, "1\n", "");
     let _other = store.holding("k", &["--slots", "2"], "echo ready; cat >/dev/null");
     store.run(&[&["run", "k", "--slots", "2", "--"], &inner[..]].concat()).is(0, "2\n", "");

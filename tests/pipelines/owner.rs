@@ -148,7 +148,9 @@ fn acquire_never_joins_the_lease_of_a_run(store: &Store) {
 fn a_keeper_holds_the_lease_of_an_owner_until_its_process_ends(store: &Store) {
     let start = |script: &str| {
         let mut shell = command("sh");
-        Running::start(shell.args(["-c", script, DLOCK]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr"))
+        Running::start(
+            shell.args(["-c", script, DLOCK.path()]).env("DLOCK_STORE", store.url()).env("DLOCK_OWNER", "pr"),
+        )
     };
     let keep = r#""$0" acquire k --while $$"#;
     let mut first = start(&format!(r#"{keep} && {keep} && "$0" run k -n -- sh -c 'echo $DLOCK_LEASE' && cat"#));
@@ -217,12 +219,12 @@ fn a_run_enters_in_the_mode_of_the_lease(store: &Store) {
 fn the_variable_names_the_owner_also_for_nested_runs(store: &Store) {
     let run = |args: &[&str]| finish(store.dlock(args).env("DLOCK_OWNER", "pr"));
     let lease = run(&["acquire", "k"]).stdout;
-    run(&["run", "k", "--", DLOCK, "run", "k", "-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
+    run(&["run", "k", "--", DLOCK.path(), "run", "k", "-n", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
     run(&["run", "k", "--also", "z", "--min-hold", "1ms", "--", "true"]).is(0, "", "");
     run(&["run", "k", "--once-per", "1h", "--min-hold", "1h", "--", "true"]).says(64, &["'--once-per' has no effect"]);
     assert!(finish(store.dlock(&["check", "k"]).env("DLOCK_OWNER", "pr").env("DLOCK_LEASE", "")).status.success());
     // The id in the environment is that of the other key.
-    run(&["run", "other", "--", DLOCK, "release", "k"]).is(0, "", "");
+    run(&["run", "other", "--", DLOCK.path(), "release", "k"]).is(0, "", "");
     wait_for("the end of the lease", || store.status("k")["held"] == false);
 }
 

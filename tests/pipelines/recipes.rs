@@ -260,7 +260,7 @@ fn a_block_of_flock_holds_its_key_in_the_background() {
     let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
     let store = Store::new();
     let block = block.trim_end().replace("dlock ", r#""$0" "#).replace("report", "echo ready; cat <&3");
-    let mut script = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec 3<&0; {block} &"), DLOCK]));
+    let mut script = Running::start(&mut store.dlock_of("sh", &["-c", &format!("exec 3<&0; {block} &"), DLOCK.path()]));
     script.await_line("ready");
     wait_for("the end of the script", || script.has_ended());
     store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
@@ -276,7 +276,7 @@ fn a_block_of_flock_holds_its_key_for_its_command_after_a_kill() {
     let block = blocks_in(&page("flock"), "sh").into_iter().find(|block| block.starts_with('(')).expect("the recipe");
     let store = Store::new();
     let block = block.replace("dlock ", r#""$0" "#).replace("report", "echo \"$pid\"; cat");
-    let mut script = Running::start(&mut store.dlock_of("bash", &["-c", &format!("{block}\n:"), DLOCK]));
+    let mut script = Running::start(&mut store.dlock_of("bash", &["-c", &format!("{block}\n:"), DLOCK.path()]));
     let pid = script.read_line().and_then(|pid| pid.parse().ok()).expect("the process of the block");
     let assert_held = || store.run(&["run", "-w", "0.5", "block", "--", "true"]).says(75, &["'block' is held by"]);
     assert_held();

@@ -159,7 +159,7 @@ fn a_run_whose_job_is_done_stops_no_holder(store: &Store) {
 
 #[test(quick(file, redis))]
 fn a_nested_run_stops_no_holder(store: &Store) {
-    let inner = [DLOCK, "run", "k", "--replace", "--", "echo", "inside"];
+    let inner = [DLOCK.path(), "run", "k", "--replace", "--", "echo", "inside"];
     store.run(&[&["run", "k", "--replace", "--"], &inner[..]].concat()).is(0, "inside\n", "");
     let unaware = store.run(&[&["run", "k", "--", "env", "-u", "DLOCK_HELD"], &inner[..]].concat());
     assert_eq!((unaware.status.code(), &*unaware.stdout), (Some(75), ""), "{unaware:#?}");

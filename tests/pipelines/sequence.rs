@@ -110,7 +110,7 @@ fn a_build_that_gives_up_on_a_further_key_does_not_count(store: &Store) {
 fn a_build_counts_only_once_it_has_all_its_keys(store: &Store) {
     let holder = store.hold("z");
     let newest = |script| ["run", "-q", "k", "--also", "z", "--ttl", "4s", "--sequence", "9", "-c", script];
-    store.run(&[&["run", "k", "--", DLOCK], &newest("true")[..], &["-n"]].concat()).is(75, "", "");
+    store.run(&[&["run", "k", "--", DLOCK.path()], &newest("true")[..], &["-n"]].concat()).is(75, "", "");
     build(store, "5").is(0, "", "");
     let killed = Running::start(&mut store.dlock(&newest("true")));
     store.await_waiting("z", 1);

@@ -63,7 +63,7 @@ fn what_an_earlier_run_has_left_behind_does_not_enter_beside_the_next_one(store:
 fn a_nested_run_without_its_variable_does_not_wait_for_itself(store: &Store) {
     acquire(store);
     for owner in ["DLOCK_OWNER=pr", "DLOCK_OWNER="] {
-        let done = step(store, &["--", "env", "-u", "DLOCK_HELD", owner, DLOCK, "run", "k", "--", "true"]);
+        let done = step(store, &["--", "env", "-u", "DLOCK_HELD", owner, DLOCK.path(), "run", "k", "--", "true"]);
         done.says(75, &["DLOCK_HELD"]);
     }
 }

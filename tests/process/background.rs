@@ -204,7 +204,7 @@ fn an_inner_run_without_the_variables_does_not_wait_for_a_run_that_waits_for_it(
     let inner = format!("(env -u DLOCK_HELD '{DLOCK}' run k -w 20 -- true; echo $?) &");
     let waits = ["--wait-for-background", "--", "sh", "-c", &inner];
     // In the second case, the holder of the key waits for a run that waits for the inner one.
-    for outer in [&["run", "k"][..], &["run", "k", "--", DLOCK, "run", "other"]] {
+    for outer in [&["run", "k"][..], &["run", "k", "--", DLOCK.path(), "run", "other"]] {
         let done = store.run(&[outer, &waits].concat());
         done.says(0, &["'k' is held by", "that run waits for this command"]);
         assert_eq!(done.stdout, "75\n");

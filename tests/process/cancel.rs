@@ -25,7 +25,8 @@ fn a_signal_to_the_idle_guardian_ends_the_wait(store: &Store) {
 fn the_idle_guardian_ignores_a_signal_that_dlock_ignores() {
     let store = Store::new();
     let holder = store.hold("k");
-    let waiter = Running::start(command("nohup").args([DLOCK, "run", "-S", store.url(), "k", "--", "echo", "in"]));
+    let waiter =
+        Running::start(command("nohup").args([DLOCK.path(), "run", "-S", store.url(), "k", "--", "echo", "in"]));
     store.await_waiting("k", 1);
     kill(Pid::from_raw(child_of(waiter.pid().as_raw())), Signal::SIGHUP).expect("the guardian runs");
     holder.finish().is(0, "", "");
@@ -46,7 +47,7 @@ fn a_second_keeper_names_the_holder(store: &Store) {
 /// Starts dlock as process 1 of a namespace.
 fn as_process_1(store: &Store, args: &[&str]) -> Running {
     let mut unshared = command("unshare");
-    unshared.args(["-pf", "--mount-proc", "--kill-child", DLOCK]).args(args).env("DLOCK_STORE", store.url());
+    unshared.args(["-pf", "--mount-proc", "--kill-child", DLOCK.path()]).args(args).env("DLOCK_STORE", store.url());
     Running::start(&mut unshared)
 }
 

@@ -42,7 +42,7 @@ fn a_run_on_redis_costs_no_more_than_before() {
 }
 
 fn check(store: &Store, expected: fn(&Cost) -> f64) {
-    if DLOCK == DYNAMIC_DLOCK {
+    if DLOCK.path() == DYNAMIC_DLOCK.path() {
         skipped("only the static binary counts: 'tests/run --ci' builds it");
         return;
     }
@@ -56,7 +56,7 @@ fn check(store: &Store, expected: fn(&Cost) -> f64) {
     let mut losses = Vec::new();
     for cost in &COSTS {
         let alone = (cost.of)(&[empty], store);
-        let run = (cost.of)(&[DLOCK, "run", "k", "--", empty], store);
+        let run = (cost.of)(&[DLOCK.path(), "run", "k", "--", empty], store);
         #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
         let ratio = run as f64 / alone as f64;
         if ratio > expected(cost) * TOLERANCE {

@@ -391,7 +391,7 @@ fn dlock_works_as_the_first_process_of_a_pid_namespace() {
         let store = Store::new();
         let run = |words: &[&str]| {
             let mut unshare = command("unshare");
-            unshare.args(["--pid", "--fork"]).args(proc).args([DLOCK, "run"]).args(words).stdin(Stdio::null());
+            unshare.args(["--pid", "--fork"]).args(proc).args([DLOCK.path(), "run"]).args(words).stdin(Stdio::null());
             finish(unshare.env("DLOCK_STORE", format!("file:{}", store.path("locks").display())))
         };
         if run(&["k", "--", "true"]).status.code() != Some(0) {

@@ -34,7 +34,7 @@ fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
 fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &Store) {
     let nested = ["-S", store.url(), "run", "k", "--", "echo", "in"];
     let run = |options: &[&str]| {
-        let args = [&["run", "k", "--", "env", "-i", DLOCK][..], options, &nested].concat();
+        let args = [&["run", "k", "--", "env", "-i", DLOCK.path()][..], options, &nested].concat();
         finish(&mut store.dlock(&args))
     };
     run(&[]).says(75, &["'k' is held by", "that run waits for this command", "DLOCK_HELD"]);
@@ -58,11 +58,11 @@ fn dlock_works_where_proc_shows_only_processes() {
         "mount --make-rprivate / && mount -t proc -o subset=pid proc /proc && [ ! -e /proc/sys ] && exec \"$@\"";
     let run = |args: &[&str]| {
         let mut unshared = command("unshare");
-        unshared.args(["-m", "sh", "-c", script, "sh", DLOCK]).args(args).env("DLOCK_STORE", store.url());
+        unshared.args(["-m", "sh", "-c", script, "sh", DLOCK.path()]).args(args).env("DLOCK_STORE", store.url());
         finish(&mut unshared)
     };
     run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
-    run(&["run", "k", "--", DLOCK, "run", "k", "--", "echo", "twice"]).is(0, "twice\n", "");
+    run(&["run", "k", "--", DLOCK.path(), "run", "k", "--", "echo", "twice"]).is(0, "twice\n", "");
     let holder = store.hold("k");
     run(&["run", "-n", "k", "--", "true"]).says(75, &["is held by"]);
     holder.finish().is(0, "", "");
@@ -172,7 +172,7 @@ fn ctrl_z_does_not_stop_a_waiter_that_no_shell_could_continue() {
     let store = Store::new();
     let holder = store.hold("k");
     // Like the command of `ssh -t`, it leads its session.
-    let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "echo", "got"]));
+    let mut terminal = Terminal::start(&store, command(DLOCK.path()).args(["run", "k", "--", "echo", "got"]));
     store.await_waiting("k", 1);
     terminal.types("\u{1a}");
     terminal.types("\u{1a}");
@@ -261,7 +261,7 @@ fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
     let hour = jiff::Timestamp::now().in_tz("Europe/Berlin").expect("tzdata is installed").hour();
     let folder = store.dir.path().display();
     let job = job.replace("0 3 *", &format!("0 {hour} *")).replace("/srv", &folder.to_string());
-    std::os::unix::fs::symlink(DLOCK, store.path("dlock")).expect("a link");
+    std::os::unix::fs::symlink(DLOCK.path(), store.path("dlock")).expect("a link");
     std::os::unix::fs::symlink("/usr/bin/env", store.path("nightly-report")).expect("a link");
     let crontab = format!(
         "PATH={folder}:/usr/bin:/bin\nDLOCK_STORE={}\n* * * * * root {job}\n\

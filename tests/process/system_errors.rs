@@ -175,7 +175,7 @@ fn the_key_stays_taken_while_dlock_cannot_list_the_processes_of_a_killed_guardia
     let store = Store::new();
     let script = r#"cat <&3 >/dev/null 2>&1 & exec "$0" run k -- sh -c 'sleep 1000 & echo $! >left; echo ready; echo $PPID; wait'"#;
     let mut shell = command("sh");
-    shell.args(["-c", &format!("exec 3<&0; {script}"), DLOCK]).env("DLOCK_STORE", store.url());
+    shell.args(["-c", &format!("exec 3<&0; {script}"), DLOCK.path()]).env("DLOCK_STORE", store.url());
     let mut holder = Running::start(shell.current_dir(store.dir.path()));
     holder.await_line("ready");
     let guardian = holder.read_line().and_then(|line| line.parse().ok()).expect("it prints a process id");

@@ -72,7 +72,7 @@ impl Systemd {
         let enter =
             "echo $$ >\"$0/cgroup.procs\" && exec unshare -m -p -u -i -n -C --mount-proc -f --kill-child sh -c \"$@\"";
         let mut shell = command("sh");
-        shell.args(["-c", enter]).arg(&group.0).args([START, "sh"]).arg(store.dir.path()).arg(DLOCK);
+        shell.args(["-c", enter]).arg(&group.0).args([START, "sh"]).arg(store.dir.path()).arg(DLOCK.path());
         let systemd = Self { init: Running::start(&mut shell), _group: group, store };
         wait_for("systemd", || systemd.systemctl(&["is-system-running"]).stdout == "running\n");
         Some(systemd)

@@ -18,7 +18,7 @@ fn ctrl_c_reaches_the_command_once() {
         return;
     }
     let store = Store::new();
-    let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "perl", "-e", LISTENER]));
+    let mut terminal = Terminal::start(&store, command(DLOCK.path()).args(["run", "k", "--", "perl", "-e", LISTENER]));
     terminal.shows("ready");
     for _ in 0..10 {
         terminal.types("\u{3}");
@@ -50,7 +50,7 @@ fn ctrl_c_ends_a_shell_loop_around_dlock() {
 fn a_command_can_read_from_the_terminal_and_change_its_settings() {
     let store = Store::new();
     let script = "stty raw -echo; stty sane; echo rea''dy; read x; echo got-$x";
-    let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "sh", "-c", script]));
+    let mut terminal = Terminal::start(&store, command(DLOCK.path()).args(["run", "k", "--", "sh", "-c", script]));
     terminal.shows("ready");
     terminal.types("words\n");
     terminal.shows("got-words");
@@ -64,7 +64,7 @@ fn a_command_gets_one_signal_for_each_terminal_resize() {
     }
     let store = Store::new();
     let listener = r#"$SIG{WINCH} = sub { print `stty size` }; $| = 1; print "rea" . "dy\n"; sleep 1 while 1"#;
-    let mut terminal = Terminal::start(&store, command(DLOCK).args(["run", "k", "--", "perl", "-e", listener]));
+    let mut terminal = Terminal::start(&store, command(DLOCK.path()).args(["run", "k", "--", "perl", "-e", listener]));
     terminal.await_screen(|screen| screen == "ready");
     terminal.resize(10, 40);
     terminal.await_screen(|screen| screen == "ready\n10 40");
@@ -131,7 +131,7 @@ fn dlock_ends_pipelines_like_its_command_does() {
     let store = Store::new();
     let sh = |script: &str| {
         let url = format!("file:{}", store.path("locks").display());
-        finish(command("bash").args(["-c", script, DLOCK]).env("DLOCK_STORE", url))
+        finish(command("bash").args(["-c", script, DLOCK.path()]).env("DLOCK_STORE", url))
     };
     sh(r#"yes | "$0" run k -- head -1"#).is(0, "y\n", "");
     sh(r#""$0" run k -- yes | head -1; exit ${PIPESTATUS[0]}"#).is(141, "y\n", "");

@@ -11,7 +11,7 @@ fn root(name: &str) -> PathBuf {
 
 #[track_caller]
 fn is_up_to_date(file: &str, args: &[&str]) {
-    let done = finish(command(DLOCK).args(args));
+    let done = finish(command(DLOCK.path()).args(args));
     let committed = fs::read_to_string(root(file)).unwrap_or_default();
     assert!(done.status.success() && done.stdout == committed, "{file} is out of date; run tests/regenerate");
 }

@@ -129,7 +129,7 @@ fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
 #[test(ci)]
 fn all_released_json_fields_still_exist() {
     let Some(old) = released() else { return };
-    let [old, new] = [old, DLOCK].map(|binary| {
+    let [old, new] = [old, DLOCK.path()].map(|binary| {
         let done = run(binary, DOCUMENTS);
         let documents = serde_json::Deserializer::from_str(&done.stdout).into_iter::<Value>();
         let shape = |document: serde_json::Result<Value>| {
@@ -149,7 +149,7 @@ fn all_released_json_fields_still_exist() {
 #[test(ci)]
 fn all_released_metrics_still_exist() {
     let Some(old) = released() else { return };
-    let [old, new] = [old, DLOCK].map(|binary| {
+    let [old, new] = [old, DLOCK.path()].map(|binary| {
         let script = "dlock run --once-per day k -- true; dlock acquire k >id; dlock run -n k -- true; dlock metrics";
         let done = run(binary, script);
         let name =

@@ -273,5 +273,5 @@ pub(super) fn check_exit_codes(binary: &str) {
 
 #[test]
 fn released_command_lines_keep_their_exit_codes() {
-    check_exit_codes(DLOCK);
+    check_exit_codes(DLOCK.path());
 }

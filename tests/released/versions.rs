@@ -27,7 +27,7 @@ fn no_update_is_lost_while_the_files_of_free_keys_are_deleted() {
         iter::repeat_with(run).take_while(|()| !enough.load(Ordering::Relaxed)).count() + 1
     };
     let runs: usize = thread::scope(|scope| {
-        let threads = [DLOCK, released].map(|binary| scope.spawn(move || count(binary)));
+        let threads = [DLOCK.path(), released].map(|binary| scope.spawn(move || count(binary)));
         let directory = FileBackend::open(&store.path("locks"), true).expect("it is ours");
         let mut files = BTreeSet::new();
         while files.len() < 20 {
@@ -47,7 +47,7 @@ fn both_versions_see_all_of_a_long_queue_and_lose_no_update() {
     let store = Store::new();
     let counter = store.path("counter");
     fs::write(&counter, "0\n").expect("a file");
-    let versions = [DLOCK, released].map(|binary| Version { store: &store, binary });
+    let versions = [DLOCK.path(), released].map(|binary| Version { store: &store, binary });
     let holder = versions[0].hold("k", &[]);
     let count = format!("read n <{0}; echo $((n + 1)) >{0}", counter.display());
     let waiters: Vec<Running> =
@@ -121,7 +121,7 @@ impl Version<'_> {
 /// Each run uses its own key, because the version that creates a record determines its layout.
 fn both_ways<'a>(store: &'a Store, test: impl Fn(Version<'a>, Version<'a>, &str)) {
     let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
     test(old, new, "made-by-old");
     test(new, old, "made-by-new");
 }
@@ -221,13 +221,13 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
 #[test(ci(released_ordered))]
 fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
-    check_replacement(Version { store, binary }, Version { store, binary: DLOCK });
+    check_replacement(Version { store, binary }, Version { store, binary: DLOCK.path() });
 }
 
 #[test(ci(released_ordered))]
 fn a_holder_of_the_new_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
-    check_replacement(Version { store, binary: DLOCK }, Version { store, binary });
+    check_replacement(Version { store, binary: DLOCK.path() }, Version { store, binary });
 }
 
 /// Checks that a build of `second` stops a holder of `first`, and waits for its end ahead of the queue.
@@ -378,13 +378,13 @@ fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
 #[test(ci(released_stores))]
 fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
-    check_store_id(Version { store, binary: DLOCK }, Version { store, binary });
+    check_store_id(Version { store, binary: DLOCK.path() }, Version { store, binary });
 }
 
 #[test(ci(released_stores))]
 fn the_new_version_works_on_a_store_with_an_id_of_the_released_one_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
-    check_store_id(Version { store, binary }, Version { store, binary: DLOCK });
+    check_store_id(Version { store, binary }, Version { store, binary: DLOCK.path() });
 }
 
 /// Checks that `second` accepts only the id that `first` has given to the store, and keeps that id.
@@ -499,7 +499,7 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
 #[test(ci(released_stores))]
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {
     let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
     let holder = old.hold("k", &["--ttl", "15s"]);
     new.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
     new.run(&["run", "-w", "0.1", "k", "--", "true"]).says(75, &["'k' is held by"]);
@@ -555,7 +555,7 @@ fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
 #[test(ci(released_kinds, quorum), all(released_stores))]
 fn both_versions_take_turns_on_a_job_and_lose_no_success_attempt_or_count(store: &Store) {
     let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
     let yearly = crate::jobs::schedule::yearly();
     let job = |version: Version, script| version.run(&["run", "-q", "k", &yearly, "--attempts", "4", "-c", script]);
     let daily = || new.run(&["history", "k", "--daily", "--json"]);
@@ -575,7 +575,7 @@ fn both_versions_take_turns_on_a_job_and_lose_no_success_attempt_or_count(store:
 #[test(ci(file, redis), all(released_stores))]
 fn a_day_with_runs_that_the_released_version_has_not_counted_is_not_drawn_as_ok(store: &Store) {
     let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK].map(|binary| Version { store, binary });
+    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
     for (key, last) in [("old-is-last", old), ("new-is-last", new)] {
         new.run(&["run", key, "--", "true"]).is(0, "", "");
         old.run(&["run", key, "--", "false"]).is(1, "", "");

@@ -38,7 +38,7 @@ pub(crate) fn counts_exactly(mut store: Store, disrupt: &dyn Fn(&mut Store)) {
                 while !over.load(Ordering::Relaxed) {
                     let script = journal.visit(&format!("{process}.{done}"), body);
                     let args = ["run", "k", "--ttl", "6", "--store-timeout", "60", "--", "sh", "-c", &script];
-                    let mut run = super::command(super::DLOCK);
+                    let mut run = super::command(super::DLOCK.path());
                     // A failed release is no error: the lease then ends by itself.
                     let result = super::finish(run.args(args).env("DLOCK_STORE", url).current_dir(dir));
                     assert!(result.status.success(), "{result:#?}");

@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 pub(crate) mod address;
 pub(crate) mod ask;
+mod binary;
 #[cfg(feature = "remote")]
 pub(crate) mod certificates;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -76,6 +77,7 @@ use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::{Pid, gethostname};
 use tempfile::TempDir;
 
+pub(crate) use self::binary::{DLOCK, DYNAMIC_DLOCK};
 pub(crate) use self::programs::{has, install, skipped};
 
 /// The timeout of every wait. No condition takes this long unless it never comes true.
@@ -83,18 +85,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A `-w` or `--store-timeout` of this length only keeps a test from hanging, unless the test expects it to run out.
 const LONG_WAIT: Duration = Duration::from_secs(10);
-
-/// The binary under test: the one that Cargo built with the tests, or the one in `DLOCK_UNDER_TEST` at compile time.
-pub(crate) const DLOCK: &str = match option_env!("DLOCK_UNDER_TEST") {
-    Some(path) => path,
-    None => env!("CARGO_BIN_EXE_dlock"),
-};
-
-/// The same program, linked dynamically: the one in `DLOCK_DYNAMIC` at compile time, if [`DLOCK`] is static.
-pub(crate) const DYNAMIC_DLOCK: &str = match option_env!("DLOCK_DYNAMIC") {
-    Some(path) => path,
-    None => DLOCK,
-};
 
 /// A store that belongs to one test: a lock directory, a server, or a part of a shared server.
 pub(crate) struct Store {
@@ -421,7 +411,7 @@ impl Store {
 
     /// Returns a dlock command with these arguments that uses this store.
     pub(crate) fn dlock(&self, args: &[&str]) -> Command {
-        self.dlock_of(DLOCK, args)
+        self.dlock_of(DLOCK.path(), args)
     }
 
     /// Returns the same command for another binary.

@@ -21,7 +21,7 @@ impl Store {
         }
         let mut strace = command("strace");
         strace.args(options).arg("-o").arg(self.path("calls"));
-        let done = finish(strace.arg(DLOCK).args(args).env("DLOCK_STORE", self.url()));
+        let done = finish(strace.arg(DLOCK.path()).args(args).env("DLOCK_STORE", self.url()));
         (!done.stderr.contains("ptrace") || skipped("strace may not trace here")).then_some(done)
     }
 

@@ -41,7 +41,7 @@ impl WallClock {
     /// A static binary would ignore the library, so the dynamic one takes its place. Set the standard streams afterwards.
     pub(crate) fn shift<'a>(&self, command: &'a mut Command, seconds: i64) -> &'a mut Command {
         let mut dynamic = Command::new(command.get_program());
-        dynamic.args(command.get_args().map(|word| word.to_string_lossy().replace(DLOCK, DYNAMIC_DLOCK)));
+        dynamic.args(command.get_args().map(|word| word.to_string_lossy().replace(DLOCK.path(), DYNAMIC_DLOCK.path())));
         for (name, value) in command.get_envs() {
             match value {
                 Some(value) => dynamic.env(name, value),

@@ -27,7 +27,8 @@ const STUBBORN: &str = "setsid sh -c 'trap \"\" TERM; echo $$ >stubborn; exec sl
 fn script(store: &Store, lines: &str) -> Running {
     let mut shell = command("setsid");
     shell.args(["bash", "-c", lines]).current_dir(store.dir.path());
-    let mut script = Running::start(shell.env("DLOCK_STORE", store.url()).env("DLOCK", DLOCK).env("DLOCK_KEY", "k"));
+    let mut script =
+        Running::start(shell.env("DLOCK_STORE", store.url()).env("DLOCK", DLOCK.path()).env("DLOCK_KEY", "k"));
     script.await_line("ready");
     script
 }
@@ -97,7 +98,8 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
         if !crate::stores::file::users::may_unshare() {
             return;
         }
-        finish(command("unshare").args(["--net", DLOCK, "release", "-S", store.url(), "k", id.trim()])).is(0, "", "");
+        finish(command("unshare").args(["--net", DLOCK.path(), "release", "-S", store.url(), "k", id.trim()]))
+            .is(0, "", "");
     } else {
         let id = dlock::model::LeaseId::parse(id.trim()).expect("a lease id");
         let url = dlock::store::StoreUrl::parse(store.url(), store.dir.path()).expect("a URL");
@@ -231,7 +233,7 @@ fn the_process_must_exist() {
     assert!(zombie.has_ended());
     store.run(&["acquire", "k", "--while", "2147483647"]).says(64, &["there is no process 2147483647"]);
     let mut shell = command("sh");
-    shell.args(["-c", "exec \"$0\" acquire k --while $$", DLOCK]).env("DLOCK_STORE", store.url());
+    shell.args(["-c", "exec \"$0\" acquire k --while $$", DLOCK.path()]).env("DLOCK_STORE", store.url());
     finish(&mut shell).says(64, &["is this dlock itself"]);
     assert!(store.is_untouched());
 }

@@ -13,7 +13,7 @@ use crate::support::{DLOCK, Running, Store, command, finish, has, wait_for};
 fn container(store: &Store, lines: &str) -> Command {
     let mut container = command("unshare");
     container.args(["--pid", "--kill-child", "--mount-proc", "sh", "-c", lines]).current_dir(store.dir.path());
-    container.env("DLOCK_STORE", store.url()).env("DLOCK", DLOCK);
+    container.env("DLOCK_STORE", store.url()).env("DLOCK", DLOCK.path());
     container
 }
 
@@ -36,7 +36,7 @@ fn a_release_from_another_container_spares_the_script_of_a_busy_key(store: &Stor
     let signal = |signal| kill(Pid::from_raw(keeper), signal).expect("it runs");
     // The keeper hears of the release only after the events of the key have changed completely.
     signal(Signal::SIGSTOP);
-    let mut release = store.dlock_of("unshare", &["--net", DLOCK, "release", "k", id.trim()]);
+    let mut release = store.dlock_of("unshare", &["--net", DLOCK.path(), "release", "k", id.trim()]);
     let mut nearby = store.dlock(&["release", "k", id.trim()]);
     // A server is out of reach from another network namespace.
     finish(if store.url().starts_with("file:") && may_unshare() { &mut release } else { &mut nearby }).is(0, "", "");

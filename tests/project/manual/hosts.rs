@@ -16,7 +16,7 @@ impl Hosts {
         let hosts = Self { night: Night::new() };
         let bin = hosts.night.store.path("bin");
         fs::create_dir(&bin).expect("a folder for programs");
-        std::os::unix::fs::symlink(DYNAMIC_DLOCK, bin.join("dlock")).expect("a link to dlock");
+        std::os::unix::fs::symlink(DYNAMIC_DLOCK.path(), bin.join("dlock")).expect("a link to dlock");
         hosts.install("nightly-report", "echo report written");
         hosts.install("nightly-import", "echo imported");
         hosts

@@ -66,7 +66,7 @@ fn run(store: &Store, script: &str) -> crate::support::Done {
     fs::create_dir_all(&bin).expect("a folder for programs");
     let link = bin.join("dlock");
     if !link.exists() {
-        std::os::unix::fs::symlink(DLOCK, link).expect("a link to dlock");
+        std::os::unix::fs::symlink(DLOCK.path(), link).expect("a link to dlock");
     }
     for job in ["nightly-report", "nightly-import", "report", "fetch"] {
         fs::write(bin.join(job), "#!/bin/sh\necho ran\n").expect("a job");
@@ -209,12 +209,12 @@ fn the_example_config_file_is_valid() {
     let example = blocks[0].replace("lab.example", &crate::support::address::new_host());
     fs::write(store.path("config.toml"), example).expect("a config file");
     fs::write(store.path("prod.url"), store.url()).expect("a URL file");
-    let mut dlock = command(DLOCK);
+    let mut dlock = command(DLOCK.path());
     dlock.args(["run", "k", "--", "echo", "in"]).env("DLOCK_CONFIG", store.path("config.toml"));
     finish(&mut dlock).is(0, "in\n", "");
     assert!(store.keeps("k"));
     // The server in the example does not exist.
-    let mut dlock = command(DLOCK);
+    let mut dlock = command(DLOCK.path());
     dlock.args(["-S", "lab", "--store-timeout", "0.1", "fence", "k"]).env("DLOCK_CONFIG", store.path("config.toml"));
     finish(&mut dlock).says(if cfg!(feature = "redis") { 69 } else { 78 }, &["redis"]);
 }
@@ -350,7 +350,7 @@ fn a_build_needs_the_glibc_that_the_manual_names() {
     if !has("objdump") {
         return;
     }
-    let symbols = finish(command("objdump").args(["-T", crate::support::DYNAMIC_DLOCK])).stdout;
+    let symbols = finish(command("objdump").args(["-T", crate::support::DYNAMIC_DLOCK.path()])).stdout;
     let versions = symbols.split("GLIBC_2.").skip(1).filter_map(|rest| rest.split(')').next()?.parse::<u32>().ok());
     let newest = versions.max().expect("it is linked with glibc");
     let named = format!("A build on Debian 12 (x86-64) needs glibc 2.{newest}.");

@@ -81,7 +81,7 @@ fn doctor_shows_the_source_of_each_setting() {
         };
         report["settings"].as_array().expect("a list").iter().map(from).collect::<BTreeMap<_, _>>()
     };
-    let default = from(command(DLOCK).env("XDG_STATE_HOME", store.dir.path()));
+    let default = from(command(DLOCK.path()).env("XDG_STATE_HOME", store.dir.path()));
     for name in ["store", "store_timeout", "ttl", "kill_after"] {
         assert_eq!(default[name], "default");
     }
@@ -89,15 +89,15 @@ fn doctor_shows_the_source_of_each_setting() {
     let text = format!("store = '{url}'\nttl = '1m'\nkill_after = '2s'\nstore_timeout = '3s'\n");
     fs::write(&config, text).expect("a file");
     let config = config.display().to_string();
-    let configured = from(command(DLOCK).args(["--config", &config]));
+    let configured = from(command(DLOCK.path()).args(["--config", &config]));
     assert_eq!(configured["config"], "--config");
     for name in ["store", "store_timeout", "ttl", "kill_after"] {
         assert_eq!(configured[name], config);
     }
-    assert_eq!(from(command(DLOCK).env("DLOCK_STORE", &url))["store"], "DLOCK_STORE");
-    assert_eq!(from(command(DLOCK).env("DLOCK_STORE_FILE", &file))["store"], "DLOCK_STORE_FILE");
-    assert_eq!(from(command(DLOCK).args(["--store-file", &file]))["store"], "--store-file");
-    let flags = from(command(DLOCK).env("DLOCK_STORE", "file:/x").args(["-S", &url, "--store-timeout", "3s"]));
+    assert_eq!(from(command(DLOCK.path()).env("DLOCK_STORE", &url))["store"], "DLOCK_STORE");
+    assert_eq!(from(command(DLOCK.path()).env("DLOCK_STORE_FILE", &file))["store"], "DLOCK_STORE_FILE");
+    assert_eq!(from(command(DLOCK.path()).args(["--store-file", &file]))["store"], "--store-file");
+    let flags = from(command(DLOCK.path()).env("DLOCK_STORE", "file:/x").args(["-S", &url, "--store-timeout", "3s"]));
     assert_eq!((&*flags["store"], &*flags["store_timeout"]), ("--store", "--store-timeout"));
 }
 
@@ -253,7 +253,7 @@ fn doctor_wraps_lines_only_on_a_terminal() {
     set_mode(&store.path("locks"), 0o777);
     let piped = store.run(&["doctor"]).stdout;
     assert!(piped.lines().any(|line| line.len() > 80), "{piped}");
-    let mut terminal = Terminal::start_sized(&store, command(DLOCK).arg("doctor"), 40, 60);
+    let mut terminal = Terminal::start_sized(&store, command(DLOCK.path()).arg("doctor"), 40, 60);
     let screen = terminal.await_screen(|screen| screen.contains("1 error"));
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(words(&screen), words(&piped));

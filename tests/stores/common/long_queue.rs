@@ -58,7 +58,7 @@ fn waiters_of_a_very_long_queue_get_the_key_in_order(kind: &str) {
     let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.hold("k");
-    let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
+    let mut waiters = crowd(store, &journal, DLOCK.path(), ("crowd", RECORD));
     if store.url().starts_with("nats") {
         // On NATS, the status shows a waiter shortly before its request ends. Until then, others may pass it.
         for waiter in &waiters {
@@ -85,9 +85,9 @@ fn waiters_that_die_or_leave_do_not_delay_a_very_long_queue(kind: &str) {
     let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.hold("k");
-    let mut waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD));
+    let mut waiters = crowd(store, &journal, DLOCK.path(), ("crowd", RECORD));
     let [left, killed, frozen] = [(); 3].map(|()| store.waiting("k", &[], &journal.visit("late", ":")));
-    waiters.extend(crowd(store, &journal, DLOCK, ("others", 20)));
+    waiters.extend(crowd(store, &journal, DLOCK.path(), ("others", 20)));
     let all = overflow(store);
     left.signal(SIGTERM);
     assert_eq!(left.finish().status.signal(), Some(SIGTERM as i32));
@@ -133,7 +133,7 @@ fn clients_of_0_1_0_share_a_very_long_queue(kind: &str) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let mut waiters = crowd(store, &journal, old, ("old", RECORD));
-    waiters.extend(crowd(store, &journal, DLOCK, ("new", 20)));
+    waiters.extend(crowd(store, &journal, DLOCK.path(), ("new", 20)));
     assert_eq!(overflow(store), 20);
     // These come before the others, because they do not know of them.
     waiters.extend(crowd(store, &journal, old, ("late", 3)));
@@ -151,7 +151,7 @@ fn a_table_without_room_for_the_overflow_queue_is_enough() {
     store.mysql_sql("ALTER TABLE $T_life MODIFY lease CHAR(32) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL");
     let journal = Journal::new(store);
     let holder = store.hold("k");
-    let waiters = crowd(store, &journal, DLOCK, ("crowd", RECORD + 10));
+    let waiters = crowd(store, &journal, DLOCK.path(), ("crowd", RECORD + 10));
     assert_eq!(overflow(store), 0);
     holder.finish().is(0, "", "");
     for waiter in waiters {
@@ -166,7 +166,7 @@ fn the_last_living_waiters_of_a_very_long_queue_get_the_key(kind: &str) {
     let Some(store) = &store(kind) else { return };
     let journal = Journal::new(store);
     let holder = store.holding("k", &["--ttl", "10"], "echo ready; cat >/dev/null");
-    let mut dead = crowd(store, &journal, DLOCK, ("dead", RECORD));
+    let mut dead = crowd(store, &journal, DLOCK.path(), ("dead", RECORD));
     dead.extend((0..2).map(|_| store.waiting("k", &[], "true")));
     let last: Vec<Running> =
         (0..4).map(|number| store.waiting("k", &[], &journal.visit(&number.to_string(), ":"))).collect();

@@ -27,7 +27,7 @@ fn wait(store: &Store, binary: &'static str, count: usize) -> Vec<Running> {
 /// Starts as many waiters as a record has room for, one after the other.
 fn fill_record(store: &Store) -> Vec<Running> {
     let start = |place| {
-        let waiter = wait(store, DLOCK, 1).remove(0);
+        let waiter = wait(store, DLOCK.path(), 1).remove(0);
         store.await_waiting("k", place);
         waiter
     };
@@ -41,7 +41,7 @@ fn waiters_that_do_not_fit_in_the_record_move_up_and_leave_no_entries() {
     }
     let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
-    let waiters = wait(&store, DLOCK, 60);
+    let waiters = wait(&store, DLOCK.path(), 60);
     store.await_waiting("k", 60);
     let record = &all_under(store.etcd().host(), &store.etcd().record("k"))[0].value;
     let record: serde_json::Value = serde_json::from_str(record).expect("a record");
@@ -63,7 +63,7 @@ fn a_waiter_can_leave_the_overflow_queue() {
     let store = Store::on_etcd(usual_etcd());
     let holder = store.hold("k");
     let waiters = fill_record(&store);
-    let stopped = wait(&store, DLOCK, 1).remove(0);
+    let stopped = wait(&store, DLOCK.path(), 1).remove(0);
     wait_for("an entry", || overflow(&store) == 1);
     store.run(&["run", "-w", "1", "k", "--", "true"]).says(75, &["'k' is held by"]);
     assert_eq!(overflow(&store), 1);
@@ -85,7 +85,7 @@ fn a_waiter_in_the_overflow_queue_gets_the_key_after_all_others_have_died() {
     // The leases of the dead waiters last as long as this.
     let tree = store.holding_tree(&["--ttl", "20"]);
     let dead = fill_record(&store);
-    let survivor = wait(&store, DLOCK, 1).remove(0);
+    let survivor = wait(&store, DLOCK.path(), 1).remove(0);
     wait_for("an entry", || overflow(&store) == 1);
     for process in dead.iter().chain([&tree.dlock]) {
         process.signal(Signal::SIGKILL);
@@ -132,7 +132,7 @@ fn waiters_move_up_although_0_1_0_does_not_move_them() {
         waiters.extend(wait(&store, old, 4));
         store.await_waiting("k", waiters.len());
     }
-    waiters.extend(wait(&store, DLOCK, 4));
+    waiters.extend(wait(&store, DLOCK.path(), 4));
     wait_for("entries", || overflow(&store) == 4);
     holder.finish().is(0, "", "");
     for waiter in waiters {

@@ -31,7 +31,7 @@ fn files_and_directories_are_created_for_the_user_only() {
     let store = Store::new();
     finish(
         command("sh")
-            .args(["-c", "umask 0; exec \"$@\"", "sh", DLOCK])
+            .args(["-c", "umask 0; exec \"$@\"", "sh", DLOCK.path()])
             .args(RUN)
             .env("DLOCK_STORE", format!("file:{}", store.path("deep/er/locks").display())),
     )
@@ -292,7 +292,7 @@ fn doctor_notes_a_directory_that_only_one_unit_sees() {
     fs::create_dir_all(store.path("systemd-private-5f2e-cron.service-x/tmp")).expect("a folder");
     let mount = "mount --make-rprivate / && mount --bind systemd-private-*/tmp locks && exec \"$@\"";
     let mut doctor = command("unshare");
-    doctor.args(["-m", "sh", "-c", mount, "sh", DLOCK, "doctor", "--json"]).current_dir(store.dir.path());
+    doctor.args(["-m", "sh", "-c", mount, "sh", DLOCK.path(), "doctor", "--json"]).current_dir(store.dir.path());
     let done = finish(doctor.env("DLOCK_STORE", store.url()));
     assert!(done.stdout.contains("private-directory"), "{done:#?}");
 }
@@ -334,7 +334,7 @@ pub(crate) fn with_mounts(store: &Store, script: &str) -> Option<Done> {
         return None;
     }
     let mut shell = command("unshare");
-    shell.args(["-m", "sh", "-c", script, "sh", DLOCK]).current_dir(store.dir.path());
+    shell.args(["-m", "sh", "-c", script, "sh", DLOCK.path()]).current_dir(store.dir.path());
     Some(finish(&mut shell))
 }
 

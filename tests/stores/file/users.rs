@@ -36,7 +36,7 @@ pub(crate) fn may_unshare() -> bool {
 pub(crate) fn copy_dlock(path: &Path) {
     // Another process writes the copy, because a parallel test that forks would inherit the open file, and a file that
     // is open for writing cannot be executed.
-    finish(command("install").args(["-m", "755", DLOCK]).arg(path)).is(0, "", "");
+    finish(command("install").args(["-m", "755", DLOCK.path()]).arg(path)).is(0, "", "");
 }
 
 /// Returns a dlock command that runs as another user, with umask 077 and `group` as its only group.

@@ -67,7 +67,10 @@ fn a_pod_uses_its_service_account_with_the_printed_role_while_its_token_rotates(
             let script = "mount -t tmpfs none /var/run && mkdir -p /var/run/secrets/kubernetes.io && \
                           ln -s \"$0\" /var/run/secrets/kubernetes.io/serviceaccount && exec \"$@\"";
             let mut pod = command("unshare");
-            pod.args(["-m", "sh", "-c", script]).arg(store.path("")).args([DLOCK, "-S", "kubernetes://"]).args(args);
+            pod.args(["-m", "sh", "-c", script])
+                .arg(store.path(""))
+                .args([DLOCK.path(), "-S", "kubernetes://"])
+                .args(args);
             Running::start(
                 pod.env("KUBERNETES_SERVICE_HOST", &place.api.host).env("KUBERNETES_SERVICE_PORT", PORT.to_string()),
             )
@@ -108,7 +111,7 @@ fn the_files_of_kubeconfig_are_merged_and_a_nested_run_keeps_the_context() {
             .and_then(|()| fs::write(store.path(".kube/config"), rest))
             .expect("files");
         let run = |url: &str, list: &str, script: &str| {
-            let mut dlock = store.dlock(&["run", "k", "--", "sh", "-c", script, DLOCK]);
+            let mut dlock = store.dlock(&["run", "k", "--", "sh", "-c", script, DLOCK.path()]);
             dlock.env("DLOCK_STORE", url).env("KUBECONFIG", list).env("HOME", store.path(""));
             finish(dlock.current_dir(store.path("")))
         };
@@ -198,7 +201,7 @@ fn a_plugin_may_print_a_client_certificate() {
 fn a_plugin_works_if_the_caller_ignores_sigchld() {
     on_a_share(|store| {
         let url = url_with_plugin(store, r#"status="\"token\": \"$GOOD\"""#);
-        finish(command("env").args(["--ignore-signal=CHLD", DLOCK, "run", "-S", &url, "k", "--", "true"]))
+        finish(command("env").args(["--ignore-signal=CHLD", DLOCK.path(), "run", "-S", &url, "k", "--", "true"]))
             .is(0, "", "");
     });
 }
@@ -245,7 +248,7 @@ fn a_nested_run_stays_in_its_cluster_and_namespace_or_refuses() {
         let nested = |step: &str| {
             url_of(store, &json!({ "token": TOKEN }));
             let script = format!("{step}; \"$0\" run -n k -- echo in");
-            let mut outer = store.dlock(&["run", "k", "--", "sh", "-c", &script, DLOCK]);
+            let mut outer = store.dlock(&["run", "k", "--", "sh", "-c", &script, DLOCK.path()]);
             outer.env_remove("DLOCK_STORE").env("DLOCK_STORE_FILE", "url").env("KUBECONFIG", "user");
             finish(outer.current_dir(store.path("")))
         };

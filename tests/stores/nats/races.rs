@@ -43,7 +43,7 @@ fn concurrent_first_runs_do_not_crash_the_server() {
             let start = |client: u32| {
                 // All of them start when their standard input is closed.
                 let words =
-                    ["-c", r#"read -r _; exec "$0" run -S "$1" "$2" -- true"#, DLOCK, &url, &client.to_string()];
+                    ["-c", r#"read -r _; exec "$0" run -S "$1" "$2" -- true"#, DLOCK.path(), &url, &client.to_string()];
                 Running::start(command("sh").args(words))
             };
             let mut runs: Vec<Running> = (0..CLIENTS).map(start).collect();

@@ -65,7 +65,8 @@ fn a_late_write_takes_no_key_from_its_holder(store: &Store) {
         let log = store.path(&format!("calls{step}"));
         let mut strace = command("strace");
         strace.args(["-D", "-f", "-e", &format!("inject=fsync:signal=STOP:when={step}"), "-o"]).arg(&log);
-        let mut late = Running::start(strace.args([DLOCK, "run", "-S", store.url(), "-n", "k", "--", "echo", "ran"]));
+        let mut late =
+            Running::start(strace.args([DLOCK.path(), "run", "-S", store.url(), "-n", "k", "--", "echo", "ran"]));
         wait_for("a frozen helper", || {
             fs::read_to_string(&log).is_ok_and(|calls| calls.contains("stopped by SIGSTOP"))
         });

@@ -20,7 +20,7 @@ fn run_in_guest(stamps: Stamps, lines: &str) {
     let folder = tempfile::tempdir().expect("a directory");
     let mut boot = command(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores/nfs/guest/boot"));
     let mut guest =
-        Running::start(boot.arg(folder.path()).args([&(stamps as u16).to_string(), lines]).env("DLOCK", DLOCK));
+        Running::start(boot.arg(folder.path()).args([&(stamps as u16).to_string(), lines]).env("DLOCK", DLOCK.path()));
     let mut console = Vec::new();
     while let Some(line) = guest.read_line() {
         if line.trim_end() == "progress" {

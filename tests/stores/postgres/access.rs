@@ -167,7 +167,8 @@ fn the_table_can_be_in_another_schema() {
     let url = store.url().replace("prefix=", &format!("prefix={schema}."));
     store.run(&["-S", &url, "run", "k", "--", "true"]).is(0, "", "");
     assert_eq!(shared_sql(&format!("SELECT key FROM {schema}.{}", store.prefix_of_tables())), "k");
-    let script = command(crate::support::DLOCK).args(["-S", &url, "setup", "--print"]).output().expect("it runs");
+    let script =
+        command(crate::support::DLOCK.path()).args(["-S", &url, "setup", "--print"]).output().expect("it runs");
     assert!(String::from_utf8_lossy(&script.stdout).contains(&format!("GRANT USAGE ON SCHEMA \"{schema}\"")));
 }
 

@@ -116,7 +116,7 @@ fn a_nested_run_keeps_the_server_unless_a_flag_names_the_store_anew() {
     fs::write(it.store.path("url"), url).expect("a file");
     let nested = |option: &str| {
         let script = format!("AWS_ENDPOINT_URL=$1 AWS_REGION=eu-west-1 \"$0\" run {option} -n k -- echo in");
-        let mut outer = it.store.dlock(&["run", "k", "--", "sh", "-c", &script, DLOCK, &it.server.endpoint()]);
+        let mut outer = it.store.dlock(&["run", "k", "--", "sh", "-c", &script, DLOCK.path(), &it.server.endpoint()]);
         outer.env_remove("DLOCK_STORE").env("DLOCK_STORE_FILE", it.store.path("url"));
         finish(outer.env("AWS_ENDPOINT_URL", it.front.endpoint()))
     };

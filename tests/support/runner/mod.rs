@@ -62,7 +62,7 @@ pub(crate) fn tier() -> Tier {
 
 /// Returns what the user has to change if a path would break the shell scripts of the tests, or `LD_PRELOAD`.
 fn unusable_path() -> Option<&'static str> {
-    if super::DLOCK.contains(['\'', '"']) {
+    if super::DLOCK.path().contains(['\'', '"']) {
         return Some("the path of the binary has a quote; move the clone");
     }
     if env::temp_dir().to_string_lossy().contains([' ', '\'', '"']) {

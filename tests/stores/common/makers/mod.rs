@@ -21,7 +21,7 @@ fn compare(tool: &str, part: u64) {
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores/common/makers/compare.py"),
     ]);
     python.envs(std::env::var_os("PYTHONPATH").map(|path| ("PYTHONPATH", path)));
-    let done = python.args([tool, DLOCK, &first, &CONFIGS.to_string()]).output().expect("Python starts");
+    let done = python.args([tool, DLOCK.path(), &first, &CONFIGS.to_string()]).output().expect("Python starts");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&[done.stdout, done.stderr].concat()));
 }
 
