@@ -268,6 +268,12 @@ fn completion_does_not_wait_for_a_silent_pipe() {
     let mut keys = command(DLOCK.path());
     keys.args(["keys", "--", "dlock", "--store-file", &url, "unlock", ""]);
     assert_shorter!(fastest_of_three(&mut keys), Duration::from_secs(1));
+
+    // With a file in place of the pipe, the same line offers a key. So only the pipe has kept it from doing that.
+    let _holder = store.hold("held");
+    fs::remove_file(&url).expect("it is ours");
+    fs::write(&url, store.url()).expect("a file");
+    wait_for("the key to be offered", || finish(&mut keys).stdout == "held\n");
 }
 
 /// Returns the shortest of three run times of a `dlock keys` that prints nothing. A loaded machine may delay a run.

@@ -38,8 +38,10 @@ fn run_with_config(store: &Store, text: &str, args: &[&str]) -> Done {
 
 /// Checks that dlock printed the fence of `k` in `store`. The fences of two stores differ.
 fn assert_uses_store(done: &Done, store: &Store) {
-    done.is(0, &store.run(&["fence", "k"]).stdout, "");
-    assert_ne!(done.stdout, "0\n");
+    let printed = store.run(&["fence", "k"]).stdout;
+    let fence: u64 = printed.trim().parse().expect("a fence is a number");
+    assert!(fence > 0, "the key was never held");
+    done.is(0, &format!("{fence}\n"), "");
 }
 
 #[test]

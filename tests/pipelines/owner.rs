@@ -21,6 +21,8 @@ fn as_owner(store: &Store, verb: &str, rest: &[&str]) -> Done {
 fn acquire(store: &Store, ttl: &str) -> String {
     let done = as_owner(store, "acquire", &["--ttl", ttl]);
     assert_eq!(done.status.code(), Some(0), "{}", done.stderr);
+    let id = done.stdout.trim_end();
+    assert!(id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{done:#?}");
     done.stdout
 }
 
@@ -58,7 +60,10 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
 fn a_run_keeps_the_lease_of_its_owner_alive(store: &Store) {
     let ttl = store.least_ttl().max(Duration::from_secs(3));
     let lease = acquire(store, &format!("{}s", ttl.as_secs()));
-    as_owner(store, "run", &["--", "sleep", &(ttl.as_secs() + 2).to_string()]).is(0, "", "");
+    // The command outlasts the ttl. Then it prints its lease, and the exit code of a run of another owner.
+    let other = format!("env -u DLOCK_HELD -u DLOCK_HELD_BY '{DLOCK}' run -q -n k --owner another -- true");
+    let script = format!("sleep {}; echo $DLOCK_LEASE; {other}; echo $?", ttl.as_secs() + 2);
+    as_owner(store, "run", &["-c", &script]).is(0, &format!("{lease}75\n"), "");
     assert_eq!(acquire(store, "1h"), lease);
 }
 
