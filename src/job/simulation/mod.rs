@@ -27,14 +27,25 @@ fn live_through(seed: u64, numbers: Range<u64>) -> Vec<String> {
     faults
 }
 
-#[test]
-fn a_job_keeps_its_promises_in_a_thousand_months() {
+/// Checks this many months, on two threads.
+fn check_months(count: u64) {
     let seed = harness::seed();
     let faults = thread::scope(|scope| {
-        let first_half = scope.spawn(|| live_through(seed, 0..500));
-        let second_half = live_through(seed, 500..1000);
+        let first_half = scope.spawn(|| live_through(seed, 0..count / 2));
+        let second_half = live_through(seed, count / 2..count);
         [first_half.join().expect("the rules do not panic"), second_half].concat()
     });
     let summaries: Vec<&str> = faults.iter().filter_map(|fault| fault.lines().next()).collect();
     assert!(faults.is_empty(), "{}\n\nAll faults:\n{}", faults[0], summaries.join("\n"));
+}
+
+#[test]
+fn a_job_keeps_its_promises_in_a_hundred_months() {
+    check_months(100);
+}
+
+#[test]
+#[ignore = "it belongs to the tier ci"]
+fn a_job_keeps_its_promises_in_a_thousand_months() {
+    check_months(1000);
 }
