@@ -193,7 +193,7 @@ fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &["--note", "ours"]);
@@ -207,7 +207,7 @@ fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &[]);
@@ -218,13 +218,13 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_ordered))]
+#[test(ci(released_kinds), all(released_ordered))]
 fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
     check_replacement(Version { store, binary }, Version { store, binary: DLOCK.path() });
 }
 
-#[test(ci(released_ordered))]
+#[test(ci(released_kinds), all(released_ordered))]
 fn a_holder_of_the_new_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
     check_replacement(Version { store, binary: DLOCK.path() }, Version { store, binary });
@@ -245,7 +245,7 @@ fn check_replacement(first: Version, second: Version) {
     }
 }
 
-#[test(ci(released_ordered))]
+#[test(ci(released_kinds), all(released_ordered))]
 fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let mut holder = second.hold_and_stop_slowly(key, &[]);
@@ -258,7 +258,7 @@ fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let inner = format!("echo $DLOCK_FENCE; '{}' run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
@@ -279,7 +279,7 @@ fn both_versions_name_the_same_server_to_nested_runs(store: &Store) {
     store.run(&args).is(0, &old.stdout, "");
 }
 
-#[test(ci(released_ordered, bare_quorum))]
+#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
 fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let id = first.run(&["acquire", "--ttl", "1m", key]).stdout;
@@ -292,7 +292,7 @@ fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) 
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", "--min-hold", "1h", key, "--", "true"]).is(0, "", "");
@@ -302,7 +302,7 @@ fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let once = |version: Version| version.run(&["run", "-n", "--once-per", "1h", key, "--", "echo", "ran"]);
@@ -318,7 +318,7 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_ordered, bare_quorum))]
+#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
@@ -343,7 +343,7 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
     let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
@@ -375,13 +375,13 @@ fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
     check_store_id(Version { store, binary: DLOCK.path() }, Version { store, binary });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn the_new_version_works_on_a_store_with_an_id_of_the_released_one_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
     check_store_id(Version { store, binary }, Version { store, binary: DLOCK.path() });
@@ -417,7 +417,7 @@ fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
     finish(after.dlock(&["overdue"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
@@ -447,7 +447,7 @@ fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = second.hold(key, &[]);
@@ -496,7 +496,7 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_stores))]
+#[test(ci(released_kinds, quorum), all(released_stores))]
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {
     let Some(binary) = released() else { return };
     let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
@@ -521,7 +521,7 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(ci(released_ordered, bare_quorum))]
+#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
 fn both_versions_show_the_same_fence_and_history(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", key, "--", "sh", "-c", "exit 3"]).is(3, "", "");
@@ -536,7 +536,7 @@ fn both_versions_show_the_same_fence_and_history(store: &Store) {
     });
 }
 
-#[test(ci(released_ordered))]
+#[test(ci(released_kinds), all(released_ordered))]
 fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
     both_ways(store, |first, second, key| {
         let readers = [first.hold(key, &["-s"]), second.hold(key, &["-s"])];
