@@ -349,7 +349,7 @@ fn what_version_0_2_0_stored_opens_whole_in_another_boot() {
     reads_all_of_0_2_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
-#[test(quick(file, redis), ci(released_kinds))]
+#[test(quick(file, redis), ci(file, redis, postgres, mysql, nats, etcd, kubernetes, s3))]
 fn what_version_0_3_0_stored_opens_whole(kind: &str) {
     reads_all_of_0_3_0(dump_of(kind));
 }
@@ -359,7 +359,7 @@ fn what_version_0_3_0_stored_opens_whole_in_another_boot() {
     reads_all_of_0_3_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
-#[test(quick(file, redis), ci(released_kinds))]
+#[test(quick(file, redis), ci(file, redis, postgres, mysql, nats, etcd, kubernetes, s3))]
 fn what_version_0_4_0_stored_opens_whole(kind: &str) {
     reads_all_of_0_4_0(dump_of(kind));
 }

@@ -1,5 +1,5 @@
-//! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8) and 0.4.0 (1f495ab): their
-//! data, their command lines and their public Rust items.
+//! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8), 0.4.0 (1f495ab) and
+//! 0.5.0 (dc09f29): their data, their command lines and their public Rust items.
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it.
 //! `tests/run --all released` runs the tests of that release against the new binary.
@@ -18,7 +18,8 @@
 //!
 //! # After a release
 //!
-//! 1. Name its commit in `tests/released/build`, and empty the lists `changed` and `reworded.sed` beside it.
+//! 1. Name its commit in `tests/released/build`, and its seed in `tests/released/run`. Empty the lists `changed` and
+//!    `reworded.sed` beside them, apart from the line with the number of the new version.
 //! 2. Run `tests/released/write-api`. Do that only while today's `api.rs` compiles.
 //! 3. Add its new kinds of data to `tests/released/data/write.rs`, and its version to `tests/released/data.rs`. Then run
 //!    `DLOCK_RELEASED=$(tests/released/build) tests/run write_dumps --ignored`.

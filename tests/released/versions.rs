@@ -126,7 +126,7 @@ fn both_ways<'a>(store: &'a Store, test: impl Fn(Version<'a>, Version<'a>, &str)
     test(new, old, "made-by-new");
 }
 
-#[test(ci(released_kinds, quorum))]
+#[test(ci(each_kind, quorum))]
 fn each_version_enters_the_lease_of_an_owner_of_the_other_in_turn(store: &Store) {
     both_ways(store, |first, second, key| {
         let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
@@ -142,7 +142,7 @@ fn each_version_enters_the_lease_of_an_owner_of_the_other_in_turn(store: &Store)
     });
 }
 
-#[test(ci(released_kinds, quorum))]
+#[test(ci(each_kind, quorum))]
 fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &Store) {
     both_ways(store, |first, second, key| {
         let lease = first.run(&["acquire", key, "--owner", "pr", "--ttl", "1h"]).stdout;
@@ -159,7 +159,7 @@ fn each_version_frees_the_lease_of_an_owner_only_after_the_run_inside(store: &St
     });
 }
 
-#[test(ci(released_kinds, quorum))]
+#[test(ci(each_kind, quorum))]
 fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let steps = [
@@ -176,7 +176,7 @@ fn each_version_can_release_the_lease_of_a_keeper_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds))]
+#[test(ci(each_kind))]
 fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &["--sequence", "5"]);
@@ -193,7 +193,7 @@ fn each_version_keeps_the_terms_of_a_queue_and_a_key(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &["--note", "ours"]);
@@ -207,7 +207,7 @@ fn each_version_shows_the_holder_of_the_other_and_waits_for_it(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = first.hold(key, &[]);
@@ -218,13 +218,13 @@ fn each_version_can_unlock_a_holder_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds), all(released_ordered))]
+#[test(ci(each_kind), all(ordered_stores))]
 fn a_holder_of_the_released_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
     check_replacement(Version { store, binary }, Version { store, binary: DLOCK.path() });
 }
 
-#[test(ci(released_kinds), all(released_ordered))]
+#[test(ci(each_kind), all(ordered_stores))]
 fn a_holder_of_the_new_version_is_replaced(store: &Store) {
     let Some(binary) = released() else { return };
     check_replacement(Version { store, binary: DLOCK.path() }, Version { store, binary });
@@ -245,7 +245,7 @@ fn check_replacement(first: Version, second: Version) {
     }
 }
 
-#[test(ci(released_kinds), all(released_ordered))]
+#[test(ci(each_kind), all(ordered_stores))]
 fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let mut holder = second.hold_and_stop_slowly(key, &[]);
@@ -258,7 +258,7 @@ fn each_version_supersedes_a_replacing_waiter_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let inner = format!("echo $DLOCK_FENCE; '{}' run -n {key} -- sh -c 'echo $DLOCK_FENCE'", second.binary);
@@ -269,7 +269,7 @@ fn each_version_can_reenter_a_lease_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds))]
+#[test(ci(each_kind))]
 fn both_versions_name_the_same_server_to_nested_runs(store: &Store) {
     let Some(binary) = released() else { return };
     let args = ["run", "k", "-c", "printf %s \"$DLOCK_RESOLVED\""];
@@ -279,7 +279,7 @@ fn both_versions_name_the_same_server_to_nested_runs(store: &Store) {
     store.run(&args).is(0, &old.stdout, "");
 }
 
-#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
+#[test(ci(each_kind, bare_quorum), all(ordered_stores))]
 fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let id = first.run(&["acquire", "--ttl", "1m", key]).stdout;
@@ -292,7 +292,7 @@ fn each_version_can_renew_check_and_release_a_lease_of_the_other(store: &Store) 
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", "--min-hold", "1h", key, "--", "true"]).is(0, "", "");
@@ -302,7 +302,7 @@ fn each_version_respects_the_minimum_hold_time_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let once = |version: Version| version.run(&["run", "-n", "--once-per", "1h", key, "--", "echo", "ran"]);
@@ -318,7 +318,7 @@ fn each_version_respects_and_keeps_a_success_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
+#[test(ci(each_kind, bare_quorum), all(ordered_stores))]
 fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
@@ -343,7 +343,7 @@ fn each_version_respects_and_keeps_a_schedule_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
     let yearly = crate::jobs::schedule::yearly();
     both_ways(store, |first, second, key| {
@@ -375,13 +375,13 @@ fn each_version_counts_and_keeps_the_attempts_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn the_released_version_works_on_a_store_with_an_id_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
     check_store_id(Version { store, binary: DLOCK.path() }, Version { store, binary });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn the_new_version_works_on_a_store_with_an_id_of_the_released_one_and_keeps_it(store: &Store) {
     let Some(binary) = released() else { return };
     check_store_id(Version { store, binary }, Version { store, binary: DLOCK.path() });
@@ -417,7 +417,7 @@ fn the_released_version_changes_the_nodes_of_a_ring_with_an_id() {
     finish(after.dlock(&["overdue"]).env("DLOCK_STORE_ID", setup.store_id())).is(0, "", "");
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     both_ways(store, |first, second, key| {
         let [pattern, held, unused, exact] = ["/*", "/held", "/unused", "-exact"].map(|end| format!("{key}{end}"));
@@ -447,7 +447,7 @@ fn each_version_respects_a_pause_of_the_other_and_can_end_it(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) {
     both_ways(store, |first, second, key| {
         let holder = second.hold(key, &[]);
@@ -465,7 +465,7 @@ fn each_version_shows_the_refusals_and_unlock_notes_of_the_other(store: &Store) 
 
 /// Waiters of the first version fill the record. Behind them, in the overflow queue, the versions alternate.
 ///
-/// S3 and Kubernetes keep all waiters in the record.
+/// S3, Kubernetes and NFS keep all waiters in the record.
 #[test(ci(file, redis, postgres, mysql, nats, etcd), crowd)]
 fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     // A record in a database has the most room for waiters. Long notes make the record in a file long, too.
@@ -496,7 +496,7 @@ fn each_version_keeps_the_order_of_a_long_queue_of_the_other(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: &Store) {
     let Some(binary) = released() else { return };
     let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
@@ -521,7 +521,7 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(ci(released_kinds, bare_quorum), all(released_ordered))]
+#[test(ci(each_kind, bare_quorum), all(ordered_stores))]
 fn both_versions_show_the_same_fence_and_history(store: &Store) {
     both_ways(store, |first, second, key| {
         first.run(&["run", key, "--", "sh", "-c", "exit 3"]).is(3, "", "");
@@ -536,7 +536,7 @@ fn both_versions_show_the_same_fence_and_history(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds), all(released_ordered))]
+#[test(ci(each_kind), all(ordered_stores))]
 fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
     both_ways(store, |first, second, key| {
         let readers = [first.hold(key, &["-s"]), second.hold(key, &["-s"])];
@@ -552,39 +552,40 @@ fn both_versions_use_the_same_queue_and_can_share_a_key(store: &Store) {
     });
 }
 
-#[test(ci(released_kinds, quorum), all(released_stores))]
+#[test(ci(each_kind, quorum), all(every_store))]
 fn both_versions_take_turns_on_a_job_and_lose_no_success_attempt_or_count(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
     let yearly = crate::jobs::schedule::yearly();
-    let job = |version: Version, script| version.run(&["run", "-q", "k", &yearly, "--attempts", "4", "-c", script]);
-    let daily = || new.run(&["history", "k", "--daily", "--json"]);
-    for (version, attempt) in [new, old, new, old].into_iter().zip(1..) {
-        job(version, "printenv DLOCK_ATTEMPT; false").is(1, &format!("{attempt}\n"), "");
-    }
-    new.run(&["run", "--catch-up", "k", "--", "printenv", "DLOCK_ATTEMPT"]).is(0, "5\n", "");
-    job(old, "another-command").is(75, "", "");
-    assert_eq!(totals(&daily()), [1, 4, 0, 0]);
+    both_ways(store, |first, second, key| {
+        let job = |version: Version, script| version.run(&["run", "-q", key, &yearly, "--attempts", "4", "-c", script]);
+        let totals = || [first, second].map(|version| totals(&version.run(&["history", key, "--daily", "--json"])));
+        for (version, attempt) in [first, second, first, second].into_iter().zip(1..) {
+            job(version, "printenv DLOCK_ATTEMPT; false").is(1, &format!("{attempt}\n"), "");
+        }
+        first.run(&["run", "--catch-up", key, "--", "printenv", "DLOCK_ATTEMPT"]).is(0, "5\n", "");
+        job(second, "another-command").is(75, "", "");
+        assert_eq!(totals(), [[1, 4, 0, 0]; 2]);
 
-    old.run(&["forget", "k", "--yes"]).is(0, "", "");
-    assert_eq!(totals(&daily()), [0; 4]);
-    new.run(&["run", "k", "--", "true"]).is(0, "", "");
-    assert_eq!(totals(&daily()), [1, 0, 0, 0]);
+        second.run(&["forget", key, "--yes"]).is(0, "", "");
+        assert_eq!(totals(), [[0; 4]; 2]);
+        first.run(&["run", key, "--", "true"]).is(0, "", "");
+        assert_eq!(totals(), [[1, 0, 0, 0]; 2]);
+    });
 }
 
-#[test(ci(file, redis), all(released_stores))]
-fn a_day_with_runs_that_the_released_version_has_not_counted_is_not_drawn_as_ok(store: &Store) {
-    let Some(binary) = released() else { return };
-    let [old, new] = [binary, DLOCK.path()].map(|binary| Version { store, binary });
-    for (key, last) in [("old-is-last", old), ("new-is-last", new)] {
-        new.run(&["run", key, "--", "true"]).is(0, "", "");
-        old.run(&["run", key, "--", "false"]).is(1, "", "");
+#[test(ci(file, redis), all(every_store))]
+fn each_version_keeps_the_counts_of_the_other_after_their_events_are_gone(store: &Store) {
+    both_ways(store, |first, second, key| {
+        first.run(&["run", key, "--", "true"]).is(0, "", "");
+        first.run(&["run", key, "--", "false"]).is(1, "", "");
+        // These runs push the failure out of the events.
         for _ in 0..16 {
-            last.run(&["run", key, "--", "true"]).is(0, "", "");
+            second.run(&["run", key, "--", "true"]).is(0, "", "");
         }
-        let table = new.run(&["jobs", key]).stdout;
-        assert!(table.contains(".?"), "{table}");
-        assert_eq!(new.json(&["history", key, "--daily", "--json"])["days"][0]["partial"], true);
-    }
-    assert_eq!(totals(&new.run(&["history", "new-is-last", "--daily", "--json"])), [17, 0, 0, 0]);
+        for version in [first, second] {
+            assert_eq!(totals(&version.run(&["history", key, "--daily", "--json"])), [17, 1, 0, 0]);
+            assert_eq!(version.json(&["history", key, "--daily", "--json"])["days"][0]["partial"], false);
+            let table = version.run(&["jobs", key]).stdout;
+            assert!(table.contains(".!") && !table.contains('?'), "{table}");
+        }
+    });
 }

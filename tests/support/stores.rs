@@ -72,17 +72,12 @@ pub(crate) const BARE_QUORUM: Stores = server!("redis", "bare_quorum", super::re
 pub(crate) const POOLER: Stores = server!("postgres", "pooler", super::postgres::through_a_pooler);
 
 /// One store of each kind.
-pub(crate) const EACH_KIND: Stores = Stores::Set(&[RELEASED_KINDS, NFS]);
+pub(crate) const EACH_KIND: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3, NFS]);
 
 /// The stores that keep the queue in order, and support shared holders and slots.
-pub(crate) const ORDERED_STORES: Stores = Stores::Set(&[RELEASED_ORDERED, NFS]);
+pub(crate) const ORDERED_STORES: Stores = Stores::Set(&[EACH_KIND, VALKEY, SENTINEL, CLUSTER, RING]);
 
 pub(crate) const EVERY_STORE: Stores = Stores::Set(&[ORDERED_STORES, QUORUM]);
-
-/// The parts of these three sets that the last release has.
-pub(crate) const RELEASED_KINDS: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3]);
-pub(crate) const RELEASED_ORDERED: Stores = Stores::Set(&[RELEASED_KINDS, VALKEY, SENTINEL, CLUSTER, RING]);
-pub(crate) const RELEASED_STORES: Stores = Stores::Set(&[RELEASED_ORDERED, QUORUM]);
 
 /// Every store that dlock connects to.
 pub(crate) const EVERY_SERVER: Stores =
