@@ -10,7 +10,7 @@ use crate::support::{DLOCK, command, finish};
 
 /// The released subcommands.
 const VERBS: &str = "run status unlock pause resume fence acquire renew release check guard history metrics doctor setup \
-                     keys completions man wait overdue forget";
+                     keys completions man wait overdue forget jobs";
 
 #[test(ci)]
 fn the_command_lines_are_those_of_the_released_version() {
@@ -53,7 +53,7 @@ fn each_released_flag_is_tested_in_a_command_line() {
 
 /// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
 /// hold time, for pauses, refusals and successes, for schedules, builds and owners, for runs, for attempts and
-/// replacements, and for a store with an id.
+/// replacements, for jobs and their months, and for a store with an id.
 const DOCUMENTS: &str = "
     dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
     dlock acquire --json --note n held
@@ -101,14 +101,22 @@ const DOCUMENTS: &str = "
     dlock acquire --ttl 1h --sequence 1 replaced >id
     dlock run --report newer --replace --sequence 2 replaced -- dlock status --json replaced; cat newer
     dlock history --json --since 1h replaced spent closed
+    dlock run --report caught --catch-up spent -- true; cat caught
+    dlock jobs --json --grace 0
+    for _ in $(seq 17); do dlock run month -- true; done
+    dlock run month -c 'exit 3'; dlock run month -c 'kill $$'
+    dlock history --json month
+    dlock history --log-format json month 2>&1 >table
+    dlock history --daily --json month
+    dlock history --daily --json month late
     DLOCK_STORE_ID=$(dlock setup) dlock doctor --json
 ";
 
 /// The number of documents that this script prints.
-const DOCUMENT_COUNT: usize = 43;
+const DOCUMENT_COUNT: usize = 49;
 
 /// The fields whose values are fixed words.
-const WORDS: [&str; 9] = ["code", "event", "id", "level", "mode", "outcome", "reason", "result", "severity"];
+const WORDS: [&str; 10] = ["code", "event", "id", "level", "mode", "outcome", "reason", "result", "severity", "state"];
 
 /// Adds the paths of all values in a JSON document to `found`, each with its type or its fixed word.
 fn shape(value: &Value, place: &str, found: &mut BTreeSet<String>) {
@@ -157,7 +165,9 @@ fn all_released_metrics_still_exist() {
         done.stdout.lines().filter_map(name).collect::<BTreeSet<_>>()
     });
     assert!(old.iter().any(|name| name.contains("reason=\"held\"")), "{old:#?}");
-    assert!(old.iter().any(|name| name.starts_with("dlock_missed_times_total")), "{old:#?}");
+    for metric in ["dlock_missed_times_total", "dlock_failures_total", "dlock_last_duration_seconds"] {
+        assert!(old.iter().any(|name| name.starts_with(metric)), "{metric}: {old:#?}");
+    }
     assert_eq!(old.difference(&new).collect::<Vec<_>>(), Vec::<&String>::new());
 }
 

@@ -224,6 +224,24 @@ const LINES_0_4_0: &[(i32, &str)] = &[
     (0, "echo 'store_id = \"ours\"' >config.toml && dlock --config config.toml setup | grep -qx ours"),
 ];
 
+/// Lines for what version 0.5.0 has added or changed.
+const LINES_0_5_0: &[(i32, &str)] = &[
+    // Flags of `run`.
+    (3, "dlock run --cron k -c 'exit 3'"),
+    (0, "dlock acquire k >id && dlock run --cron k -- false 2>said && test ! -s said"),
+    (0, "dlock run --dry-run --schedule @yearly k -- touch ran && test ! -e ran"),
+    (64, "dlock run --dry-run --schedule '0 25 * * *' k -- true"),
+    (2, "dlock run --schedule @yearly --attempts 1 k -- false; dlock run --catch-up k -c 'exit $DLOCK_ATTEMPT'"),
+    (75, "dlock run --schedule @yearly k -- true && dlock run --catch-up k -- true"),
+    // Jobs and their months.
+    (0, "dlock run --schedule @yearly a/k -- true && dlock jobs && dlock jobs 'a/*' --grace 0 --json | grep -q a/k"),
+    (0, "dlock run k -- true && dlock history k --daily && dlock history --daily --json | grep -q longest_ms"),
+    (0, "dlock man jobs"),
+    (75, "dlock acquire a/k >id && dlock wait -w 0.1 'a/*'"),
+    // Stores.
+    (0, "printf '# ours\\nfile:other\\n' >url && dlock --store-file url run k -- test -e other/k.lock"),
+];
+
 /// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
 const SERVER_LINES: &[(bool, i32, &str)] = &[
     (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
@@ -242,13 +260,16 @@ const SERVER_LINES: &[(bool, i32, &str)] = &[
         "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=s AWS_REGION=r AWS_ENDPOINT_URL=http://127.0.0.1:1 \
              dlock -S s3://bucket --store-timeout 0.1 run k -- true",
     ),
+    (cfg!(feature = "nfs"), 0, "dlock -S nfs:share setup --local && dlock -S nfs:share run k -- test -d share/k.key"),
+    (cfg!(feature = "nfs"), 78, "dlock -S nfs:share run k -- true"),
+    (cfg!(feature = "nfs"), 78, "dlock -S nfs:share setup --local || exit 9; dlock -S file:share run k -- true"),
 ];
 
 /// Returns the lines of all released versions that this build can run. Another test checks that they contain every flag.
 pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
     let old = LINES_0_1_0.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
     let servers = SERVER_LINES.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
-    old.chain(LINES_0_2_0).chain(LINES_0_3_0).chain(LINES_0_4_0).copied().chain(servers)
+    old.chain(LINES_0_2_0).chain(LINES_0_3_0).chain(LINES_0_4_0).chain(LINES_0_5_0).copied().chain(servers)
 }
 
 /// Runs a script in a new directory, where `dlock` is this binary.

@@ -4,6 +4,8 @@ use dlock::exit::Code;
 use dlock::message_code::MessageCode;
 use dlock::store::FindingId;
 
+use crate::project::manual::stable_ids;
+
 /// The codes of `--log-format json` in versions 0.3.0 and 0.4.0. They have all those of earlier versions.
 const MESSAGE_CODES: &str = "\
     usage unreachable bug system-error cannot-create busy lost refused config max-run cannot-execute not-found \
@@ -29,6 +31,10 @@ const FINDING_IDS: &str = "\
     several-primaries statement-log slow-compare one-copy lost-copies late-sync unknown-sync no-bucket no-users \
     several-clusters database-full alarm faulty-version few-members one-host-in-url never-compacted table-engine";
 
+/// The codes and the ids that version 0.5.0 has added. The public enums lack them.
+const MESSAGE_CODES_0_5_0: &str = "just-failed window-closed history-cut advice";
+const FINDING_IDS_0_5_0: &str = "grace-period mixed-directory";
+
 /// Checks that each of the `released` words is among the `known` ones.
 #[track_caller]
 fn assert_all_known(released: &str, known: impl Iterator<Item = &'static str>) {
@@ -40,11 +46,15 @@ fn assert_all_known(released: &str, known: impl Iterator<Item = &'static str>) {
 #[test]
 fn all_released_message_codes_still_exist() {
     assert_all_known(MESSAGE_CODES, MessageCode::ALL.iter().map(|code| code.text()));
+    let defined = stable_ids(include_str!("../../src/codes/message_code.rs"));
+    assert_all_known(MESSAGE_CODES_0_5_0, defined.into_iter());
 }
 
 #[test]
 fn all_released_ids_of_findings_still_exist() {
     assert_all_known(FINDING_IDS, FindingId::ALL.iter().map(|id| id.text()));
+    let defined = stable_ids(include_str!("../../src/codes/finding_id.rs"));
+    assert_all_known(FINDING_IDS_0_5_0, defined.into_iter());
 }
 
 /// Other tests cause the remaining exit codes with command lines.

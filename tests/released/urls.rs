@@ -138,6 +138,15 @@ const URLS_0_4_0: &[(&str, &str)] = &[
     ("k8s://?kubeconfig=config&context=u@k", "kubernetes://other?server=https://k.example:6443&prefix=dlock"),
 ];
 
+/// The scheme that version 0.5.0 has added. `StoreUrl` lacks it, so only the binary tells the identity.
+#[cfg(feature = "nfs")]
+const URLS_0_5_0: &[(&str, &str)] = &[
+    ("nfs:/here/locks", "nfs:/here/locks"),
+    ("nfs:///here/locks", "nfs:/here/locks"),
+    ("nfs:locks", "nfs:/here/locks"),
+    ("NFS:/here/./locks/", "nfs:/here/locks"),
+];
+
 /// The file `config` of these URLs.
 const KUBECONFIG: &str = "
 current-context: c
@@ -168,5 +177,19 @@ fn released_urls_keep_their_identities() {
         let identity = identity.replace("/here", here.path().to_str().expect("UTF-8"));
         let parsed = StoreUrl::parse(url, here.path()).unwrap_or_else(|error| panic!("{url}: {error}"));
         assert_eq!(parsed.identity(), identity, "{url}");
+    }
+}
+
+#[cfg(feature = "nfs")]
+#[test(ci(nfs))]
+fn released_urls_of_nfs_keep_their_identities() {
+    use crate::support::{Store, finish};
+    let store = Store::on_nfs();
+    let here = store.dir.path().canonicalize().expect("it is there");
+    let here = here.to_str().expect("UTF-8");
+    for (url, identity) in URLS_0_5_0 {
+        let done = finish(store.dlock(&["status", "--json", "-S", &url.replace("/here", here)]).current_dir(here));
+        let status: serde_json::Value = serde_json::from_str(&done.stdout).unwrap_or_else(|_| panic!("{done:#?}"));
+        assert_eq!(status["store"], identity.replace("/here", here), "{url}");
     }
 }

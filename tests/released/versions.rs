@@ -585,7 +585,7 @@ fn each_version_keeps_the_counts_of_the_other_after_their_events_are_gone(store:
             assert_eq!(totals(&version.run(&["history", key, "--daily", "--json"])), [17, 1, 0, 0]);
             assert_eq!(version.json(&["history", key, "--daily", "--json"])["days"][0]["partial"], false);
             let table = version.run(&["jobs", key]).stdout;
-            assert!(table.contains(".!") && !table.contains('?'), "{table}");
+            assert!(table.contains(".x") && !table.contains('?'), "{table}");
         }
     });
 }

@@ -318,7 +318,7 @@ fn assert_explained(name: &str, heading: &str, known: &[&str]) {
 }
 
 /// Returns the texts in a list of `src/codes/`. The public enums lack those of this version.
-fn stable_ids(source: &str) -> Vec<&str> {
+pub(crate) fn stable_ids(source: &str) -> Vec<&str> {
     let (_, list) = source.split_once("stable_ids! {").expect("the file has a list");
     let lines = list.lines().take_while(|line| *line != "}");
     lines.filter_map(|line| Some(line.strip_suffix('"')?.split_once(" \"")?.1)).collect()
