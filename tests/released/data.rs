@@ -3,10 +3,13 @@
 //! `tests/released/data/VERSION/` contains a dump of one store of each kind. When it was taken, some keys were held, some
 //! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
 //! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Since 0.4.0 there are attempts, replacements and
-//! the id of the store. Each dump also contains what the released binary printed then.
+//! the id of the store, and since 0.5.0 a month of counts. Each dump also contains what the released binary printed then.
 
 mod dump;
 mod file;
+mod month;
+#[cfg(feature = "nfs")]
+mod nfs;
 mod time;
 pub(super) mod write;
 
@@ -20,7 +23,7 @@ use self::dump::{Clients, Dump, items, text};
 use crate::support::{Store, finish};
 
 /// The latest released version.
-const LATEST: &str = "0.4.0";
+const LATEST: &str = "0.5.0";
 
 /// The dumps of all kinds of store.
 const DUMPS: &[&Dump] = &[
@@ -39,6 +42,8 @@ const DUMPS: &[&Dump] = &[
     &dump::S3,
     #[cfg(feature = "kubernetes")]
     &dump::KUBERNETES,
+    #[cfg(feature = "nfs")]
+    &nfs::NFS,
 ];
 
 /// The keys whose histories are in the dumps of that version.
@@ -106,8 +111,12 @@ impl Restored {
     ///
     /// Returns `None` if the server is not installed.
     fn new(version: &str, dump: &Dump) -> Option<Self> {
+        Self::from_data(read(version, dump), dump)
+    }
+
+    /// Restores the content of a dump's file, as [`Self::new`] does.
+    fn from_data(mut data: Value, dump: &Dump) -> Option<Self> {
         let store = (dump.start)()?;
-        let mut data = read(version, dump);
         time::move_to_present(&mut data);
         let clients = (dump.restore)(&store, &data["kept"]);
         for record in (dump.records)(&store, &data["kept"]) {
@@ -136,6 +145,23 @@ impl Restored {
         self.check_success_and_unlock();
         self.check_pauses();
         self.check_long_queue(dump);
+    }
+
+    fn check_what_0_4_0_has(&self, dump: &Dump) {
+        self.check_what_0_2_0_has(dump);
+        self.check_attempts();
+        self.check_schedules();
+        self.check_warnings();
+        self.check_pipelines();
+        self.check_replacements();
+        self.check_store_id();
+    }
+
+    /// Checks the state and the last run of each job in `dlock jobs`.
+    fn check_table_of_jobs(&self) {
+        let before = &self.told["table_of_jobs"];
+        let now = self.json(&["jobs", "--json", "--grace", "0", "job", "late", "spent"]);
+        assert!(items(before).len() == 3 && contains_all(&now["jobs"], before), "{before:#} {now:#}");
     }
 
     fn check_histories(&self) {
@@ -320,13 +346,14 @@ fn reads_all_of_0_3_0(dump: &Dump) {
 
 fn reads_all_of_0_4_0(dump: &Dump) {
     let Some(restored) = Restored::new("0.4.0", dump) else { return };
-    restored.check_what_0_2_0_has(dump);
-    restored.check_attempts();
-    restored.check_schedules();
-    restored.check_warnings();
-    restored.check_pipelines();
-    restored.check_replacements();
-    restored.check_store_id();
+    restored.check_what_0_4_0_has(dump);
+}
+
+fn reads_all_of_0_5_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.5.0", dump) else { return };
+    restored.check_table_of_jobs();
+    restored.check_month();
+    restored.check_what_0_4_0_has(dump);
 }
 
 #[test(quick(file, redis), ci(file, redis, postgres, nats, etcd))]
@@ -369,9 +396,19 @@ fn what_version_0_4_0_stored_opens_whole_in_another_boot() {
     reads_all_of_0_4_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
+#[test(quick(file, redis), ci(each_kind))]
+fn what_version_0_5_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_5_0(dump_of(kind));
+}
+
+#[test]
+fn what_version_0_5_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_5_0(&file::FILE_OF_ANOTHER_BOOT);
+}
+
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.
 #[cfg(feature = "remote")]
-#[test(quick(redis), ci(redis, postgres, mysql, nats, etcd, kubernetes, s3))]
+#[test(quick(redis), ci(redis, postgres, mysql, nats, etcd, kubernetes, s3, nfs))]
 fn what_a_later_version_stored_is_not_taken_for_nothing(kind: &str) {
     let dump = dump_of(kind);
     let Some(store) = (dump.start)() else { return };

@@ -19,8 +19,18 @@ pub(super) const RESPITE: Duration = Duration::from_secs(3600);
 /// No event in a dump is later than its last request by this time, and nothing that lives ends sooner.
 const LAST_EVENT: Duration = Duration::from_secs(5);
 
-/// Smaller numbers than the time this long before a dump are no timestamps. They are durations, for example.
-const FIRST_EVENT: Duration = Duration::from_secs(86_400);
+/// No event is older than a dump by this time, apart from the runs of a month.
+const FIRST_EVENT: Duration = Duration::from_secs(DAY);
+
+/// The month of a key begins at most this long before a dump. Smaller numbers are no timestamps, but durations, for example.
+const FIRST_RUN_OF_MONTH: Duration = Duration::from_secs(40 * DAY);
+
+/// The lengths of the periods in which a key counts its runs, in seconds.
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+
+/// A function that moves a time. It returns `None` for a number that is no time.
+type Move<'a> = &'a dyn Fn(Duration) -> Option<Duration>;
 
 /// Changes a dump as if it had just been taken. Fencing tokens are timestamps, so they change, too.
 pub(super) fn move_to_present(data: &mut Value) {
@@ -30,22 +40,43 @@ pub(super) fn move_to_present(data: &mut Value) {
     let taken = since_epoch(requests.max().expect("a key was held"));
     // Whole seconds keep the fractions that the released binary has printed.
     let [then, now] = [taken + LAST_EVENT, since_epoch(SystemTime::now())].map(|time| time.as_secs());
-    let moved = |time: Duration| {
-        // The jobs in a dump are due once a year.
-        if let Some(years) = [0, 1].into_iter().find(|years| time == new_year(taken, *years)) {
-            return Some(new_year(Duration::from_secs(now), years));
-        }
-        let since_first = time.checked_sub(Duration::from_secs(then).saturating_sub(FIRST_EVENT))?;
+    let first_event = Duration::from_secs(then).saturating_sub(FIRST_EVENT);
+    let moved_by_days = |time: Duration| {
+        let days = |seconds: u64| Duration::from_secs(seconds / DAY * DAY);
+        (time + days(now)).saturating_sub(days(then))
+    };
+    let moved_in_general = |time: Duration| {
+        let Some(since_first) = time.checked_sub(first_event) else {
+            // The runs of a month keep their times of day, so that each run stays in its period.
+            return (time + FIRST_RUN_OF_MONTH > taken).then(|| moved_by_days(time));
+        };
         let ends_soon = (taken + LAST_EVENT..taken + RESPITE).contains(&time);
         let respite = if ends_soon { RESPITE } else { Duration::ZERO };
         Some(Duration::from_secs(now).saturating_sub(FIRST_EVENT) + since_first + respite)
     };
+    let moved = |time: Duration| {
+        // All other jobs in a dump are due once a year.
+        match [-1, 0, 1].into_iter().find(|years| time == new_year(taken, *years)) {
+            Some(years) => Some(new_year(Duration::from_secs(now), years)),
+            None => moved_in_general(time),
+        }
+    };
     replace_times(data, &moved);
+    // The last period of a key may not have ended yet.
+    replace_periods(data, &|last_second| moved_in_general(last_second.min(taken)));
+}
+
+/// Changes the content of a store as if it had been written this many days earlier.
+pub(super) fn make_older(kept: &mut Value, days: u64) {
+    let first_run = since_epoch(SystemTime::now()).saturating_sub(FIRST_RUN_OF_MONTH);
+    let moved = |time: Duration| (time > first_run).then(|| time.saturating_sub(Duration::from_secs(days * DAY)));
+    replace_times(kept, &moved);
+    replace_periods(kept, &moved);
 }
 
 /// Returns the start of the year that comes `years` after that of `time`, in UTC.
-fn new_year(time: Duration, years: u16) -> Duration {
-    let year: u16 =
+fn new_year(time: Duration, years: i16) -> Duration {
+    let year: i16 =
         humantime::format_rfc3339(UNIX_EPOCH + time).to_string()[..4].parse().expect("it begins with the year");
     since_epoch(humantime::parse_rfc3339(&format!("{}-01-01T00:00:00Z", year + years)).expect("it is a time"))
 }
@@ -54,8 +85,8 @@ fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).expect("it is after 1970")
 }
 
-/// Replaces all times in a value. `moved` returns `None` for a number that is no time.
-fn replace_times(value: &mut Value, moved: &dyn Fn(Duration) -> Option<Duration>) {
+/// Replaces all times in a value.
+fn replace_times(value: &mut Value, moved: Move<'_>) {
     let micros = |number: u64| u64::try_from(moved(Duration::from_micros(number))?.as_micros()).ok();
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| replace_times(item, moved)),
@@ -88,4 +119,38 @@ fn replace_timestamps(text: &str, micros: &dyn Fn(u64) -> Option<u64>) -> String
         new.map_or_else(|| part.to_owned(), |new| format!("{new:0width$}{}", &part[word.len()..], width = word.len()))
     };
     text.split_inclusive(is_separator).map(replace).collect()
+}
+
+/// Replaces the dates in a value, and the numbers of the hours and days at which its rows of counts end.
+///
+/// `moved` gets the last second of such a period.
+fn replace_periods(value: &mut Value, moved: Move<'_>) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| replace_periods(item, moved)),
+        Value::Object(fields) => fields.values_mut().for_each(|field| replace_periods(field, moved)),
+        Value::String(text) => {
+            if let Ok(last_second) = humantime::parse_rfc3339(&format!("{text}T23:59:59Z")) {
+                let time = moved(since_epoch(last_second)).expect("the date is one of the month");
+                *text = humantime::format_rfc3339(UNIX_EPOCH + time).to_string();
+                text.truncate("2000-01-01".len());
+            } else {
+                *text = replace_rows(text, "hours", HOUR, moved);
+                *text = replace_rows(text, "days", DAY, moved);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Replaces the number of the period in each row with this name, as in `"days":"20819;…"`. SQL may add backslashes.
+fn replace_rows(text: &str, name: &str, seconds: u64, moved: Move<'_>) -> String {
+    let replace = |part: &str| {
+        let row = part.trim_start_matches(['\\', '"', ':']);
+        let (number, cells) = row.split_once(';')?;
+        let last_second = Duration::from_secs((number.parse::<u64>().ok()? + 1) * seconds - 1);
+        let quotes = &part[..part.len() - row.len()];
+        Some(format!("{quotes}{};{cells}", moved(last_second)?.as_secs() / seconds))
+    };
+    let parts = text.split_inclusive(name);
+    parts.map(|part| replace(part).unwrap_or_else(|| part.to_owned())).collect()
 }

@@ -6,7 +6,8 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use super::dump::Dump;
-use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, path};
+use super::month::{self, DAILY, DAYS};
+use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, items, path, time};
 use crate::support::{Running, Store, command, finish};
 
 /// The length of the leases in the dumps.
@@ -27,12 +28,29 @@ struct Release<'a> {
 /// Overwrites the dumps of the latest release. `binary` is the binary of that release.
 pub(in crate::released) fn write_all(binary: &str) {
     for dump in super::DUMPS {
-        let store = (dump.start)().expect("its server is installed");
+        let store = store_with_month(binary, dump);
         let release = Release { store: &store, binary };
         assert_eq!(release.run(0, &["--version"]), format!("dlock {LATEST}\n"));
         let data = release.fill_and_save(dump);
         fs::write(path(LATEST, dump), format(&data, "") + "\n").expect("the dump can be written");
     }
+}
+
+/// Returns a store in which the key `month` has had the runs of [`DAYS`].
+///
+/// The clock of a server cannot be set. So the runs of each day go to a new store, which gets the aged content of the last store.
+fn store_with_month(binary: &str, dump: &Dump) -> Store {
+    let start = || (dump.start)().expect("its server is installed");
+    let mut store = start();
+    for (index, day) in DAYS.iter().enumerate() {
+        Release { store: &store, binary }.write_day(day);
+        let mut kept = (dump.save)(&store);
+        let next_age = DAYS.get(index + 1).map_or(0, |next| next.age);
+        time::make_older(&mut kept, day.age - next_age);
+        store = start();
+        (dump.restore)(&store, &kept);
+    }
+    store
 }
 
 impl Release<'_> {
@@ -66,9 +84,15 @@ impl Release<'_> {
             let status = self.run(1, &[&["status", "--json"], &keys[..]].concat());
             serde_json::from_str::<Value>(&status).expect("JSON")["keys"].take()
         });
+        let mut month = json(&["history", "month", "--daily", "--json"]);
+        // The days after the last run depend on the time of day.
+        month["days"] = items(&month["days"])[..month::LENGTH].into();
+        month.as_object_mut().expect("an object").remove("store");
+        let table_of_jobs = json(&["jobs", "--json", "--grace", "0", "job", "late", "spent"])["jobs"].take();
         let told = json!({
             "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history, "jobs": jobs,
             "limited_jobs": limited_jobs, "stopping_lease": stopping_lease, "store_id": store_id.trim(),
+            "month": month, "table_of_jobs": table_of_jobs,
         });
         let kept = (dump.save)(self.store);
         assert!(
@@ -77,6 +101,19 @@ impl Release<'_> {
             dump.kind
         );
         json!({ "told": told, "kept": kept })
+    }
+
+    /// Writes the runs of one day of the key `month`. The last run is the success of its job.
+    fn write_day(&self, day: &month::Day) {
+        let job = |code, script| self.run(code, &[&["run", "month"], &DAILY[..], &["-c", script]].concat());
+        for _ in 0..day.lost {
+            self.run(0, &["acquire", "month"]);
+            self.run(0, &["unlock", "--yes", "month"]);
+        }
+        for _ in 0..day.failed {
+            job(3, "exit 3");
+        }
+        job(0, "true");
     }
 
     fn write_histories(&self) {
