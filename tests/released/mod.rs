@@ -6,7 +6,7 @@
 //!
 //! # Public Rust items
 //!
-//! `tests/released/api.rs` compiles only while the public items of 0.4.0 are unchanged. It does not notice a new major
+//! `tests/released/api.rs` compiles only while the public items of 0.5.0 are unchanged. It does not notice a new major
 //! version of a dependency whose types are in a signature, or the loss of `Unpin`, of `UnwindSafe`, or of `Send` in an
 //! `impl Trait`.
 //!
