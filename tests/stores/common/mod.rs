@@ -17,6 +17,8 @@ mod outage;
 mod passing;
 #[cfg(feature = "remote")]
 mod rotation;
+#[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+mod servers;
 mod setup;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;

@@ -1,4 +1,4 @@
-//! The cost of locks in etcd: the time of a hand-over, and the number of requests while nothing changes.
+//! The cost of locks in etcd: the requests of a hand-over, and those while nothing changes.
 
 use std::time::{Duration, Instant};
 
@@ -58,17 +58,6 @@ fn clients_reconnect_after_a_cut_with_few_requests() {
     waiter.finish().is(0, "in\n", "");
 }
 
-#[test(all(etcd), alone)]
-#[expect(clippy::print_stderr, reason = "the user wants to see the times")]
-fn a_release_notifies_the_next_waiter_without_polling() {
-    if !has(usual_etcd()) {
-        return;
-    }
-    let elapsed = hand_over(&Store::on_etcd(usual_etcd()), 20);
-    eprintln!("mean time of a hand-over: {elapsed:?}");
-    assert_shorter!(elapsed, Duration::from_millis(100));
-}
-
 #[test(all(etcd), calm)]
 fn a_hand_over_costs_two_writes_and_two_leases() {
     if !has(usual_etcd()) {
@@ -114,25 +103,6 @@ fn clients_that_queue_at_once_rarely_write_in_vain() {
         client.signal(nix::sys::signal::Signal::SIGKILL);
     }
     holder.finish().is(0, "", "");
-}
-
-#[test(all(etcd), alone)]
-fn readers_that_may_take_a_key_at_once_leave_each_other_time() {
-    const READERS: u8 = 40;
-    if !has(usual_etcd()) {
-        return;
-    }
-    let store = Store::on_own_etcd(Server::start(usual_etcd(), &[]));
-    let holder = store.hold("k");
-    let readers: Vec<Running> = (0..READERS).map(|_| store.waiting("k", &["--shared"], ":")).collect();
-    let writes = || metric(store.etcd().host(), PORT, "grpc_server_started_total{grpc_method=\"Txn\"");
-    let before = writes();
-    holder.finish().is(0, "", "");
-    for reader in readers {
-        reader.finish().is(0, "", "");
-    }
-    let each = (writes() - before) / f64::from(READERS);
-    assert!(each < 10.0, "{each} attempts to write for each reader");
 }
 
 /// Returns the mean time of a hand-over between `waiting` clients of `etcdctl lock`.

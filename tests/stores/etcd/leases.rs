@@ -11,8 +11,7 @@ use nix::sys::signal::Signal::{SIGCONT, SIGKILL};
 
 use super::BOUNDED;
 use crate::support::etcd::{Server, on_both, usual_etcd};
-use crate::support::journal::Journal;
-use crate::support::{Running, Store, command, has, wait_for};
+use crate::support::{Running, Store, command, has};
 
 /// Options for a command that ends soon after it has lost its lease.
 const SHORT: [&str; 4] = ["--ttl", "9", "-k", "0.5"];
@@ -131,53 +130,6 @@ fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_st
             tree.is_gone();
             tree.dlock.finish().says(76, &["lost 'k'"]);
         }
-    });
-}
-
-#[test(ci(etcd), calm)]
-fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
-    on_both(|program| {
-        let store = Store::on_etcd(program);
-        let tree = store.holding_tree(&["--ttl", "2"]);
-        tree.dlock.freeze();
-        let mut next = store.tree(&["-w", "40", "--ttl", "2"]);
-        next.await_start();
-        tree.is_gone();
-        next.await_all();
-        let waiting = store.waiting("k", &BOUNDED, "echo third");
-        tree.dlock.signal(SIGCONT);
-        tree.dlock.finish().says(76, &["lost 'k'"]);
-        store.etcd().await_beat("k");
-        assert_eq!(store.status("k")["holders"][0]["pid"], next.dlock.pid().as_raw());
-        assert_eq!(store.queue("k"), [waiting.pid().as_raw()]);
-        next.dlock.signal(SIGKILL);
-        waiting.finish().is(0, "third\n", "");
-    });
-}
-
-#[test(all(etcd), calm)]
-fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
-    on_both(|program| {
-        let store = Store::on_etcd(program);
-        let journal = Journal::new(&store);
-        let holder = store.hold("k");
-        let mut frozen = store.waiting("k", &["-w", "40"], &journal.stay("frozen"));
-        frozen.freeze();
-        let mut other =
-            Running::start(&mut store.dlock(&["run", "-w", "40", "k", "--", "sh", "-c", &journal.stay("other")]));
-        store.await_waiting("k", 2);
-        holder.finish().is(0, "", "");
-        journal.await_entry("other");
-        frozen.signal(SIGCONT);
-        let pid = frozen.pid().as_raw();
-        wait_for("the frozen waiter to queue again", || store.queue("k") == [pid]);
-        other.close_stdin();
-        other.finish().is(0, "", "");
-        journal.await_entry("frozen");
-        frozen.close_stdin();
-        frozen.finish().is(0, "", "");
-        journal.assert_order(&["other", "frozen"]);
-        assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }
 

@@ -10,10 +10,9 @@ mod network;
 mod oracle;
 mod overflow;
 mod proxies;
-mod races;
 mod refusals;
 mod restore;
-mod servers;
+pub(super) mod servers;
 mod time;
 
 use dlock::store::{EtcdAddress, EtcdBackend, RecordStore};
@@ -24,7 +23,7 @@ use crate::support::race::WITHIN;
 const BOUNDED: [&str; 2] = ["-w", "60"];
 
 /// Opens an etcd store within the process of the test.
-fn ledger(url: &str) -> RecordStore<EtcdBackend> {
+pub(super) fn ledger(url: &str) -> RecordStore<EtcdBackend> {
     let address = EtcdAddress::parse(url, "/".as_ref()).expect("a URL");
     RecordStore::new(EtcdBackend::new(&address, WITHIN))
 }

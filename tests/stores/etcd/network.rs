@@ -119,26 +119,6 @@ fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     });
 }
 
-#[test(all(etcd), calm)]
-fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
-    on_both(|program| {
-        let near = Store::on_etcd(program);
-        let (proxy, far) = behind(&near);
-        let holder = far.holding("k", &["--ttl", "9"], "echo ready; cat >/dev/null; exit 7");
-        let waiters = ["a", "b"].map(|name| far.waiting("k", &BOUNDED, &format!("echo {name}")));
-        let queue = near.queue("k");
-        for _ in 0..3 {
-            proxy.cut();
-            near.etcd().await_beat("k");
-            assert_eq!(near.queue("k"), queue);
-        }
-        holder.finish().is(7, "", "");
-        let [first, second] = waiters;
-        first.finish().is(0, "a\n", "");
-        second.finish().is(0, "b\n", "");
-    });
-}
-
 /// Compacts the whole history until now.
 fn compact(store: &Store) {
     let host = store.etcd().host();

@@ -76,25 +76,6 @@ fn a_learner_in_the_url_is_passed_over() {
     store.run(&["-S", &alone, "--store-timeout", "2s", "run", "k", "--", "true"]).says(69, &["it is a learner"]);
 }
 
-#[test(all(etcd))]
-fn an_invalid_record_is_reported_and_hides_no_other_key() {
-    if !has(usual_etcd()) {
-        return;
-    }
-    let store = Store::on_etcd(usual_etcd());
-    let holder = store.hold("good");
-    for (key, text) in [("bad", "{}"), ("new", r#"{"layout":99}"#)] {
-        store.etcd().put(key, text);
-    }
-    store.run(&["run", "bad", "--", "true"]).says(78, &["the record of 'bad'", "is not a valid dlock record"]);
-    store.run(&["run", "new", "--", "true"]).says(78, &["newer version of dlock (layout 99)"]);
-    let all = store.run(&["status"]);
-    assert!(all.stdout.contains("good"), "{all:#?}");
-    let all = store.run(&["status", "--all"]);
-    assert!(all.stdout.contains("good") && all.stderr.contains("'bad'"), "{all:#?}");
-    holder.finish().is(0, "", "");
-}
-
 #[test(ci(etcd))]
 fn a_holder_loses_a_deleted_key_and_its_fence_rises() {
     on_both(|program| {

@@ -1,97 +1,26 @@
-//! Members that are killed, frozen, cut off or restarted: a single server, and clusters under load.
+//! Members of a cluster that are cut off from the other members, or from a holder.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::BOUNDED;
 use crate::support::etcd::client::try_all_under;
 use crate::support::etcd::proxy::Proxy;
-use crate::support::etcd::{self, Cluster, Server, on_both, usual_etcd};
-use crate::support::journal::Journal;
+use crate::support::etcd::{self, Cluster, on_both, usual_etcd};
 use crate::support::load::counts_exactly;
 use crate::support::{Store, has, wait_for};
 
-#[test(ci(etcd), calm)]
-fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise() {
-    on_both(|program| {
-        let mut store = Store::on_own_etcd(Server::start(program, &[]));
-        let journal = Journal::new(&store);
-        let mut holder = store.holding("k", &["--ttl", "9"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null; exit 7");
-        let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("the fence");
-        let waiters = ["a", "b", "c"].map(|name| store.waiting("k", &BOUNDED, &journal.visit(name, ":")));
-        store.etcd().await_beat("k");
-        let before = store.etcd().life("k").map(|life| life.revision);
-        let killed = Instant::now();
-        store.etcd_servers()[0].kill();
-        // Renewals are two seconds apart.
-        wait_for("a missed renewal", || killed.elapsed() > Duration::from_millis(2500));
-        store.etcd_servers()[0].start_again();
-        wait_for("a renewal", || store.etcd().life("k").map(|life| life.revision) > before);
-        holder.finish().is(7, "", "");
-        for waiter in waiters {
-            waiter.finish().is(0, "", "");
-        }
-        journal.assert_order(&["a", "b", "c"]);
-        assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
-        let fences = journal.fences();
-        assert_rule!(fence < fences[0] && fences.is_sorted_by(|one, next| one < next), "{fence} {fences:?}");
-    });
-}
-
-#[test(ci(etcd), calm)]
-fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease() {
-    on_both(|program| {
-        let store = Store::on_own_etcd(Server::start(program, &[]));
-        let tree = store.holding_tree(&["--ttl", "3", "-k", "0.5"]);
-        let waiter = store.waiting("k", &["-w", "60", "--store-timeout", "30"], "echo in");
-        let start = Instant::now();
-        store.etcd_server().freeze();
-        let end = SystemTime::now() + Duration::from_secs(3);
-        assert!(tree.await_set_end(&store) < end, "the tree ends before the lease");
-        tree.dlock.finish().says(76, &["lost 'k'", "did not answer in time"]);
-        // A new client does not hang on the frozen server.
-        store.run(&["run", "--store-timeout", "1", "k", "--", "true"]).says(69, &["did not answer in time"]);
-        assert_within!(start, Duration::from_secs(8));
-        store.etcd_server().thaw();
-        waiter.finish().is(0, "in\n", "");
-    });
-}
-
 /// Returns the index of the leader among the test's own servers.
-fn leader(store: &mut Store) -> usize {
+pub(in crate::stores) fn leader(store: &mut Store) -> usize {
     let leader = store.etcd().leader();
     store.etcd_servers().iter().position(|server| server.host == leader).expect("the cluster has a leader")
 }
 
 /// Waits until the other members have a new leader.
-fn await_successor(store: &mut Store, of: usize) {
+pub(in crate::stores) fn await_successor(store: &mut Store, of: usize) {
     let servers = store.etcd_servers();
     let old = servers[of].host.clone();
     let others: Vec<String> = servers.iter().map(|server| server.host.clone()).filter(|host| *host != old).collect();
     wait_for("a new leader", || others.iter().any(|host| etcd::leader(host).is_some_and(|new| new != old)));
-}
-
-#[test(ci(etcd), alone)]
-fn killing_the_leader_under_load_costs_no_lock_and_no_data() {
-    on_both(|program| {
-        let store = Store::on_own_etcd_cluster(Cluster::start(program));
-        counts_exactly(store, &|store| {
-            let index = leader(store);
-            store.etcd_servers()[index].kill();
-        });
-    });
-}
-
-#[test(ci(etcd), alone)]
-fn a_leader_that_resumes_grants_no_key_that_its_successor_has_granted() {
-    on_both(|program| {
-        let store = Store::on_own_etcd_cluster(Cluster::start(program));
-        counts_exactly(store, &|store| {
-            let index = leader(store);
-            store.etcd_servers()[index].freeze();
-            await_successor(store, index);
-            store.etcd_servers()[index].thaw();
-        });
-    });
 }
 
 #[test(ci(etcd), alone)]

@@ -1,4 +1,4 @@
-//! The cost of locks in MySQL: statements, the size of the tables, and the time of a hand-over.
+//! The cost of locks in MySQL: statements, and the size of the tables.
 
 use std::thread;
 use std::time::Duration;
@@ -55,26 +55,4 @@ fn the_table_does_not_grow_with_the_number_of_runs() {
     run(200);
     assert_eq!(size(), early);
     assert_eq!(store.leftovers(), Vec::<String>::new());
-}
-
-/// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
-#[cfg(feature = "redis")]
-#[test(all(mysql, redis), alone)]
-#[ignore = "the comparison needs an idle machine"]
-#[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
-fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {
-    use crate::lock::waiting::hand_over;
-    use crate::support::has;
-    use crate::support::redis::{REDIS, Server as Redis};
-    if !has_mysql() || !has(REDIS) {
-        return;
-    }
-    let median = |mut times: Vec<Duration>| {
-        times.sort_unstable();
-        times[times.len() / 2]
-    };
-    let redis = median((0..9).map(|_| hand_over(&Store::on(Redis::start(REDIS, &[])), 20)).collect());
-    let mysql = median((0..9).map(|_| hand_over(&Store::on_mysql(), 20)).collect());
-    eprintln!("mean time of a hand-over: redis {redis:?}, mysql {mysql:?}");
-    assert!(mysql <= redis * 3);
 }

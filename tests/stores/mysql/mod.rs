@@ -16,8 +16,7 @@ use std::time::{Duration, SystemTime};
 
 use dlock::store::{MysqlAddress, MysqlBackend, RecordStore};
 
-use crate::model::lock_rules::differential::{WITHIN, agree, changes_once_after_a_stop};
-use crate::model::lock_rules::long_queue::{self, Clients};
+use crate::model::lock_rules::differential::{WITHIN, agree};
 use crate::support::Store;
 use crate::support::mysql::{has_mysql, is_mariadb};
 
@@ -69,27 +68,5 @@ fn a_table_agrees_with_the_model() {
     if has_mysql() {
         let store = Store::on_mysql();
         agrees_with_the_model(&store, store.url(), 40);
-    }
-}
-
-#[test(ci(mysql), crowd)]
-fn a_long_queue_in_a_table_agrees_with_the_model() {
-    if has_mysql() {
-        let store = Store::on_mysql();
-        store.run(&["setup"]).store_id();
-        let address = MysqlAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-        let connect = || RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
-        let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
-        long_queue::agree(&connect, MysqlBackend::set_clock, Clients::Shared, &forget);
-    }
-}
-
-#[test(ci(mysql), calm)]
-fn a_client_that_was_stopped_in_a_transaction_tries_again() {
-    if has_mysql() {
-        let store = Store::on_mysql();
-        let address = MysqlAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-        let wait_for_row = || drop(store.mysql_sql("SELECT version FROM $T FOR UPDATE"));
-        changes_once_after_a_stop(&MysqlBackend::new(&address, true, WITHIN), &wait_for_row);
     }
 }

@@ -21,20 +21,6 @@ fn an_unusable_server_is_reported_with_the_right_exit_code() {
 }
 
 #[test(all(mysql))]
-fn an_invalid_or_newer_record_is_reported_and_not_changed() {
-    if !has_mysql() {
-        return;
-    }
-    let store = Store::on_mysql();
-    store.run(&["run", "k", "--", "true"]).is(0, "", "");
-    for (record, words) in [("{}", "not a valid dlock record"), (r#"{"layout":9}"#, "a newer version of dlock")] {
-        store.mysql_sql(&format!("UPDATE $T SET record = '{record}'"));
-        store.run(&["run", "k", "--", "true"]).says(78, &[words]);
-        assert_eq!(store.mysql_sql("SELECT record FROM $T"), record);
-    }
-}
-
-#[test(all(mysql))]
 fn a_user_needs_only_the_printed_permissions_and_missing_ones_are_reported() {
     if !has_mysql() {
         return;

@@ -57,30 +57,6 @@ fn a_server_that_falls_silent_after_the_login_leaves_time_to_try_the_others() {
     }
 }
 
-#[test(all(nats), calm)]
-fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
-    if !has(usual_nats()) {
-        return;
-    }
-    let near = Store::on_nats(usual_nats());
-    near.run(&["setup"]).store_id();
-    let proxy = Proxy::to(&shared_server(usual_nats()).host);
-    let far = Store::new().at_url(&proxy.url(near.url()));
-    let holder = far.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
-    let waiters = ["a", "b"].map(|name| far.waiting("k", &BOUNDED, &format!("echo {name}")));
-    let queue = near.queue("k");
-    for _ in 0..3 {
-        let before = lease_end(&near);
-        proxy.cut();
-        wait_for("a renewal", || lease_end(&near) > before);
-        assert_eq!(near.queue("k"), queue);
-    }
-    holder.finish().is(7, "", "");
-    let [first, second] = waiters;
-    first.finish().is(0, "a\n", "");
-    second.finish().is(0, "b\n", "");
-}
-
 #[test(ci(nats))]
 fn a_request_that_the_client_gave_up_is_not_executed_when_the_server_resumes() {
     if !has(usual_nats()) {

@@ -1,7 +1,4 @@
-//! Races of several clients for the same key: exactly one gets it.
-//!
-//! NATS servers before 2.9.21 let two clients win if the bucket has replicas (nats-server, issue 4320). Clients that
-//! replaced a deleted value without comparing its revision had several winners as well (nats.rs, issue 1301).
+//! Races of clients on a new bucket, and during an upgrade. `tests/stores/common/servers/clusters.rs` has the other races.
 
 use std::thread;
 use std::time::Duration;
@@ -10,27 +7,9 @@ use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _};
 use serde_json::json;
 
 use super::ledger;
-use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, shared_cluster, usual_nats};
+use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, usual_nats};
 use crate::support::race::{WITHIN, key, race, rounds};
 use crate::support::{DLOCK, Running, Store, command, has, wait_for};
-
-#[test(ci(nats), crowd)]
-fn one_of_eight_racing_clients_gets_the_key() {
-    on_both(|program| {
-        let store = Store::on_nats_cluster(shared_cluster(program));
-        store.run(&["setup"]).store_id();
-        race(&|| Box::new(ledger(store.url())), rounds(150), &|| {});
-    });
-}
-
-#[test(ci(nats), crowd)]
-fn one_of_eight_racing_clients_gets_a_deleted_key_and_fences_still_rise() {
-    on_both(|program| {
-        let store = Store::on_nats_cluster(shared_cluster(program));
-        store.run(&["setup"]).store_id();
-        race(&|| Box::new(ledger(store.url())), rounds(60), &|| store.bucket().delete("key.k"));
-    });
-}
 
 #[test(ci(nats), crowd)]
 fn concurrent_first_runs_do_not_crash_the_server() {
@@ -74,25 +53,6 @@ fn a_client_reads_no_message_of_a_bucket_that_an_old_server_has_lost() {
     assert!(!has_record());
     let requests = listener.received();
     assert!(requests.contains("STREAM.INFO") && !requests.contains("MSG.GET"), "{requests}");
-}
-
-#[test(all(nats), alone)]
-fn readers_that_may_take_a_key_at_once_leave_each_other_time() {
-    const READERS: u8 = 40;
-    if !has(usual_nats()) {
-        return;
-    }
-    let store = Store::on_own_nats(Server::start(usual_nats(), ""));
-    let holder = store.hold("k");
-    let readers: Vec<Running> = (0..READERS).map(|_| store.waiting("k", &["--shared"], ":")).collect();
-    let before = store.nats().messages();
-    holder.finish().is(0, "", "");
-    for reader in readers {
-        reader.finish().is(0, "", "");
-    }
-    // Each attempt to change the record takes four messages.
-    let each = (store.nats().messages() - before) / f64::from(READERS);
-    assert!(each < 70.0, "{each} messages for each reader");
 }
 
 /// Makes another server than `name` the leader.

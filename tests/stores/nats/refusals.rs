@@ -173,25 +173,6 @@ fn a_bucket_in_memory_is_accepted_on_request() {
     store.run(&["run", "k", "--", "true"]).says(78, &["it is in memory"]);
 }
 
-#[test(all(nats))]
-fn an_invalid_record_is_reported_and_hides_no_other_key() {
-    if !has(usual_nats()) {
-        return;
-    }
-    let store = Store::on_nats(usual_nats());
-    let holder = store.hold("good");
-    let bucket = store.bucket();
-    let prefix = bucket.stream().trim_start_matches("KV_").to_owned();
-    for (key, text) in [("bad", "{}"), ("new", r#"{"layout":99}"#)] {
-        bucket.client().publish(&format!("$KV.{prefix}.key.{key}"), "", text.as_bytes());
-    }
-    store.run(&["run", "bad", "--", "true"]).says(78, &["the record of 'bad'", "is not a valid dlock record"]);
-    store.run(&["run", "new", "--", "true"]).says(78, &["newer version of dlock (layout 99)"]);
-    let all = store.run(&["status"]);
-    assert!(all.stdout.contains("good") && all.stderr.contains("'bad'"), "{all:#?}");
-    holder.finish().is(0, "", "");
-}
-
 #[test(ci(nats), calm)]
 fn a_holder_loses_a_deleted_key_and_its_fence_rises_also_after_a_purge() {
     on_both(|program| {

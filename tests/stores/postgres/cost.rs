@@ -1,4 +1,4 @@
-//! The cost of locks in PostgreSQL: statements, connections, disk space, and the time of a hand-over.
+//! The cost of locks in PostgreSQL: statements, connections and disk space.
 
 use std::thread;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use dlock::model::{AcquireRequest, AcquireResult, Ending, Key, LeaseId, OwnerInf
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
 
 use super::BOUNDED;
-use crate::lock::waiting::hand_over;
 use crate::support::activity::Activity;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::{Running, Store, ask, wait_for};
@@ -222,40 +221,4 @@ fn the_table_does_not_grow_with_the_number_of_runs() {
     let bytes: u64 = late.split('|').next().and_then(|bytes| bytes.parse().ok()).expect("a number");
     assert!(bytes <= 64 << 10, "{late}");
     assert!(counts[1] * 100 >= counts[0] * 95, "{counts:?}");
-}
-
-/// A client that polls first looks after 100 ms. So the mean time of a hand-over by polling exceeds the limit.
-#[test(all(postgres), alone)]
-#[expect(clippy::print_stderr, reason = "the user wants to see the times")]
-fn a_release_notifies_the_next_waiter_without_polling() {
-    if !has_postgres() {
-        return;
-    }
-    let store = Store::on_postgres();
-    let took = hand_over(&store, 20);
-    eprintln!("mean time of a hand-over: {took:?}");
-    assert_shorter!(took, Duration::from_millis(100));
-}
-
-/// Run this by hand: `cargo test --release a_hand_over_takes -- --ignored --nocapture`.
-#[cfg(feature = "redis")]
-#[test(all(postgres, redis), alone)]
-#[ignore = "the comparison needs an idle machine"]
-#[expect(clippy::print_stderr, reason = "the purpose of this test is to print times")]
-fn a_hand_over_takes_at_most_three_times_as_long_as_with_redis() {
-    use crate::support::has;
-    use crate::support::postgres::has_pooler;
-    use crate::support::redis::{REDIS, Server};
-    if !has_postgres() || !has_pooler() || !has(REDIS) {
-        return;
-    }
-    let median = |mut times: Vec<Duration>| {
-        times.sort_unstable();
-        times[times.len() / 2]
-    };
-    let redis = median((0..9).map(|_| hand_over(&Store::on(Server::start(REDIS, &[])), 20)).collect());
-    let postgres = median((0..9).map(|_| hand_over(&Store::on_postgres(), 20)).collect());
-    let pooler = median((0..3).map(|_| hand_over(&Store::on_pooler(), 20)).collect());
-    eprintln!("mean time of a hand-over: redis {redis:?}, postgres {postgres:?}, behind a pooler {pooler:?}");
-    assert!(postgres <= redis * 3);
 }

@@ -8,9 +8,8 @@ use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{BOUNDED, fence_of, lease_end};
+use super::{BOUNDED, lease_end};
 use crate::support::commit_proxy::{Fault, Proxy};
-use crate::support::journal::Journal;
 use crate::support::postgres::{Server, has_postgres, shared_server};
 use crate::support::{Running, Store, ask, wait_for};
 
@@ -20,55 +19,6 @@ fn behind() -> (Store, Proxy, Store) {
     let proxy = Proxy::to(shared_server());
     let far = Store::new().at_url(&format!("{}?prefix={}", proxy.url(), near.prefix_of_tables()));
     (near, proxy, far)
-}
-
-/// Runs a command through a proxy with a fault in one commit: the acquire (0), a renewal (1) or the release (2).
-fn check_with_fault(which: usize, fault: Fault, ttl: &str) {
-    let (near, proxy, far) = behind();
-    let case = format!("commit {which}, {fault:?}");
-    near.run(&["setup"]).store_id();
-    let script = "echo ready; echo $DLOCK_FENCE; cat >/dev/null; exit 7";
-    if which < 2 {
-        proxy.inject(which, fault);
-    }
-    // The command must start. A client must not be locked out by its own earlier attempt.
-    let mut run = far.holding("k", &["-n", "--ttl", ttl], script);
-    let fence: u64 = run.read_line().and_then(|line| line.parse().ok()).expect("the fence");
-    let commits = proxy.commits();
-    wait_for("renewals", || proxy.commits() >= commits + 3 || run.has_ended());
-    if which == 2 {
-        proxy.inject(0, fault);
-    }
-    let done = run.finish();
-    assert_eq!((done.status.code(), &*done.stderr), (Some(7), ""), "{case}: {done:#?}");
-    assert!(proxy.fault_occurred() || which == 2, "{case}");
-    assert_eq!(near.sql("SELECT record->'counters'->>'grants' FROM TABLE WHERE key = 'k'"), "1", "{case}");
-    assert_eq!(fence_of(&near), fence + 1, "{case}");
-    assert_eq!(near.status("k")["held"], false, "{case}");
-}
-
-#[test(ci(postgres), calm)]
-fn a_lost_or_unanswered_commit_is_repeated_without_side_effects() {
-    check_each_fault("15");
-}
-
-/// After a timeout, about a fifth of the ttl is left to connect again and renew.
-#[test(all(postgres), alone)]
-fn a_short_lease_survives_a_lost_or_unanswered_commit() {
-    check_each_fault("4");
-}
-
-fn check_each_fault(ttl: &str) {
-    if !has_postgres() {
-        return;
-    }
-    thread::scope(|scope| {
-        for which in 0..3 {
-            for fault in [Fault::Unanswered, Fault::Cut, Fault::HeldUp, Fault::Disowned] {
-                scope.spawn(move || check_with_fault(which, fault, ttl));
-            }
-        }
-    });
 }
 
 #[test(all(postgres), alone)]
@@ -157,26 +107,4 @@ fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     assert!(ended < lease_end(&near).max(end), "the tree ends before the lease");
     waiter.finish().is(0, "in\n", "");
     tree.dlock.finish().says(76, &["lost 'k'", "was not renewed for", "postgres at", "stopping the command"]);
-}
-
-#[test(all(postgres), calm)]
-fn repeated_disconnects_cost_no_client_its_key_or_its_place() {
-    if !has_postgres() {
-        return;
-    }
-    let (near, proxy, far) = behind();
-    let journal = Journal::new(&near);
-    let mut holder = far.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
-    let waiters = ["a", "b", "c"].map(|name| far.waiting("k", &BOUNDED, &journal.visit(name, ":")));
-    for _ in 0..3 {
-        let (commits, end) = (proxy.commits(), lease_end(&near));
-        proxy.cut();
-        wait_for("all clients to reconnect", || proxy.commits() >= commits + 3 && lease_end(&near) > end);
-    }
-    holder.close_stdin();
-    holder.finish().is(7, "", "");
-    for waiter in waiters {
-        waiter.finish().is(0, "", "");
-    }
-    journal.assert_order(&["a", "b", "c"]);
 }

@@ -59,47 +59,6 @@ fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     holder.finish().is(7, "", "");
 }
 
-#[test(all(postgres), calm)]
-fn holders_keep_their_connections_while_an_application_takes_all_others() {
-    if !has_postgres() {
-        return;
-    }
-    let store = Store::on_own_postgres(Server::start(&["max_connections=30"]));
-    store.run(&["setup"]).store_id();
-    // The application has the user of dlock.
-    let connect = || {
-        let mut client = store.postgres().session();
-        client.read_line().map(|_| client)
-    };
-    let mut monitor = connect().expect("a session");
-    let mut version = || {
-        monitor.write_line("SELECT xmin FROM dlock WHERE key = 'k';");
-        monitor.read_line().expect("a version")
-    };
-    let other = store.hold("z");
-    let mut application: Vec<Running> = std::iter::from_fn(connect).take(20).collect();
-    let holder = store.holding("k", &["--ttl", "6"], "echo ready; cat >/dev/null; exit 7");
-    // This run holds one key, and finds no room to wait for the other.
-    let both = Running::start(&mut store.dlock(&["run", "--ttl", "6", "a", "--also", "z", "--", "echo", "in"]));
-    wait_for("the first key", || store.status("a")["held"] == true);
-    let (fence, end) = (store.status("a")["fence"].clone(), lease_end(&store));
-    wait_for("a renewal", || lease_end(&store) > end);
-    for _ in 0..5 {
-        let before = version();
-        wait_for("a renewal", || {
-            application.extend(connect());
-            version() != before
-        });
-    }
-    holder.finish().is(7, "", "");
-    for client in application {
-        client.finish();
-    }
-    assert_eq!(store.status("a")["fence"], fence);
-    other.finish().is(0, "", "");
-    both.finish().is(0, "in\n", "");
-}
-
 /// Starts so many runs at once on a server with the usual 100 connections, and checks that all succeed.
 fn all_succeed(count: usize, run: impl Fn(&Store, usize) -> Running) {
     // Each run has three pipes.

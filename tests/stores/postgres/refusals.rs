@@ -124,26 +124,6 @@ fn concurrent_first_runs_create_the_table_once() {
     store.run(&["setup"]).store_id();
 }
 
-#[test(all(postgres))]
-fn an_invalid_or_newer_record_is_reported_and_not_changed() {
-    if !has_postgres() {
-        return;
-    }
-    let store = Store::on_postgres();
-    store.run(&["setup"]).store_id();
-    for (record, words) in [
-        (r#"{"layout": 99, "key": "k"}"#, "written by a newer version of dlock (layout 99)"),
-        (r#"{"layout": 1}"#, "is not a valid dlock record"),
-        ("7", "is not a valid dlock record"),
-    ] {
-        store.sql(&format!("DELETE FROM TABLE; INSERT INTO TABLE VALUES ('k', '{record}')"));
-        store.run(&["run", "k", "--", "true"]).says(78, &[words]);
-        store.run(&["status", "k"]).says(78, &[words]);
-        assert_eq!(store.sql("SELECT record FROM TABLE"), record);
-        store.run(&["run", "other", "--", "true"]).is(0, "", "");
-    }
-}
-
 #[test(all(postgres), calm)]
 fn a_row_that_another_client_keeps_locked_is_reported() {
     if !has_postgres() {

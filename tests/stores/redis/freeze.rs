@@ -6,14 +6,13 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use super::{BOUNDED, lease_end};
-use crate::support::journal::Journal;
 use crate::support::redis::{REDIS, Server, VALKEY, on_a_server, on_both};
 use crate::support::tree::Tree;
 use crate::support::{Running, Store, child_of, has, wait_for};
@@ -213,53 +212,6 @@ fn a_server_frozen_for_less_than_the_lease_ends_no_command() {
         store.server().thaw();
         wait_for("a renewal", || lease_end(store) > before);
         holder.finish().is(7, "", "");
-    });
-}
-
-#[test(ci(redis), calm)]
-fn a_holder_that_resumes_after_its_lease_has_lost_its_command_and_does_not_disturb_the_next_holder() {
-    on_both(|store| {
-        let tree = store.holding_tree(&["--ttl", "1"]);
-        tree.dlock.signal(SIGSTOP);
-        let mut next = store.tree(&["-w", "40", "--ttl", "1"]);
-        next.await_start();
-        tree.is_gone();
-        next.await_all();
-        let waiting = store.waiting("k", &BOUNDED, "echo third");
-        tree.dlock.signal(SIGCONT);
-        tree.dlock.finish().says(76, &["lost 'k'"]);
-        let end = lease_end(store);
-        wait_for("a renewal by the other holder", || lease_end(store) > end);
-        assert_eq!(store.status("k")["holders"][0]["pid"], next.dlock.pid().as_raw());
-        assert_eq!(store.queue("k"), [waiting.pid().as_raw()]);
-        next.dlock.signal(SIGKILL);
-        waiting.finish().is(0, "third\n", "");
-    });
-}
-
-#[test(all(redis), calm)]
-fn a_waiter_that_was_frozen_at_its_turn_queues_again() {
-    on_a_server(REDIS, |store| {
-        let journal = Journal::new(store);
-        let holder = store.hold("k");
-        let mut frozen = store.waiting("k", &["-w", "40", "--ttl", "1"], &journal.stay("frozen"));
-        frozen.signal(SIGSTOP);
-        let start = Instant::now();
-        let args = ["run", "-w", "40", "k", "--", "sh", "-c", &journal.stay("other")];
-        let other = Running::start(&mut store.dlock(&args));
-        store.await_waiting("k", 2);
-        holder.finish().is(0, "", "");
-        journal.await_entry("other");
-        wait_for("twice the ttl", || start.elapsed() > Duration::from_secs(2));
-        frozen.signal(SIGCONT);
-        let pid = frozen.pid().as_raw();
-        wait_for("the frozen waiter to queue again", || store.queue("k") == [pid]);
-        other.finish().is(0, "", "");
-        journal.await_entry("frozen");
-        frozen.close_stdin();
-        frozen.finish().is(0, "", "");
-        journal.assert_order(&["other", "frozen"]);
-        assert_eq!(journal.most_at_once(), 1, "{:?}", journal.lines());
     });
 }
 
