@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::night::{Night, end};
+use crate::support::redis::{REDIS, Server};
 use crate::support::schema::assert_schema;
 use crate::support::{Done, Store};
 
@@ -89,4 +90,31 @@ fn the_bars_show_a_job_that_gets_slower_for_five_weeks() {
 fn the_timeline_of_an_unknown_key_shows_the_last_day(store: &Store) {
     let timeline = store.run(&["history", "--timeline", "k"]).stdout;
     assert!(timeline.contains("\nFrom 20") && timeline.contains("no known run"), "{timeline}");
+}
+
+#[test(quick(redis))]
+fn a_day_with_a_failure_that_was_not_counted_is_not_drawn_as_ok() {
+    let store = Store::on(Server::start(REDIS, &[]));
+    // Versions before 0.5.0 leave the counts as they are.
+    let run_uncounted = |key: &str, program: &str, code| {
+        let counts = store.server().record(key).remove("tally").expect("the key has counts");
+        store.run(&["run", key, "--", program]).is(code, "", "");
+        store.server().ask(&["HSET", &format!("dlock:{{{key}}}:record"), "tally", &counts]);
+    };
+    for key in ["counted", "uncounted"] {
+        store.run(&["run", key, "--", "true"]).is(0, "", "");
+        run_uncounted(key, "false", 1);
+    }
+    // These runs push the failure out of the events.
+    for _ in 0..16 {
+        store.run(&["run", "counted", "--", "true"]).is(0, "", "");
+        run_uncounted("uncounted", "true", 0);
+    }
+    for key in ["counted", "uncounted"] {
+        let table = store.run(&["jobs", key]).stdout;
+        assert!(table.contains(".?"), "{table}");
+        let daily = assert_schema("history-daily", &store.run(&["history", key, "--daily", "--json"]).stdout);
+        assert_eq!(daily["days"][0]["partial"], true);
+    }
+    assert_eq!(totals(&store.run(&["history", "counted", "--daily", "--json"])), [17, 0, 0, 0]);
 }
