@@ -2,9 +2,8 @@
 //!
 //! Nothing here checks a signature.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Length, Reader, SliceReader, Tag, TagNumber};
 use rustls::pki_types::UnixTime;
 
@@ -24,7 +23,8 @@ const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 /// An element of DER. Its content is parsed only when it is needed, so an odd field that dlock does not use is no error.
 #[derive(Clone, Copy)]
 struct Element<'a> {
-    tag: Tag,
+    /// `None` for a type that `der` does not know, such as `UniversalString`.
+    tag: Option<Tag>,
     content: &'a [u8],
     /// The tag, the length and the content.
     whole: &'a [u8],
@@ -34,7 +34,7 @@ impl<'a> Element<'a> {
     /// Returns the first element of `der`.
     fn first(der: &'a [u8]) -> Option<Self> {
         let mut reader = SliceReader::new(der).ok()?;
-        let tag = Tag::decode(&mut reader).ok()?;
+        let tag = Tag::from_der(&[reader.read_byte().ok()?]).ok();
         let length = read_length(&mut reader).ok()?;
         let content = reader.read_slice(length).ok()?;
         Some(Self { tag, content, whole: der.get(..reader.position().try_into().ok()?)? })
@@ -51,22 +51,28 @@ impl<'a> Element<'a> {
         self.parts().next().is_some_and(|first| first.content == id)
     }
 
+    /// Parses a time. The types of `der` would refuse a year before 1970, and a leap second.
     fn time(self) -> Option<UnixTime> {
-        let time = AnyRef::new(self.tag, self.content).ok()?;
-        // `der` refuses the years before 1970. Two digits stand for the years from 1950.
-        let since_1970 = match (self.tag, self.content) {
-            (Tag::UtcTime, [b'5' | b'6', ..]) => Duration::ZERO,
-            (Tag::UtcTime, _) => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
-            (_, digits) if digits.get(..4)? < b"1970".as_slice() => Duration::ZERO,
-            _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
+        let century = match self.tag {
+            Some(Tag::UtcTime) if self.content < b"50".as_slice() => "20",
+            Some(Tag::UtcTime) => "19",
+            _ => "",
         };
-        Some(UnixTime::since_unix_epoch(since_1970))
+        let text = format!("{century}{}", str::from_utf8(self.content).ok()?);
+        let [year, month, day, hour, minute, rest] = [0..4, 4..6, 6..8, 8..10, 10..12, 12..15].map(|at| text.get(at));
+        if year? < "1970" {
+            return Some(UnixTime::since_unix_epoch(Duration::ZERO));
+        }
+        let text = format!("{}-{}-{}T{}:{}:{}", year?, month?, day?, hour?, minute?, rest?);
+        Some(UnixTime::since_unix_epoch(humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH).ok()?))
     }
 }
 
-/// Reads a length, even one with more bytes than it needs. `der` refuses that, but OpenSSL accepts such a certificate.
+/// Reads a length, even one that is indefinite or has too many bytes. `der` refuses these, but OpenSSL accepts them.
+///
+/// An indefinite length counts as 0, so the parts of such an element follow it.
 fn read_length(reader: &mut SliceReader) -> der::Result<Length> {
-    let Some(first @ 0x81..=0x84) = reader.peek_byte() else { return Length::decode(reader) };
+    let Some(first @ 0x80..=0x84) = reader.peek_byte() else { return Length::decode(reader) };
     let mut bytes = [0; 4];
     reader.read_byte()?;
     reader.read_into(&mut bytes[usize::from(0x84 - first)..])?;
@@ -88,10 +94,10 @@ impl<'a> Certificate<'a> {
     /// Returns `None` if `der` is not a certificate.
     pub(in crate::store) fn parse(der: &'a [u8]) -> Option<Self> {
         let mut fields = Element::first(der)?.parts().next()?.parts().peekable();
-        let is_version_1 = fields.next_if(|field| field.tag == VERSION).is_none();
+        let is_version_1 = fields.next_if(|field| field.tag == Some(VERSION)).is_none();
         // The serial number stands before the signature, and the issuer before the validity.
         let (signature, validity, subject, key_info) = (fields.nth(1)?, fields.nth(1)?, fields.next()?, fields.next()?);
-        let extensions = fields.find(|field| field.tag == EXTENSIONS).and_then(|field| field.parts().next());
+        let extensions = fields.find(|field| field.tag == Some(EXTENSIONS)).and_then(|field| field.parts().next());
         Some(Self { is_version_1, signature, validity, subject, key_info, extensions })
     }
 
@@ -159,10 +165,10 @@ mod tests {
 
     #[test]
     fn the_common_name_is_found_in_a_subject_that_only_openssl_accepts() {
-        // The organization is a `UniversalString`, and the length of the common name has two bytes too many.
+        // The organization is a `UniversalString`. The common name has an odd type, and a length with two bytes too many.
         let sample = b"\x30\x2c\x30\x2a\x02\x01\x01\x30\x00\x30\x00\x30\x00\
                        \x30\x1d\x31\x0d\x30\x0b\x06\x03\x55\x04\x0a\x1c\x04\0\0\0o\
-                       \x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x0c\x82\x00\x01h\x30\x00";
+                       \x31\x0c\x30\x0a\x06\x03\x55\x04\x03\x1d\x82\x00\x01h\x30\x00";
         assert_eq!(Certificate::parse(sample).and_then(|read| read.common_name()), Some(&b"h"[..]));
     }
 
