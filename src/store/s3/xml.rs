@@ -22,17 +22,20 @@ pub(super) fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = 
     })
 }
 
-/// Returns the text of the first element with this name.
+/// Returns the text of the first element with this name. Text that a server has not escaped stays as it is.
 pub(super) fn text(xml: &str, name: &str) -> Option<String> {
     let content = elements(xml, name).next()?;
-    Some(unescape(&content).ok()?.into_owned())
+    Some(unescape(&content).unwrap_or(Cow::Borrowed(&content)).into_owned())
 }
 
 fn reader(xml: &str) -> Reader<&[u8]> {
     let mut reader = Reader::from_str(xml);
-    // A message that a server has not escaped must not hide the code of its error.
-    reader.config_mut().allow_dangling_amp = true;
-    reader.config_mut().check_end_names = false;
+    let config = reader.config_mut();
+    config.expand_empty_elements = true;
+    // Text that a server has not escaped must not hide the elements after it.
+    config.allow_dangling_amp = true;
+    config.allow_unmatched_ends = true;
+    config.check_end_names = false;
     reader
 }
 
@@ -57,7 +60,7 @@ mod tests {
     #[test]
     fn elements_are_found_at_any_depth_and_their_texts_are_unescaped() {
         let objects: Vec<_> = elements(PAGE, "Contents").map(|xml| (text(&xml, "Key"), text(&xml, "ETag"))).collect();
-        assert_eq!(objects, [(Some("a".into()), Some("\"1\"".into())), (Some("b".into()), None)]);
+        assert_eq!(objects, [(Some("a".into()), Some("\"1\"".into())), (Some("b".into()), Some(String::new()))]);
         assert_eq!((text(PAGE, "Key"), text(PAGE, "Next")), (Some("a".into()), Some("x&y".into())));
     }
 
@@ -68,9 +71,10 @@ mod tests {
     }
 
     #[test]
-    fn a_careless_message_does_not_hide_the_code() {
+    fn text_that_is_not_escaped_is_read_and_hides_no_element() {
         let error = "<Error><Message>a & b, <id> is unknown</Message><Code>NoSuchKey</Code></Error>";
         assert_eq!(text(error, "Code").as_deref(), Some("NoSuchKey"));
+        assert_eq!(text("<Next>a&b</Next>", "Next").as_deref(), Some("a&b"));
         assert_eq!(text("502 Bad Gateway", "Code"), None);
     }
 

@@ -1,6 +1,7 @@
 //! Answers and policies that AWS and proxies have, and the test servers do not.
 
 use std::fs;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -8,6 +9,7 @@ use super::Fronted;
 use crate::stores::common::doctor::read;
 use crate::support::s3::KMS_KEY;
 use crate::support::s3::front::{Request, answer, error};
+use crate::support::schema::assert_schema;
 use crate::support::{DLOCK, finish};
 
 /// Returns an answer whose `Date` is so many seconds later.
@@ -127,4 +129,31 @@ fn a_nested_run_keeps_the_server_unless_a_flag_names_the_store_anew() {
         .is(0, "in\n", "");
     // Under its other name, the server is another store, in which the outer run is a stranger.
     nested(&format!("-S '{url}'")).says(75, &["is held"]);
+}
+
+#[test(ci(s3))]
+fn a_list_is_read_to_its_last_page_and_fails_if_a_page_is_cut_off() {
+    let first_page = "<ListBucketResult><NextContinuationToken>a&amp;b</NextContinuationToken></ListBucketResult>";
+    let is_cut_off = Arc::new(AtomicBool::new(false));
+    let cuts = Arc::clone(&is_cut_off);
+    let Some(it) = Fronted::new(move |request, host| {
+        let Some((_, prefix)) = request.target().split_once("prefix=").filter(|(_, prefix)| prefix.contains("keys"))
+        else {
+            return request.forward(host);
+        };
+        if !request.target().contains("continuation-token=a%26b&") {
+            return answer(200, first_page);
+        }
+        let end = if cuts.load(Ordering::Relaxed) { "" } else { "</ListBucketResult>" };
+        let name = format!("{}k.json", prefix.replace("%2F", "/"));
+        answer(200, &format!("<ListBucketResult><Contents><Key>{name}</Key></Contents>{end}"))
+    }) else {
+        return;
+    };
+    it.store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let listed = it.store.run(&["status", "--all", "--json"]).stdout;
+    assert_eq!(assert_schema("status", &listed)["keys"][0]["key"], "k");
+    is_cut_off.store(true, Ordering::Relaxed);
+    let cut_off = it.store.run(&["status", "--all", "--store-timeout", "100ms"]);
+    assert_eq!((cut_off.status.code(), cut_off.stdout.as_str()), (Some(69), ""), "{cut_off:?}");
 }
