@@ -83,16 +83,17 @@ impl OwnerInfo {
     }
 
     /// Writes the details in their stored form, in place of the earlier ones.
-    pub(crate) fn with_details(mut self, details: &Details) -> Self {
+    pub(crate) fn with_details(mut self, new: &Details) -> Self {
+        let old = self.details();
         let fields = &mut self.unknown;
-        write(fields, "terms", &details.terms);
-        write(fields, "scheduled", &details.is_scheduled);
-        write(fields, "job_of", &details.job_of);
-        write(fields, "build_of", &details.build_of);
-        write(fields, "next_key", &details.next_key);
-        write(fields, "keeper", &details.has_keeper);
-        write(fields, "keeper_processes", &details.keeper_processes);
-        write(fields, "unfinished", &details.is_unfinished_pause);
+        write(fields, "terms", &old.terms, &new.terms);
+        write(fields, "scheduled", &old.is_scheduled, &new.is_scheduled);
+        write(fields, "job_of", &old.job_of, &new.job_of);
+        write(fields, "build_of", &old.build_of, &new.build_of);
+        write(fields, "next_key", &old.next_key, &new.next_key);
+        write(fields, "keeper", &old.has_keeper, &new.has_keeper);
+        write(fields, "keeper_processes", &old.keeper_processes, &new.keeper_processes);
+        write(fields, "unfinished", &old.is_unfinished_pause, &new.is_unfinished_pause);
         self
     }
 
@@ -110,9 +111,10 @@ impl CommandExit {
     }
 
     /// Writes the details in their stored form, in place of the earlier ones.
-    pub(crate) fn with_details(mut self, details: ExitDetails) -> Self {
-        write(&mut self.unknown, "not_started", &details.is_not_started);
-        write(&mut self.unknown, "scheduled", &details.occurrence);
+    pub(crate) fn with_details(mut self, new: ExitDetails) -> Self {
+        let old = self.details();
+        write(&mut self.unknown, "not_started", &old.is_not_started, &new.is_not_started);
+        write(&mut self.unknown, "scheduled", &old.occurrence, &new.occurrence);
         self
     }
 }
@@ -123,11 +125,16 @@ fn read<T: DeserializeOwned>(fields: &Unknown, name: &str) -> Option<T> {
 }
 
 /// Sets a field, or removes it if the value is the default. Released versions take the presence of a field as a yes.
-fn write<T: Default + PartialEq + Serialize>(fields: &mut Unknown, name: &str, value: &T) {
-    if *value == T::default() {
+///
+/// A field whose value stays is not touched, because a newer version may have stored more in it.
+fn write<T: Default + PartialEq + Serialize>(fields: &mut Unknown, name: &str, old: &T, new: &T) {
+    if new == old {
+        return;
+    }
+    if *new == T::default() {
         fields.remove(name);
     } else {
-        fields.insert(name.into(), serde_json::json!(value));
+        fields.insert(name.into(), serde_json::json!(new));
     }
 }
 
@@ -155,6 +162,14 @@ mod tests {
         let plain = exit.with_details(ExitDetails::default());
         assert_eq!(serde_json::to_string(&plain).expect("JSON"), r#"{"exit":127,"newer":[1]}"#);
         assert_eq!(serde_json::to_string(&plain.with_details(details)).expect("JSON"), stored);
+    }
+
+    #[test]
+    fn a_change_of_one_detail_keeps_what_a_newer_version_has_added_to_others() {
+        let stored = r#"{"host":"h","pid":1,"user":"u","scheduled":{"until":7},"terms":{"first":true,"rank":5}}"#;
+        let info: OwnerInfo = serde_json::from_str(stored).expect("JSON");
+        let changed = info.of_unfinished_pause(true).of_unfinished_pause(false);
+        assert_eq!(serde_json::to_string(&changed).expect("JSON"), stored);
     }
 
     #[test]
