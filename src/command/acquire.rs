@@ -95,8 +95,10 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
             return Ok(skip.announce(&*store));
         }
         Answer::Busy(taken) => {
-            let skip = acquire::skip_busy(&options, settings, &*store, &TakenKey::find(&taken, &options.key));
-            return Ok(limit.in_spare_time(|| skip.announce(&*store)));
+            let taken = TakenKey::find(&taken, &options.key);
+            return Ok(limit
+                .in_spare_time(|| acquire::skip_busy(&options, settings, &*store, &taken))
+                .announce(&*store));
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
         Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),

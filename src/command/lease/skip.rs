@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_info};
 use crate::config::RequestOptions;
 use crate::exit::ExitStatus;
@@ -15,6 +16,7 @@ const TRACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A request that ends without its key, although nothing has failed.
 #[must_use]
 pub(in crate::command) struct Skip {
+    /// The reason in the report and the log. Each trace has its own.
     pub(in crate::command) reason: SkipReason,
     pub(in crate::command) message: String,
     pub(in crate::command) exit_code: u8,
@@ -28,6 +30,8 @@ pub(in crate::command) struct Skip {
 pub(in crate::command) struct Trace {
     key: Key,
     run: RefusedRun,
+    /// The time limit of the step that has skipped the run. A step that has given up a wait has little time left.
+    end: Option<BootInstant>,
 }
 
 impl Skip {
@@ -79,15 +83,16 @@ impl Skip {
 
 impl Trace {
     pub(in crate::command) fn new(options: &RequestOptions, reason: &SkipReason, by: Option<&OwnerInfo>) -> Self {
-        Self { key: options.key.clone(), run: RefusedRun::new(reason.name(), &options.info(), by) }
+        let run = RefusedRun::new(reason.name(), &options.info(), by);
+        Self { key: options.key.clone(), run, end: time_limit::end() }
     }
 
     /// Stores the trace if there is time. The run ends either way, so an error only matters for `-v`.
     pub(in crate::command) fn write(&self, store: &dyn Store) {
-        if time_limit::shorten(TRACE_TIMEOUT).is_zero() {
+        if self.end.is_some_and(|end| end.left().is_zero()) {
             return;
         }
-        if let Err(error) = store.note_refusal(&self.key, &self.run, TRACE_TIMEOUT) {
+        if let Err(error) = time_limit::apply(self.end, || store.note_refusal(&self.key, &self.run, TRACE_TIMEOUT)) {
             log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", self.key);
         }
     }

@@ -66,8 +66,6 @@ impl Acquisition<'_> {
                 Round::Granted => return Ok(None),
                 Round::Busy(busy) => return Ok(Some(busy)),
                 Round::Lost(key) => {
-                    // Only the last wait has given up, and not the run.
-                    *self.limit = self.limit.renewed();
                     self.check_replacement(&leases[&key])?;
                     log_warn!(Waiting, "lost '{key}' while waiting for another key; acquiring all keys again");
                 }

@@ -86,7 +86,7 @@ impl Run<'_> {
     pub(super) fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
         let result = step(self);
         if let Err(Stop::Skip(skip)) = &result {
-            self.supervision.limit.in_spare_time(|| skip.announce(&*self.store));
+            skip.announce(&*self.store);
             if self.plan.pool.is_some() && self.leases.is_empty() {
                 // The threads that have watched the keys may keep the store from being dropped.
                 self.store.close();

@@ -44,7 +44,7 @@ impl WaitLimit {
     }
 
     /// Returns the limit for a further wait, after one that has given up because another key was lost.
-    pub(crate) const fn renewed(self) -> Self {
+    pub(super) const fn renewed(self) -> Self {
         Self { leave_by: None, ..self }
     }
 

@@ -1,12 +1,14 @@
 //! Which directories are stores, who may use them, and what is in them.
 
-use std::fs;
 use std::os::unix::fs::{chown, symlink};
+use std::time::Duration;
+use std::{fs, thread};
 
+use crate::jobs::schedule::yearly;
 use crate::stores::file::directory::set_mode;
 use crate::stores::file::users::{ALICE, BOB, TEAM, as_user, is_root, shared};
 use crate::support::nfs::names;
-use crate::support::{DLOCK, Done, Store, finish};
+use crate::support::{DLOCK, Done, Running, Store, finish};
 
 const RUN: [&str; 5] = ["run", "-n", "k", "--", "true"];
 
@@ -131,4 +133,22 @@ fn a_damaged_key_is_not_granted_and_hides_no_other(store: &Store) {
         fs::remove_dir_all(store.key_file(key)).expect("it is ours");
         store.run(&["run", key, "--", "true"]).is(0, "", "");
     }
+}
+
+#[test(ci(nfs), calm)]
+fn a_catch_up_leaves_the_trace_of_its_skip_although_its_first_read_has_outlasted_its_wait(store: &Store) {
+    store.run(&["run", "k", &yearly(), "--", "true"]).is(0, "", "");
+    let folder = store.path("locks/k.key");
+    let record = folder.join(names(&folder).iter().find(|name| name.starts_with("d.")).expect("a record"));
+    // For a reader, this is a key that other clients keep changing.
+    fs::rename(&record, store.path("hidden")).expect("it is ours");
+    let run = Running::start(&mut store.dlock(&["run", "--catch-up", "-w", "0.1", "k", "--", "true"]));
+    for number in 0..300 {
+        fs::write(folder.join(number.to_string()), "").expect("a file");
+        thread::sleep(Duration::from_millis(10));
+    }
+    fs::rename(store.path("hidden"), &record).expect("it is ours");
+    run.finish().says(75, &["has succeeded for"]);
+    let history = store.run(&["history", "k"]).stdout;
+    assert!(history.contains("skipped: done by"), "{history}");
 }
