@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use crate::support::night::{Night, end};
-use crate::support::redis::{REDIS, Server};
 use crate::support::schema::assert_schema;
 use crate::support::{Done, Store};
 
@@ -92,8 +91,11 @@ fn the_timeline_of_an_unknown_key_shows_the_last_day(store: &Store) {
     assert!(timeline.contains("\nFrom 20") && timeline.contains("no known run"), "{timeline}");
 }
 
+#[cfg(feature = "redis")]
 #[test(quick(redis))]
 fn a_day_with_a_failure_that_was_not_counted_is_not_drawn_as_ok() {
+    use crate::support::redis::{REDIS, Server};
+
     let store = Store::on(Server::start(REDIS, &[]));
     // Versions before 0.5.0 leave the counts as they are.
     let run_uncounted = |key: &str, program: &str, code| {
