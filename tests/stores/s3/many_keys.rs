@@ -5,6 +5,8 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
+
 use super::Fronted;
 use crate::support::Running;
 use crate::support::s3::front::error;
@@ -110,7 +112,9 @@ fn a_pause_that_is_resumed_meanwhile_and_a_resume_that_is_killed_are_shown_as_th
     pausing.finish().says(1, &["'job/*' is not paused"]);
     assert!(!it.store.run(&["status", "--all"]).stdout.contains("paused"));
     it.store.run(&pause).is(0, "", "");
-    drop(start_and_stall(&resume));
+    let resuming = start_and_stall(&resume);
+    resuming.signal(Signal::SIGKILL);
+    assert_eq!(resuming.finish().status.code(), None);
     assert!(it.store.run(&["status"]).stdout.contains("partly paused"));
     gate.wait();
     it.store.run(&resume).is(0, "", "");
