@@ -102,7 +102,7 @@ impl Run<'_> {
 
 /// Why a run ends without its command.
 pub(super) enum Stop {
-    /// The run is skipped. The step itself neither prints nor stores that.
+    /// The run is skipped. [`Run::step`] prints the message and stores the trace.
     Skip(Box<Skip>),
     /// dlock has reported the reason, and exits with this status.
     Status(ExitStatus),

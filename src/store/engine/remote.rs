@@ -28,7 +28,7 @@ pub(in crate::store) type Failure<B> = RequestError<<B as Remote>::Reported>;
 
 /// A store on a server.
 ///
-/// A method has the name of the one of [`RecordBackend`] or [`Connections`] that it answers.
+/// Its methods have the same names as those of [`RecordBackend`] and [`Connections`] that call them.
 pub(in crate::store) trait Remote: Send + Sync + Sized {
     /// The errors that the server itself reports.
     type Reported: ClassifyError;
