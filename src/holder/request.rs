@@ -135,8 +135,13 @@ impl Request<'_> {
         Some(StoreError { maybe_done: errors.maybe_done || attempts.has_open(), ..cause })
     }
 
+    /// Returns the error for an attempt that is still open.
     pub(super) fn silence(&self) -> StoreError {
-        StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.describe()))
+        let message = match self.store.connections().explain_silence() {
+            Some(message) => message,
+            None => format!("{}: it did not answer in time", self.store.describe()),
+        };
+        StoreError::new(ErrorKind::Unreachable, message)
     }
 
     fn log(&self, error: &StoreError) {

@@ -19,6 +19,11 @@ pub trait Connections {
     /// that are on their way go on.
     fn doubt(&self, is_silent: bool);
 
+    /// Returns a message that names the servers which keep a request from its answer, if the store asks several at once.
+    fn explain_silence(&self) -> Option<String> {
+        None
+    }
+
     /// Returns how many requests for different keys a caller should send at the same time.
     fn parallel_requests(&self) -> usize {
         parallel::USUAL

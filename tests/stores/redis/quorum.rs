@@ -102,6 +102,21 @@ fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases
     }
 }
 
+#[test(all(redis), calm)]
+fn an_overdue_renewal_names_the_nodes_that_keep_it_from_a_majority() {
+    on_nodes(3, |nodes, store| {
+        let holder = store.holding("k", &["-v", "--ttl", "4s"], "echo ready; sleep 100");
+        nodes.0[1].kill();
+        nodes.0[2].freeze();
+        let [down, frozen] = [1, 2].map(|index| format!("node {} ({}:{PORT})", index + 1, nodes.0[index].host));
+        let done = holder.finish();
+        assert_eq!(done.status.code(), Some(76), "{done:#?}");
+        let first = done.stderr.lines().find(|line| line.contains("cannot renew 'k'")).expect("a renewal has failed");
+        assert!(first.contains(&format!("{frozen}: it did not answer in time")), "{first}");
+        assert!(first.contains(&down) && !first.contains("node 1"), "{first}");
+    });
+}
+
 #[test(ci(redis), alone)]
 fn restarted_nodes_without_data_grant_no_key_that_is_held() {
     for (program, count) in [(REDIS, 3), (VALKEY, 5)].into_iter().filter(|(program, _)| has(program)) {

@@ -199,6 +199,11 @@ impl Connections for Quorum {
     fn doubt(&self, _is_silent: bool) {
         self.nodes.iter().for_each(Node::doubt);
     }
+
+    fn explain_silence(&self) -> Option<String> {
+        let errors = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.error()?)));
+        Some(self.majority_error(errors.collect()).words)
+    }
 }
 
 impl Store for Quorum {

@@ -25,6 +25,8 @@ pub(super) struct Node {
     queue: Mutex<Option<Sender<Job>>>,
     /// The number of queued and running requests.
     pending: Arc<AtomicUsize>,
+    /// The error of the request that has ended last, if it has failed.
+    last_error: Arc<Mutex<Option<StoreError>>>,
 }
 
 type Request = Box<dyn FnOnce(&dyn Voter) + Send>;
@@ -57,7 +59,19 @@ pub(super) type Answered<T> = (usize, Result<T, StoreError>);
 
 impl Node {
     pub(super) fn new(store: Arc<dyn Voter>) -> Self {
-        Self { store, queue: Mutex::default(), pending: Arc::default() }
+        Self { store, queue: Mutex::default(), pending: Arc::default(), last_error: Arc::default() }
+    }
+
+    /// Returns why the newest request has no answer, or `None` if the node has answered it.
+    pub(super) fn error(&self) -> Option<StoreError> {
+        if self.pending.load(Ordering::SeqCst) > 0 {
+            return Some(self.timeout_error());
+        }
+        lock(&self.last_error).clone()
+    }
+
+    fn timeout_error(&self) -> StoreError {
+        StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.describe()))
     }
 
     /// Lets further requests pass those that wait for an answer, on a new connection. The old thread ends after its queue.
@@ -126,9 +140,12 @@ impl<T: Send + 'static> Round<T> {
         for index in indexes {
             let cancelled = Arc::new(AtomicBool::new(false));
             let (ask, answers) = (Arc::clone(&ask), sender.clone());
+            let last_error = Arc::clone(&nodes[index].last_error);
             let work = move |store: &dyn Voter| {
+                let answer = ask(index, store, until.left());
+                *lock(&last_error) = answer.as_ref().err().cloned();
                 // The caller may have dropped the round already.
-                let _ = answers.send((index, ask(index, store, until.left())));
+                let _ = answers.send((index, answer));
             };
             silent.push(index);
             let job = Job { ask: Box::new(work), cancelled: Arc::clone(&cancelled) };
@@ -179,6 +196,5 @@ impl<T: Send + 'static> Round<T> {
 
 /// Returns a timeout error for each silent node.
 pub(super) fn timeout_errors(nodes: &[Node], silent: &[usize]) -> Vec<(usize, StoreError)> {
-    let message = |index: &usize| format!("{}: it did not answer in time", nodes[*index].store.describe());
-    silent.iter().map(|index| (*index, StoreError::new(ErrorKind::Unreachable, message(index)))).collect()
+    silent.iter().map(|index| (*index, nodes[*index].timeout_error())).collect()
 }
