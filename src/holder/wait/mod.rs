@@ -274,6 +274,14 @@ impl<F> Ended<F> {
                 leave(LEAVE_TIMEOUT.min(limit.spare_time()));
                 Err(error)
             }
+            End::InDoubt(error) => {
+                // A waiter in a queue knows only its level.
+                let queued = level.iter().map(|(key, _)| key).filter(|_| taken.is_empty());
+                let keys: Vec<&Key> = taken.iter().map(|taken| &taken.key).chain(queued).collect();
+                let still_taken = limit.in_spare_time(|| read_if_taken(&*store, &keys));
+                leave(LEAVE_TIMEOUT.min(limit.spare_time()));
+                still_taken.map(Answer::Busy).ok_or(error)
+            }
             End::GaveUp | End::Answered => {
                 let began = BootInstant::now();
                 let Some((key, released)) = leave(RELEASE_TIMEOUT.min(limit.spare_time())) else {
@@ -299,6 +307,12 @@ impl<F> Ended<F> {
             }
         }
     }
+}
+
+/// Reads these keys. Returns `None` unless the store answers that each of them has a holder.
+fn read_if_taken(store: &dyn Store, keys: &[&Key]) -> Option<Vec<TakenKey>> {
+    let read = |key: &&Key| TakenKey::read(store, key).ok().filter(|taken| !taken.holders.is_empty());
+    keys.iter().map(read).collect()
 }
 
 /// Removes a waiter that gives up from the queue. Only a store that does not answer gets the whole `timeout`.

@@ -66,6 +66,8 @@ pub(crate) enum End {
     Answered,
     /// The caller does not wait any longer for the busy key.
     GaveUp,
+    /// `-w` is over. The key was busy, but the store has failed with this error since.
+    InDoubt(StoreError),
     Failed(StoreError),
     Signal(Signal),
 }
@@ -184,7 +186,8 @@ impl State {
     fn time_out(&mut self, now: BootInstant) {
         let wait = self.limit.timeouts.wait.unwrap_or_default();
         let end = match &self.crowd {
-            Some(crowd) if !self.was_taken => End::Failed(timed_out(&crowd.error, wait)),
+            Some(crowd) if self.was_taken => End::InDoubt(timed_out(&crowd.error, wait)),
+            Some(crowd) => End::Failed(timed_out(&crowd.error, wait)),
             // An earlier wait of the run has used up the time.
             _ if self.limit.is_only_crowded => {
                 let error =

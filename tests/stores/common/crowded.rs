@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::address::PORT;
 use crate::support::postgres::{self, Pooler, has_pooler, has_postgres};
+use crate::support::relay::{Connections, Relay, Verdict, pump};
 use crate::support::{Running, Store, has, mysql, nats, redis, wait_for};
 
 /// Checks each kind of wait while the clients in `crowd` leave no room in `store`, and after they have left.
@@ -110,16 +111,69 @@ fn redis_at_its_limit_of_clients() {
     }
 }
 
-#[test(all(redis), calm)]
-fn redis_over_tls_at_its_limit_of_clients() {
-    let Some(program) = redis::tls::with_tls().pop().filter(|_| has("openssl")) else { return };
-    let server = redis::Server::start(program, &["--maxclients", "8"]);
+/// Starts a Redis with these `options` that also speaks TLS.
+fn redis_with_tls(options: &[&str]) -> Option<redis::Server> {
+    let server = redis::Server::start(redis::tls::with_tls().pop().filter(|_| has("openssl"))?, options);
     redis::tls::certify(&server.path(""), &format!("IP:{}", server.host));
     let files = ["tls-cert-file", "server.pem", "tls-key-file", "server.key", "tls-auth-clients", "no"];
     server.ask(&[&["CONFIG", "SET"], &files[..], &["tls-port", &redis::tls::PORT.to_string()]].concat());
-    let url = format!("rediss://{}:{}?ca={}", server.host, redis::tls::PORT, server.path("ca.pem").display());
-    let store = Store::new().at_url(&url);
+    Some(server)
+}
+
+fn over_tls(server: &redis::Server, port: u16) -> Store {
+    Store::new().at_url(&format!("rediss://{}:{port}?ca={}", server.host, server.path("ca.pem").display()))
+}
+
+#[test(all(redis), calm)]
+fn redis_over_tls_at_its_limit_of_clients() {
+    let Some(server) = redis_with_tls(&["--maxclients", "8"]) else { return };
+    let store = over_tls(&server, redis::tls::PORT);
     waits_for_room(&store, fill(&store, &server.host), "maxclients");
+}
+
+/// Checks that no kind of wait reports a busy key after `fail` has made the store look crowded for good.
+#[track_caller]
+fn ends_in_doubt(store: &Store, fail: impl FnOnce(), cause: &str) {
+    for key in ["a", "b"] {
+        assert!(store.run(&["acquire", key, "--ttl", "1h"]).status.success());
+    }
+    let kinds: [&[&str]; 3] =
+        [&["run", "-E", "0", "a", "--", "true"], &["run", "-E", "0", "a", "--or", "b", "--", "true"], &["wait", "a"]];
+    let mut waiters =
+        kinds.map(|args| Running::start(&mut store.dlock(&[&args[..1], &["-v", "-w", "6s"], &args[1..]].concat())));
+    for waiter in &mut waiters {
+        waiter.await_message("held by");
+    }
+    fail();
+    for done in waiters.map(Running::finish) {
+        let last = done.stderr.lines().last().unwrap_or_default();
+        assert!(done.status.code() == Some(69) && last.contains(cause) && last.contains("gave up after"), "{done:#?}");
+    }
+}
+
+#[test(ci(redis), calm)]
+fn a_dead_redis_behind_a_proxy_that_passes_tls_on_is_not_busy() {
+    let Some(mut server) = redis_with_tls(&[]) else { return };
+    let (host, port) = (server.host.clone(), redis::tls::PORT + 1);
+    let _proxy = Relay::at((host.clone(), port), (host, redis::tls::PORT), Connections::default(), |pair| {
+        pump((&pair.client, &pair.server), |_| Verdict::Forward);
+        pump((&pair.server, &pair.client), |_| Verdict::Forward);
+    });
+    ends_in_doubt(&over_tls(&server, port), || server.kill(), "TLS handshake");
+}
+
+#[test(all(postgres), calm)]
+fn a_postgres_that_has_no_room_for_its_waiters_any_more_is_not_busy() {
+    if has_postgres() {
+        let server = postgres::Server::start(&[]);
+        server.ask("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app");
+        let store = Store::new().at_url(&format!("postgres://app@{}:{PORT}/postgres", server.host));
+        let fail = || {
+            server.ask("ALTER ROLE app CONNECTION LIMIT 0");
+            server.ask("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'");
+        };
+        ends_in_doubt(&store, fail, "too many connections");
+    }
 }
 
 /// Checks that no run gets a key from `other` while the first server of the URL, which has its holder, has no room.

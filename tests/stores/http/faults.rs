@@ -168,6 +168,28 @@ fn a_waiter_that_is_throttled_when_it_leaves_ends_in_time(store: &Store) {
     assert_within!(started, Duration::from_millis(3400));
 }
 
+#[test(all(kubernetes, s3), calm)]
+fn a_key_is_busy_only_if_the_server_answers_at_the_end_of_the_wait(store: &Store) {
+    assert!(store.run(&["acquire", "k", "--ttl", "1h"]).status.success());
+    for (refusals, code, words) in [(1, 75, "'k' is held by"), (usize::MAX, 69, "429")] {
+        let (refuse, refused) = mpsc::channel();
+        let mut left = 0;
+        let proxy = Proxy::before(store, move |_| {
+            left += refused.try_recv().unwrap_or(0);
+            let is_refused = left > 0;
+            left -= usize::from(is_refused);
+            if is_refused { Fate::RetryAfter(60) } else { Fate::Forward }
+        });
+        let mut waiter =
+            Running::start(&mut store.dlock(&["run", "-v", "-S", &proxy.url, "-w", "12s", "k", "--", "true"]));
+        waiter.await_message("held by");
+        refuse.send(refusals).expect("the proxy runs");
+        let done = waiter.finish();
+        let last = done.stderr.lines().last().unwrap_or_default();
+        assert!(done.status.code() == Some(code) && last.contains(words), "{done:#?}");
+    }
+}
+
 #[test(all(kubernetes, s3))]
 fn a_scheduled_run_obeys_retry_after_before_its_wait(store: &Store) {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");

@@ -179,7 +179,7 @@ impl Run {
             }
         };
         let answer = Ended { wait: Arc::new(wait), end: end.clone() }.conclude(&mut limit);
-        let is_given_up = matches!(end, End::GaveUp | End::Failed(_));
+        let is_given_up = matches!(end, End::GaveUp | End::InDoubt(_) | End::Failed(_));
         if is_given_up && !self.has_faults && self.wait != Some(Duration::ZERO) {
             check_nothing_is_left(&goal);
         }
@@ -226,7 +226,7 @@ impl Run {
         }
         let has_time = self.wait != Some(Duration::ZERO) && until.is_none_or(|until| ended < until);
         match end {
-            End::GaveUp if has_time => checks::fail("a waiter that gives up early"),
+            End::GaveUp | End::InDoubt(_) if has_time => checks::fail("a waiter that gives up early"),
             End::Failed(error) if has_time && !self.has_faults => {
                 checks::fail(&format!("a waiter that a busy server sends away: {error}"));
             }
