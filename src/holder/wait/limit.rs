@@ -53,6 +53,10 @@ impl WaitLimit {
         self.timeouts.wait != Some(Duration::ZERO)
     }
 
+    pub(super) fn is_shorter_than_store_timeout(&self) -> bool {
+        self.timeouts.wait.is_some_and(|wait| wait < self.timeouts.store)
+    }
+
     pub(crate) const fn has_waited(&self) -> bool {
         self.has_waited
     }

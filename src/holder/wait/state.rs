@@ -276,10 +276,7 @@ impl State {
                 self.limit.has_waited |= self.limit.waits();
                 Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
             }
-            // A server that names a time answers, too.
-            kind if self.limit.waits() && (kind == ErrorKind::Crowded || !retry_after.is_zero()) => {
-                self.crowded(now, failed, error, retry_after)
-            }
+            _ if self.waits_for_room(&error, retry_after) => self.crowded(now, failed, error, retry_after),
             // The end of `-w` has cut the attempt short.
             _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,
             _ => {
@@ -287,6 +284,16 @@ impl State {
                 self.unreachable(now, failed, error, retry_after)
             }
         }
+    }
+
+    /// Returns whether the store has told the run to wait, so that `-w` applies instead of `--store-timeout`.
+    fn waits_for_room(&self, error: &StoreError, retry_after: Duration) -> bool {
+        // A locked table only makes the store slow. A short `-w` must not give it less time than `-n` does.
+        if error.is_blocked() && !self.limit.has_waited && self.limit.is_shorter_than_store_timeout() {
+            return false;
+        }
+        // A server that names a time answers, too.
+        self.limit.waits() && (error.kind() == ErrorKind::Crowded || !retry_after.is_zero())
     }
 
     fn note_answer(&mut self) {

@@ -42,6 +42,7 @@ pub struct StoreError {
     /// Whether a server refused the credentials or a permission, even if that is not why the request failed.
     ///
     /// With [`ErrorKind::Unfit`], the server has refused the request for a reason that dlock does not know, and that may pass.
+    /// With [`ErrorKind::Crowded`], the request has waited in vain for a table that another session has locked.
     pub refused: bool,
     /// The message; see [`Self::message`].
     pub words: String,
@@ -74,6 +75,11 @@ impl StoreError {
     /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.
     pub(crate) const fn is_unknown(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unfit) && self.refused
+    }
+
+    /// Returns whether another session has locked a table of the store.
+    pub(crate) const fn is_blocked(&self) -> bool {
+        matches!(self.kind(), ErrorKind::Crowded) && self.refused
     }
 
     /// Returns the same error, with the knowledge that the store has done nothing.

@@ -230,6 +230,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(error) if CROWDED.contains(&error.code))
     }
 
+    fn is_blocked(&self) -> bool {
+        matches!(self, Self::TableLocked)
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Refused(error) => classify(&error, address),

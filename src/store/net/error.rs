@@ -102,6 +102,11 @@ pub(in crate::store) trait ClassifyError: Sized {
         false
     }
 
+    /// Returns whether another session has locked a table of the store.
+    fn is_blocked(&self) -> bool {
+        false
+    }
+
     /// Returns whether the server asks for fewer requests.
     fn is_throttling(&self) -> bool {
         false
@@ -244,6 +249,7 @@ impl<S: ClassifyError> RequestError<S> {
 
     fn describe(self, name: &str, address: &S::Address) -> StoreError {
         let is_unknown = self.is_unknown();
+        let is_blocked = matches!(&self, Self::Server(reported) if reported.is_blocked());
         let definite = matches!(&self, Self::Server(reported) if reported.is_definite() && !is_unknown);
         let (trouble, message) = match self {
             Self::Unchanged(failure) => return failure.describe(name, address).before_anything(),
@@ -269,7 +275,7 @@ impl<S: ClassifyError> RequestError<S> {
             }
         };
         let mut error = StoreError::new(trouble, format_args!("{name}: {message}"));
-        error.refused |= is_unknown && trouble == ErrorKind::Unfit;
+        error.refused |= is_blocked || is_unknown && trouble == ErrorKind::Unfit;
         if definite { error.before_anything() } else { error }
     }
 }

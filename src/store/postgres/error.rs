@@ -252,6 +252,10 @@ impl ClassifyError for ServerError {
         matches!(self, Self::Refused(error) if error.is_crowded())
     }
 
+    fn is_blocked(&self) -> bool {
+        matches!(self, Self::Refused(error) if error.is_table_locked())
+    }
+
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         let table = address.table.prefix();
         match self {

@@ -71,13 +71,18 @@ fn waits_for_tables(store: &Store, lock: impl FnOnce() -> Running) {
         )
     };
     let patient = [start(&["-w", "50"], "k"), start(&["-w", "50", "--once-per", "1h"], "job")];
+    // These runs would get in with `-n`.
+    let brief = [&["other"][..], &["other-job", "--once-per", "1h"]].map(|words| {
+        let options = ["run", "-w", "1", "--store-timeout", "50"];
+        Running::start(&mut store.dlock(&[&options, words, &["--", "echo", "in"]].concat()))
+    });
     let hasty = start(&["-n"], "k");
     start(&["-w", "4"], "k").finish().says(69, &[LOCKED, "gave up after 4s"]);
     hasty.finish().says(69, &[LOCKED]);
     assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
     holder.finish().says(76, &["lost 'held'", LOCKED]);
     session.finish();
-    for run in patient {
+    for run in patient.into_iter().chain(brief) {
         run.finish().is(0, "in\n", "");
     }
 }
