@@ -12,7 +12,7 @@ use super::failover::{Contention, PROCESSES};
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::tls::with_tls;
 use crate::support::redis::{PORT, REDIS, Server, ServerList, VALKEY, new_host, tls};
-use crate::support::{DLOCK, Done, Store, child_of, has, is_alive, wait_for};
+use crate::support::{DLOCK, Done, Running, Store, child_of, has, is_alive, wait_for};
 
 /// The additional permission of a user for dlock on a node of a quorum. The manual contains the same rule.
 pub(crate) const AS_A_VOTER: &str = "+info";
@@ -79,6 +79,34 @@ fn the_failure_of_a_minority_affects_no_client() {
             holder.finish().says(76, &["'k'", "unlock"]);
         });
     }
+}
+
+#[test(all(redis), crowd)]
+fn one_of_the_hosts_that_start_together_runs_while_a_node_is_down() {
+    on_nodes(3, |nodes, store| {
+        store.run(&["run", "first", "--", "true"]).is(0, "", "");
+        nodes.0[2].kill();
+        for round in 0..200 {
+            let key = round.to_string();
+            let start = |()| Running::start(&mut store.dlock(&["run", "-n", "-E", "0", &key, "--", "echo", "ran"]));
+            let hosts = [(); 2].map(start).map(Running::finish);
+            assert!(hosts.iter().all(|host| host.status.success()), "{hosts:#?}");
+            assert!(hosts.iter().any(|host| host.stdout == "ran\n"), "{hosts:#?}");
+        }
+    });
+}
+
+#[test(ci(redis), calm)]
+fn a_lease_that_only_one_of_the_living_nodes_has_is_a_holder() {
+    with_a_proxy(|nodes, proxy, store| {
+        proxy.refuse();
+        assert!(store.run(&["acquire", "k", "--ttl", "1h", "--note", "the first"]).status.success());
+        proxy.admit();
+        nodes.0[0].kill();
+        let before = proxy.seen("acquire");
+        store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by", "the first"]);
+        assert_eq!(proxy.seen("acquire") - before, 2, "the second vote decides");
+    });
 }
 
 #[test(ci(redis), calm)]

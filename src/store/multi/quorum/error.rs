@@ -30,6 +30,14 @@ impl Quorum {
         if errors.iter().all(|(_, error)| !error.maybe_done) { error.before_anything() } else { error }
     }
 
+    /// Returns the error for votes that have collided with those of other clients each time. The caller tries again.
+    pub(super) fn split_error() -> StoreError {
+        StoreError::new(
+            ErrorKind::Contended,
+            "redis quorum: every vote failed, because other clients asked at the same time",
+        )
+    }
+
     pub(super) fn other_list_error(&self, index: usize) -> StoreError {
         let node = self.nodes[index].store.describe();
         let message = "it votes for another list of nodes until the leases of that list have ended; use the same URL \

@@ -12,15 +12,24 @@ use crate::model::{
 };
 use crate::store::{Store as _, StoreError};
 
-/// The longest pause after a split vote. It is several round trips long, so the client that returns first is likely to
-/// be alone.
+/// The longest pause after a vote that has collided with another one, on nodes that are near.
 const SPLIT_PAUSE: Duration = Duration::from_millis(12);
 
+/// How often a request votes again after a split vote.
+const MAX_SPLITS: u32 = 3;
+
 impl Quorum {
-    /// Runs one round of votes. Returns `None` if the level was released meanwhile.
-    fn vote(&self, key: &Key, ask: &AcquireRequest, until: BootInstant) -> Option<(Tally, VoteDecision)> {
+    /// Runs one round of votes, after one with the `earlier` votes. Returns `None` if the level was released meanwhile.
+    fn vote(
+        &self,
+        key: &Key,
+        ask: &AcquireRequest,
+        earlier: Vec<(usize, Vote)>,
+        until: BootInstant,
+    ) -> Option<(Tally, VoteDecision)> {
         let fence = ask.proposal.map(|proposal| proposal.fence);
         let mut tally = Tally::new(self.nodes.len(), fence, ask.ttl.unwrap_or_default().max(ask.min_hold));
+        tally.earlier = earlier;
         let mut round = {
             let state = self.state();
             if state.ended.contains(&ask.level) {
@@ -104,9 +113,11 @@ impl Quorum {
         let mut started = BootInstant::now();
         let mut fence = next_fence(seen);
         let (mut too_low, mut has_corrected) = (false, false);
+        let mut splits = 0;
+        let mut earlier = Vec::new();
         loop {
-            let proposal = Some(Proposal { fence, again: false });
-            let Some((tally, decision)) = self.vote(key, &AcquireRequest { proposal, ..ask.clone() }, until) else {
+            let proposed = AcquireRequest { proposal: Some(Proposal { fence, again: false }), ..ask.clone() };
+            let Some((tally, decision)) = self.vote(key, &proposed, std::mem::take(&mut earlier), until) else {
                 return Ok(AcquireResult::Refused(Refusal::Lost));
             };
             // While a node is down, another one that has missed the end of a pause prevents a majority.
@@ -145,9 +156,11 @@ impl Quorum {
                     }
                     fence = next_fence(highest);
                 }
-                VoteDecision::Split if until.left() > SPLIT_PAUSE + GRACE => {
+                VoteDecision::Split if splits < MAX_SPLITS && until.left() > SPLIT_PAUSE + GRACE => {
+                    splits += 1;
                     self.withdraw(key, ask.level, 0..self.nodes.len());
-                    wait::pause(SPLIT_PAUSE);
+                    // After several round trips, the client that returns first is likely to be alone.
+                    wait::pause((SPLIT_PAUSE + BootInstant::now().since(started) * 4).min(until.left() / 4));
                     fence = next_fence(fence);
                 }
                 VoteDecision::Queued(ahead) => {
@@ -160,13 +173,14 @@ impl Quorum {
                     self.finish_sending(&mut round, ask.level, drop);
                     return match decision {
                         VoteDecision::Busy(holders, waiting) => Ok(AcquireResult::Busy(holders, waiting)),
-                        VoteDecision::Split | VoteDecision::TooLow(_) => Ok(AcquireResult::Busy(Vec::new(), 0)),
+                        VoteDecision::Split | VoteDecision::TooLow(_) => Err(Self::split_error()),
                         VoteDecision::Refused(refusal) => Ok(AcquireResult::Refused(refusal)),
                         VoteDecision::OtherList(index) => Err(self.other_list_error(index)),
                         _ => Err(self.vote_error(&tally)),
                     };
                 }
             }
+            earlier = tally.votes;
             started = BootInstant::now();
         }
     }

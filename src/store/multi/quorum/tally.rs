@@ -19,6 +19,8 @@ pub(super) struct Tally {
     pub(super) errors: Vec<(usize, StoreError)>,
     /// A node that votes with a different node list.
     other_list: Option<usize>,
+    /// The votes of the round before this one.
+    pub(super) earlier: Vec<(usize, Vote)>,
 }
 
 /// What follows from the votes.
@@ -39,7 +41,7 @@ pub(super) enum VoteDecision {
     Queued(usize),
     /// Other clients have the key. Contains the holders and the number of waiters.
     Busy(Vec<Holder>, usize),
-    /// Several clients have votes, and none has a majority.
+    /// Other clients have votes, and none is known to have a majority. They may be about to withdraw.
     Split,
     /// A majority refused the request.
     Refused(Refusal),
@@ -49,6 +51,13 @@ pub(super) enum VoteDecision {
     Unknown,
 }
 
+impl Vote {
+    /// Returns the holders for which the node has refused the key.
+    fn holders(&self) -> &[Holder] {
+        if let AcquireResult::Busy(holders, _) = &self.answer { holders } else { &[] }
+    }
+}
+
 /// Returns the size of the smallest majority.
 pub(super) const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
@@ -56,7 +65,7 @@ pub(super) const fn majority(nodes: usize) -> usize {
 
 impl Tally {
     pub(super) fn new(nodes: usize, fence: Option<Fence>, ttl: Duration) -> Self {
-        Self { nodes, fence, ttl, votes: Vec::new(), errors: Vec::new(), other_list: None }
+        Self { nodes, fence, ttl, votes: Vec::new(), errors: Vec::new(), other_list: None, earlier: Vec::new() }
     }
 
     pub(super) fn count(&mut self, index: usize, answer: Result<Option<Vote>, StoreError>) {
@@ -169,15 +178,35 @@ impl Tally {
                     VoteDecision::Busy(vec![hold.clone()], waiting)
                 }
                 _ if !all_in => VoteDecision::Open,
-                [(_, hold)] => VoteDecision::Busy(vec![hold.clone()], waiting),
                 [] if waiting > 0 => VoteDecision::Busy(Vec::new(), waiting),
-                _ => VoteDecision::Split,
+                _ if !self.is_blocked_again() => VoteDecision::Split,
+                [] => VoteDecision::Busy(Vec::new(), waiting),
+                [(_, hold), ..] => VoteDecision::Busy(vec![hold.clone()], waiting),
             };
         }
         match too_low.into_iter().max() {
             Some(fence) => VoteDecision::TooLow(fence),
             None => refusals.first().map_or(VoteDecision::Unknown, |refusal| VoteDecision::Refused(*refusal)),
         }
+    }
+
+    /// Returns whether leases that the earlier round has seen, too, leave no majority.
+    ///
+    /// A client without a majority withdraws its lease at once, and proposes another fence the next time.
+    fn is_blocked_again(&self) -> bool {
+        let is_unchanged = |index: usize, vote: &Vote| {
+            let mut before = self.earlier.iter().filter(|(other, _)| *other == index).flat_map(|(_, it)| it.holders());
+            before.any(|holder| vote.holders().contains(holder))
+        };
+        let unchanged = self.votes.iter().filter(|(index, vote)| is_unchanged(*index, vote)).count();
+        unchanged > 0 && self.excludes_majority(unchanged + self.unknown())
+    }
+
+    /// Returns the number of nodes that may have a lease without saying so: they are silent, or may have forgotten it.
+    fn unknown(&self) -> usize {
+        let is_reliable =
+            |(_, vote): &&(usize, Vote)| matches!(vote.answer, AcquireResult::Busy(..)) || self.is_trusted(vote);
+        self.nodes - self.votes.iter().filter(is_reliable).count()
     }
 
     /// Returns whether no majority is left without this many nodes.
@@ -192,10 +221,7 @@ impl Tally {
         for hold in seen {
             by_lease.entry(hold.lease).or_insert((0, hold)).0 += 1;
         }
-        // A node that may have forgotten a lease does not prove that there is none.
-        let is_reliable =
-            |(_, vote): &&(usize, Vote)| matches!(vote.answer, AcquireResult::Busy(..)) || self.is_trusted(vote);
-        let unknown = self.nodes - self.votes.iter().filter(is_reliable).count();
+        let unknown = self.unknown();
         let may_hold = |(count, _): &(usize, &Holder)| count + unknown >= majority(self.nodes);
         let mut holders: Vec<_> = by_lease.into_values().filter(may_hold).collect();
         holders.sort_unstable_by_key(|(count, hold)| (std::cmp::Reverse(*count), hold.pause.is_none(), hold.lease));
