@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::limits::{Haste, LeaseEnd, RequestLimits};
+use super::limits::{Haste, RequestLimits};
 use super::{Lease, release_until};
 use crate::clock::BootInstant;
 use crate::model::{CommandExit, Released};
@@ -16,7 +16,7 @@ impl Lease {
     ///
     /// # Errors
     /// [`StoreError`] if that fails for 2 seconds, or for three tenths of the ttl if the store is busy. With a success
-    /// that `--once-per` needs, it is tried until the lease ends.
+    /// that `--once-per` needs, it is tried for the whole ttl.
     pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let released = self.end(ending, false);
         self.store.close();
@@ -34,8 +34,8 @@ impl Lease {
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
         let limits = if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
-            let is_answered = self.await_renewal(RequestLimits::of_success(self.ttl, self.lease_end(true)));
-            RequestLimits::of_success(self.ttl, self.lease_end(is_answered))
+            self.await_renewal(RequestLimits::of_success(self.ttl, self.time_left()));
+            RequestLimits::of_success(self.ttl, self.time_left())
         } else {
             let whole_time = RequestLimits::of_release(self.ttl, haste, Duration::ZERO);
             if haste == Haste::None && self.await_renewal(whole_time) {
@@ -59,13 +59,10 @@ impl Lease {
         }
     }
 
-    /// Returns what is known about the end of the lease. The last renewal `is_answered`, or may have had an effect.
-    fn lease_end(&self, is_answered: bool) -> LeaseEnd {
-        match lock(&self.state.renewed_until).or(self.deadline) {
-            Some(deadline) if is_answered => LeaseEnd::In(deadline.moment().left()),
-            Some(deadline) => LeaseEnd::NotBefore(deadline.moment().left()),
-            None => LeaseEnd::WithProcess,
-        }
+    /// Returns how long the lease lasts at least, or `None` if it does not expire by time.
+    fn time_left(&self) -> Option<Duration> {
+        let deadline = lock(&self.state.renewed_until).or(self.deadline)?;
+        Some(deadline.moment().left())
     }
 
     /// Waits for a renewal that is on its way, for a part of the time of the release. Returns `false` if it has no answer.

@@ -35,7 +35,7 @@ pub(crate) struct RequestLimits {
     pub(super) contended: Duration,
     /// The time for a store that reports a permanent error.
     pub(super) refused: Duration,
-    /// The earliest end of a lease whose real end is unknown. The request treats it as its end, and then goes on.
+    /// The earliest end of the lease. The request treats it as its own end, and then goes on.
     pub(super) earliest_end: Duration,
 }
 
@@ -64,14 +64,15 @@ impl RequestLimits {
         Self { latency: latency * 9 / 8, grace: Duration::ZERO, ..Self::uniform(ttl, Duration::MAX) }
     }
 
-    /// Returns the limits of a success, which is tried until its lease ends.
-    pub(super) fn of_success(ttl: Duration, end: LeaseEnd) -> Self {
-        let within = |time: Duration| Self::uniform(ttl.max(MIN_TTL), time.max(RELEASE_TIMEOUT));
-        match end {
-            LeaseEnd::In(left) => within(left),
-            LeaseEnd::NotBefore(left) => Self { earliest_end: left.max(RELEASE_TIMEOUT), ..within(ttl) },
+    /// Returns the limits of a success whose lease has at least so much time `left`, or does not expire by time.
+    ///
+    /// It is tried for a whole ttl. A renewal without an answer, or a restart of etcd, may have extended the lease.
+    pub(super) fn of_success(ttl: Duration, left: Option<Duration>) -> Self {
+        let whole_ttl = Self::uniform(ttl.max(MIN_TTL), ttl.max(RELEASE_TIMEOUT));
+        match left {
+            Some(left) => Self { earliest_end: left.max(RELEASE_TIMEOUT), ..whole_ttl },
             // Only a directory has such leases, and it gets no new credentials.
-            LeaseEnd::WithProcess => Self { refused: Duration::ZERO, ..within(ttl) },
+            None => Self { refused: Duration::ZERO, ..whole_ttl },
         }
     }
 
@@ -97,17 +98,6 @@ impl RequestLimits {
         let time = self.overdue;
         Self { silent: time, crowded: time, contended: time, down: RELEASE_TIMEOUT, refused: Duration::ZERO, ..self }
     }
-}
-
-/// What a holder knows about the end of its lease.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum LeaseEnd {
-    /// The lease ends after this time.
-    In(Duration),
-    /// A renewal without an answer may have extended the lease beyond this time.
-    NotBefore(Duration),
-    /// The lease does not expire by time.
-    WithProcess,
 }
 
 /// Why a release has less time than usual.

@@ -1,6 +1,6 @@
 //! Members of a cluster that are cut off from the other members, or from a holder.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::BOUNDED;
 use crate::support::etcd::client::try_all_under;
@@ -115,4 +115,21 @@ fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
     next.finish().is(0, "in\n", "");
     tree.is_gone();
     tree.dlock.finish().says(76, &["lost 'k'", "did not answer"]);
+}
+
+#[test(all(etcd), calm)]
+fn a_success_is_recorded_if_etcd_returns_after_the_deadline_and_still_has_the_lease() {
+    if !has(usual_etcd()) {
+        return;
+    }
+    let mut store = Store::on_own_etcd(etcd::Server::start(usual_etcd(), &[]));
+    let mut job = store.holding("k", &["--ttl", "30", "-k", "1", "--once-per", "1h"], "echo ready; cat");
+    let granted = Instant::now();
+    wait_for("the last moments before a renewal", || granted.elapsed() > Duration::from_secs(8));
+    store.etcd_servers()[0].kill();
+    job.close_stdin();
+    wait_for("the deadline of the holder", || granted.elapsed() > Duration::from_secs(30));
+    store.etcd_servers()[0].start_again();
+    job.finish().is(0, "", "");
+    store.run(&["run", "-n", "--once-per", "1h", "k", "--", "echo", "again"]).says(75, &["has succeeded"]);
 }

@@ -151,11 +151,11 @@ fn a_success_is_recorded_if_a_new_server_answers_shortly_before_the_lease_ends()
 }
 
 #[test]
-fn a_dead_store_delays_a_success_until_the_lease_ends_and_no_longer() {
+fn a_dead_store_delays_a_success_for_a_whole_ttl_and_no_longer() {
     in_each_cell(|cell| {
-        cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
-        let deadline = cell.deadline();
-        cell.lease.release(Some(&success())).is_err() && BootInstant::now() == deadline
+        let began = BootInstant::now();
+        cell.network.cut(Cut { from: began, until: NEVER });
+        cell.lease.release(Some(&success())).is_err() && BootInstant::now() == began.after(cell.ttl)
     });
 }
 
