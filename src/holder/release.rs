@@ -1,4 +1,4 @@
-//! Releases a level.
+//! Releases a level, and decides from all answers whether that has succeeded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use super::limits::RequestLimits;
 use super::request::{Reply, Request};
 use super::{REQUEST_TIMEOUT, retry_on};
 use crate::clock::BootInstant;
-use crate::model::{CommandExit, Key, LevelId, Released};
+use crate::model::{CommandExit, EventKind, Key, LevelId, Released};
 use crate::os::forced_exit;
-use crate::store::{Store, StoreError};
+use crate::store::{ErrorKind, Store, StoreError};
 
 /// Releases a level of a lease, which may have been acquired by another process.
 ///
@@ -29,7 +29,7 @@ pub fn release(
             earlier = Some(StoreError { maybe_done, ..error.clone() });
         })
     })?;
-    conclude(answer, earlier, ending)
+    Answers { last: answer, earlier }.conclude(store, key, level, ending)
 }
 
 /// Releases a level by the rule for the requests of a holder.
@@ -42,32 +42,63 @@ pub(crate) fn release_until(
 ) -> Result<Released, StoreError> {
     // After a signal, dlock has to write its report before it is forced to exit.
     let deadline = &|| BootInstant::now().after(forced_exit::time_left());
-    let (key, exit) = (key.clone(), ending.cloned());
-    let attempt = move |store: &dyn Store, within| store.release(&key, level, exit.clone(), within);
+    let (own_key, exit) = (key.clone(), ending.cloned());
+    let attempt = move |store: &dyn Store, within| store.release(&own_key, level, exit.clone(), within);
     let request = Request { store, limits, deadline, renews: None };
     let Reply { answer, earlier, is_late, .. } = request.send(attempt.clone())?;
+    let mut answers = Answers { last: answer, earlier };
     // A former master may have answered. A success can be repeated, so send it to the present one.
     if is_late && ending.is_some_and(CommandExit::must_be_recorded) {
         let repetition = Request { limits: limits.of_repetition(), ..request };
         if let Ok(again) = repetition.send(attempt) {
-            return conclude(again.answer, Some(request.silence()), ending);
+            answers.add_repetition(again.answer, &**store);
         }
     }
-    conclude(answer, earlier, ending)
+    answers.conclude(&**store, key, level, ending)
 }
 
-/// Returns what the `answer` of the store means after `earlier` attempts have had none.
-fn conclude(
-    answer: Released,
+/// What the attempts of a release have found out.
+struct Answers {
+    last: Released,
+    /// Why the earlier attempts do not count. It tells whether one of them may have released the level.
     earlier: Option<StoreError>,
-    ending: Option<&CommandExit>,
-) -> Result<Released, StoreError> {
-    let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
-    match (answer, earlier) {
-        // An earlier attempt has released the level. The store itself would know that of a success.
-        (Released::NotYours, Some(earlier)) if earlier.maybe_done && !must_be_recorded => Ok(Released::Freed),
-        // The lease existed when the store became unreachable, and has ended since.
-        (Released::NotYours, Some(outage)) if ending.is_some() => Err(outage),
-        (answer, _) => Ok(answer),
+}
+
+impl Answers {
+    /// Adds the answer to a release that was repeated after a late answer.
+    fn add_repetition(&mut self, again: Released, store: &dyn Store) {
+        // The lease has other levels, so its end is yet to be recorded.
+        if self.last == Released::Left {
+            return;
+        }
+        let why = format!("{}: it did not answer in time, and no longer has this lease", store.describe());
+        *self = Self { last: again, earlier: Some(StoreError::new(ErrorKind::Unreachable, why)) };
     }
+
+    /// Returns the result of the release. A success counts as recorded only if the store shows it.
+    fn conclude(
+        self,
+        store: &dyn Store,
+        key: &Key,
+        level: LevelId,
+        ending: Option<&CommandExit>,
+    ) -> Result<Released, StoreError> {
+        let (Released::NotYours, Some(outage)) = (self.last, self.earlier) else { return Ok(self.last) };
+        let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
+        // An earlier attempt may have released the level.
+        if outage.maybe_done && (!must_be_recorded || is_in_history(store, key, level)) {
+            return Ok(Released::Freed);
+        }
+        // The lease existed when the store became unreachable, and has ended since.
+        if ending.is_some() { Err(outage) } else { Ok(Released::NotYours) }
+    }
+}
+
+/// Returns whether the history of a key shows the release of a lease.
+///
+/// The store recognises a repeated success only until another run of the key succeeds.
+fn is_in_history(store: &dyn Store, key: &Key, lease: LevelId) -> bool {
+    // After an error, the caller reports that the success may be lost.
+    let Ok(Some(record)) = store.inspect(key) else { return false };
+    record.events.iter().any(|event| event.kind == EventKind::Released && event.lease == lease.short())
 }

@@ -136,7 +136,7 @@ impl Request<'_> {
     }
 
     /// Returns the error for an attempt that is still open.
-    pub(super) fn silence(&self) -> StoreError {
+    fn silence(&self) -> StoreError {
         let message = match self.store.connections().explain_silence() {
             Some(message) => message,
             None => format!("{}: it did not answer in time", self.store.describe()),

@@ -3,6 +3,7 @@
 //! Hosted services replace passwords, tokens and certificates while jobs run. The server then refuses the next connection
 //! of a client that still has the old ones.
 
+use std::cell::OnceCell;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +17,8 @@ use crate::model::{
 use crate::store::api::listing::Listed;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Capabilities, Connections, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError, StoreUrl, WaitFor,
-    examination,
+    Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
+    StoreUrl, WaitFor, examination,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -120,13 +121,18 @@ impl Store for RefreshingStore {
         within: Duration,
     ) -> Result<Released, StoreError> {
         let until = BootInstant::now().after(within);
-        match self.store.release(key, level, ending.clone(), within) {
-            Err(error) if self.refresh(&error) => match self.store.release(key, level, ending, until.left()) {
-                // The first attempt has released the level before the refusal.
-                Ok(Released::NotYours) if error.maybe_done => Ok(Released::Freed),
-                released => released,
-            },
-            released => released,
+        let refusal = OnceCell::new();
+        let released = self.request(|store| {
+            store
+                .release(key, level, ending.clone(), until.left())
+                .inspect_err(|error| drop(refusal.set(error.clone())))
+        });
+        match (released, refusal.into_inner()) {
+            // The first attempt may have released the level. The caller has to learn that, and asks again.
+            (Ok(Released::NotYours), Some(refusal)) if refusal.maybe_done => {
+                Err(StoreError { trouble: ErrorKind::Unreachable, ..refusal })
+            }
+            (released, _) => released,
         }
     }
 

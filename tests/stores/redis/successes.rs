@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{PORT, REDIS, Server, ServerList};
 use crate::support::{Running, Store, has, wait_for};
 
@@ -10,6 +11,15 @@ const NOT_RECORDED: &str = "cannot record the success of 'k'";
 /// Starts a quiet job that succeeds when its stdin is closed.
 fn job(store: &Store, ttl: &str) -> Running {
     store.holding("k", &["-q", "--once-per", "1h", "--ttl", ttl, "-k", "0.1"], "echo ready; cat >/dev/null")
+}
+
+/// Runs a test with a store, a proxy before its server, and the store behind that proxy.
+fn behind_a_proxy(test: impl FnOnce(&Store, &Proxy, &Store)) {
+    if has(REDIS) {
+        let near = Store::on(Server::start(REDIS, &[]));
+        let proxy = Proxy::to(near.server());
+        test(&near, &proxy, &Store::new().at(&proxy.url()));
+    }
 }
 
 #[test(ci(redis), calm)]
@@ -75,4 +85,30 @@ fn a_success_that_only_one_node_of_a_quorum_has_is_reported() {
     nodes.0[0].kill();
     nodes.0[1].ask(&["FLUSHALL"]);
     job.finish().says(0, &[NOT_RECORDED]);
+}
+
+#[test(ci(redis), calm)]
+fn a_success_is_no_alarm_if_another_run_succeeds_before_its_answer() {
+    // The first reply never arrives. The second one is late enough for a repetition, and overtakes the probe.
+    for faults in [&[Fault::Swallowed][..], &[Fault::Late(Duration::from_secs(4)), Fault::Swallowed]] {
+        behind_a_proxy(|near, proxy, far| {
+            let mut job = job(far, "12");
+            for fault in faults {
+                proxy.inject("release", *fault);
+            }
+            job.close_stdin();
+            near.run(&["run", "k", "--", "true"]).is(0, "", "");
+            job.finish().is(0, "", "");
+        });
+    }
+}
+
+#[test(ci(redis))]
+fn a_success_without_its_lease_is_reported_after_an_unknown_error() {
+    behind_a_proxy(|near, proxy, far| {
+        let job = job(far, "60");
+        near.server().ask(&["FLUSHALL"]);
+        proxy.inject("release", Fault::Replaced(|_| "-ERR something new\r\n".into()));
+        job.finish().says(0, &[NOT_RECORDED, "something new"]);
+    });
 }
