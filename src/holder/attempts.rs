@@ -1,8 +1,8 @@
 //! Decides when the attempts of a holder's request are sent, and when it gives up. It sends nothing itself.
 //!
 //! A client cannot tell a slow store from a dead connection. So an attempt stays open until the time of the request is
-//! over. When it is overdue, a probe begins beside it on a new connection, and a silent probe is replaced. The first answer
-//! counts.
+//! over. When it is overdue, a probe begins beside it on a new connection, and a silent probe is replaced. So a request has
+//! one probe at most. The first answer counts.
 
 use std::time::Duration;
 
@@ -79,8 +79,7 @@ impl Attempts {
         let end = self.end(now).min(deadline);
         let overdue = now.after(self.overdue_after(end.since(now), is_probe));
         self.due = Some(overdue);
-        let is_replaced = is_probe && end.since(overdue) > self.limits.failover_window;
-        Step::Send { until: if is_replaced { overdue } else { end }, is_probe }
+        Step::Send { until: if is_probe { overdue } else { end }, is_probe }
     }
 
     /// Notes that an attempt has ended without an error of the store.
@@ -126,15 +125,14 @@ impl Attempts {
 
     /// Returns after how long an attempt is overdue, if so much time is `left`.
     fn overdue_after(&self, left: Duration, is_probe: bool) -> Duration {
-        let RequestLimits { overdue, failover_window, latency, .. } = self.limits;
-        if left < failover_window / 5 {
+        let RequestLimits { overdue, slow, failover_window, latency, .. } = self.limits;
+        if left < failover_window / 5 || is_probe && left <= failover_window {
             return left;
         }
-        // One probe begins with the window, and further ones after half of the time that is left.
-        let until_window = left.saturating_sub(failover_window).max(left / 2);
-        // The probe before it takes the rest, rather than leaving a short time to yet another one.
-        let takes_rest = is_probe && until_window < overdue * 3 / 2;
-        let overdue = if takes_rest { until_window } else { until_window.min(overdue) };
+        let until_last = left.saturating_sub(self.limits.last_chance()).max(left / 2);
+        // The attempt before the last probe takes the rest, rather than leaving a short time to yet another one.
+        let (patience, short) = if is_probe { (slow, slow / 2) } else { (overdue, failover_window) };
+        let overdue = if until_last < patience + short { until_last } else { patience };
         overdue.max(latency.min(left.saturating_sub(failover_window / 8)))
     }
 }

@@ -19,7 +19,9 @@ const MIN_TTL: Duration = Duration::from_secs(3);
 pub(crate) struct RequestLimits {
     /// The time after which an attempt is overdue.
     pub(super) overdue: Duration,
-    /// The time before the end in which probes become frequent, to find a server that has just taken over.
+    /// The time that a slow store may need, and that a probe gets.
+    pub(super) slow: Duration,
+    /// The time before the end from which a server that has just taken over has to answer.
     pub(super) failover_window: Duration,
     /// How long a slow store usually takes. An earlier probe would only compete with the open attempt.
     pub(super) latency: Duration,
@@ -44,8 +46,10 @@ impl RequestLimits {
     ///
     /// A store that answers within a fifth of `ttl` gets one attempt at a time. After 15 s, a dead connection is more likely.
     fn uniform(ttl: Duration, time: Duration) -> Self {
+        let slow = ttl / 100 * 23;
         Self {
-            overdue: Duration::from_secs(15).min(ttl / 100 * 23),
+            overdue: slow.min(Duration::from_secs(15)),
+            slow,
             failover_window: Duration::from_secs(2).min(ttl / 10),
             latency: Duration::ZERO,
             grace: Duration::from_millis(250),
@@ -56,6 +60,13 @@ impl RequestLimits {
             refused: time,
             earliest_end: Duration::ZERO,
         }
+    }
+
+    /// Returns how long a store may take for each renewal of a lease that is renewed at this `interval`.
+    ///
+    /// With a `--kill-after` of up to half of `ttl`, that is a fifth of `ttl`.
+    pub(crate) fn slowest_renewal(ttl: Duration, interval: Duration) -> Duration {
+        (ttl / 5).min(interval / 5 * 6)
     }
 
     /// Returns the limits of a renewal, which ends only when the command has to stop. The last one has taken `latency`.
@@ -91,6 +102,11 @@ impl RequestLimits {
     /// A store that is slow or crowded gets `time`. A store that answers is tried for as long as the lease could last.
     pub(crate) fn brief(ttl: Duration, time: Duration, down: Duration) -> Self {
         Self { down, contended: ttl.max(time), refused: Duration::ZERO, ..Self::uniform(ttl, time) }
+    }
+
+    /// Returns how long before the end the last attempt begins. That is well within the failover window.
+    pub(super) fn last_chance(&self) -> Duration {
+        self.failover_window / 4 * 3
     }
 
     /// Returns the limits for a repetition of a request whose answer was late.

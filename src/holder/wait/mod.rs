@@ -319,6 +319,7 @@ fn read_if_taken(store: &dyn Store, keys: &[&Key]) -> Option<Vec<TakenKey>> {
 fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
     let limits = RequestLimits {
         overdue: LEAVE_TIME,
+        slow: LEAVE_TIME,
         // Hundreds of waiters may leave at once, so they open no connections for a last chance.
         failover_window: Duration::ZERO,
         crowded: timeout.min(LEAVE_TIME),

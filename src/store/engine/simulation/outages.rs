@@ -59,8 +59,13 @@ impl Cell {
 
 /// Runs `check` for each cell of the table. Fails with those for which it has returned `false`.
 fn in_each_cell(check: fn(Cell) -> bool) {
+    with_each_ttl([15, 30], check);
+}
+
+/// Does the same with other ttls, in seconds.
+fn with_each_ttl(ttls: [u64; 2], check: fn(Cell) -> bool) {
     let mut failed = Vec::new();
-    for ttl in [15, 30].map(Duration::from_secs) {
+    for ttl in ttls.map(Duration::from_secs) {
         for (kill_after, phase) in [ttl / 6, ttl / 2, ttl * 2 / 3].into_iter().flat_map(with_each_phase) {
             let (sender, passed) = std::sync::mpsc::channel();
             let run = move || sender.send(check(begin(ttl, kill_after, phase))).expect("the test waits");
@@ -126,6 +131,17 @@ fn a_holder_goes_on_if_a_firewall_forgets_its_connections() {
 }
 
 #[test]
+fn a_holder_with_a_long_lease_goes_on_if_a_firewall_forgets_its_connections_to_a_slow_store() {
+    with_each_ttl([300, 3600], |mut cell| {
+        // With less time, the first attempt leaves no fifth of the ttl to a probe.
+        let is_tight = cell.kill_after > cell.ttl / 2;
+        cell.network.set_weather(Weather::Slow(cell.ttl / if is_tight { 10 } else { 5 }), NEVER);
+        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
+        cell.renew(5).is_ok()
+    });
+}
+
+#[test]
 fn a_holder_goes_on_if_a_new_server_answers_shortly_before_the_stop() {
     in_each_cell(|mut cell| {
         cell.fail_over_before(cell.stop_at());
@@ -138,7 +154,7 @@ fn a_dead_store_stops_the_command_in_time_after_few_connections() {
     in_each_cell(|mut cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
         let is_lost = matches!(cell.renew(1), Err(Loss::Lost(why)) if why.ends_with("it did not answer in time"));
-        is_lost && BootInstant::now() == cell.stop_at() && cell.network.connections() <= 6
+        is_lost && BootInstant::now() == cell.stop_at() && cell.network.connections() <= 3
     });
 }
 
