@@ -19,6 +19,7 @@ use crate::codes::FindingId;
 use crate::config::settings::Settings;
 use crate::config::{self, Origin, Setting};
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::RequestLimits;
 use crate::model::Timestamp;
 use crate::output::{self, Stream, Terminal};
 use crate::store::diagnosis::{Diagnosis, Finding};
@@ -170,7 +171,7 @@ impl Report {
         // The first request opens the connection and may be retried, so it is not measured.
         super::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;
-        self.findings.extend(timing.latency_finding(heartbeat));
+        self.findings.extend(timing.latency_finding(RequestLimits::slowest_renewal(ttl, heartbeat)));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
         let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.run_doctor(silence))?;
@@ -400,14 +401,14 @@ impl Timing {
         })
     }
 
-    /// Returns a finding if the store is too slow to renew a lease with an interval of `heartbeat`.
-    fn latency_finding(&self, heartbeat: Duration) -> Option<Finding> {
-        let (slow, limit) = (self.percentile(99), heartbeat / 3);
+    /// Returns a finding if the store takes longer than the `limit` for a renewal.
+    fn latency_finding(&self, limit: Duration) -> Option<Finding> {
+        let slow = self.percentile(99);
         (slow > limit).then(|| {
             Finding::warning(
                 FindingId::SlowAnswers,
                 format!(
-                    "some responses of the store take {}, but a renewal times out after {}",
+                    "some responses of the store take {}, but a holder is only safe with up to {}",
                     millis(slow),
                     millis(limit)
                 ),

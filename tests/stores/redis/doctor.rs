@@ -419,9 +419,8 @@ fn doctor_finds_a_server_that_is_too_slow_for_renewals() {
             let args = ["doctor", "--json", "-S", &proxy.url()];
             finish(store.dlock(&args).env("DLOCK_CONFIG", store.path("config.toml")))
         };
-        // A third of the renewal interval is 2.8 s with this TTL.
-        assert_eq!(read(&asked("30s"))["findings"], Value::Array(Vec::new()));
-        // With this TTL it is 222 ms.
-        finds(&asked("3s"), "warning", &["some responses of the store take ", "a renewal times out after 222.2ms"]);
+        // A store may take a fifth of the TTL.
+        assert_eq!(read(&asked("4s"))["findings"], Value::Array(Vec::new()));
+        finds(&asked("2s"), "warning", &["some responses of the store take ", "only safe with up to 400.0ms"]);
     });
 }
