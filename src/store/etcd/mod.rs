@@ -41,6 +41,7 @@ use self::wire::auth::Login;
 use self::wire::connection::{Connection, Protocol};
 use super::engine::{Call, Client, Operations, Remote, Wait};
 use super::net::credentials::CurrentCredentials;
+use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::{Inspected, Observer, Scope, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
@@ -168,12 +169,9 @@ impl EtcdBackend {
     ) -> Result<(Connection, T), RequestError> {
         let hosts = &self.address.hosts;
         let count = hosts.len();
-        // Each member gets a share of the time, so that a silent one leaves some for the others.
-        let share_of_time =
-            |left: usize| BootInstant::now().after(until.left() / u32::try_from(left.max(1)).unwrap_or(u32::MAX));
         let mut failed: Vec<RequestError> = Vec::new();
         if let Some(mut connection) = self.client.idle.take(None, 0) {
-            match work(&mut connection, share_of_time(count)) {
+            match work(&mut connection, share_of_time(until, count)) {
                 Ok(done) => return Ok((connection, done)),
                 Err(failure) => {
                     let failure = failure.at_server(&connection.server);
@@ -188,7 +186,7 @@ impl EtcdBackend {
         for attempt in 0..count {
             let number = (first + attempt) % count;
             let server = &hosts[number];
-            let until = share_of_time(count - attempt);
+            let until = share_of_time(until, count - attempt);
             match self.run_at(server, until, |connection| work(connection, until)) {
                 Ok(done) => {
                     self.preferred.store(number, Ordering::Relaxed);

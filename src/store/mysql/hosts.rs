@@ -15,6 +15,7 @@ use crate::clock::BootInstant;
 use crate::os::tasks;
 use crate::store::lock;
 use crate::store::net::credentials::Credentials;
+use crate::store::net::hosts::share_of_time;
 use crate::store::net::socket::Endpoint;
 
 /// The time for a login to another member. That one may be dead, and the last one may only have been slow once.
@@ -74,11 +75,6 @@ impl Hosts {
     }
 }
 
-/// Returns the end of the time for the first of `count` servers, so that a silent one leaves time for the others.
-fn share(until: BootInstant, count: usize) -> BootInstant {
-    BootInstant::now().after(until.left() / u32::try_from(count).unwrap_or(u32::MAX))
-}
-
 /// Connects to the first of these `servers` that takes writes and proves to be a member of the `cluster`.
 fn find_member(
     cluster: &str,
@@ -88,7 +84,7 @@ fn find_member(
 ) -> Option<Connection> {
     // After an error the caller tries all servers again, and reports it then.
     servers.iter().enumerate().find_map(|(at, server)| {
-        let until = share(until, servers.len() + 1 - at).min(BootInstant::now().after(MEMBER_TIMEOUT));
+        let until = share_of_time(until, servers.len() + 1 - at).min(BootInstant::now().after(MEMBER_TIMEOUT));
         let mut connection = auth::connect(server, &credentials.access, &credentials.tls, until).ok()?;
         let may_be_member = connection.took_writes && connection.cluster.as_deref() == Some(cluster);
         (may_be_member && is_member(&mut connection, until).ok()?).then_some(connection)
@@ -104,7 +100,7 @@ fn find_primary(
     let address = &credentials.access;
     let mut best_error: Option<RequestError> = None;
     for (at, server) in servers.iter().enumerate() {
-        let until = share(until, servers.len() - at);
+        let until = share_of_time(until, servers.len() - at);
         // A server that has turned dlock away does not tell whether it is the primary.
         let refusal = best_error.as_ref().filter(|error| error.is_crowded() || error.is_unknown());
         let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {

@@ -59,8 +59,6 @@ impl NatsBackend {
     /// key creates a missing bucket.
     #[must_use]
     pub fn new(address: &NatsAddress, creates_bucket: bool, timeout: Duration) -> Self {
-        // The servers share the time, so that a silent one leaves time for the others.
-        let timeout = timeout / u32::try_from(address.hosts.len()).unwrap_or(u32::MAX);
         Self {
             client: Client::new(address.identity(), address.to_string(), creates_bucket, timeout),
             address: address.clone(),

@@ -4,6 +4,7 @@ pub(super) mod cancel;
 pub(super) mod credentials;
 pub(super) mod drivers;
 pub(super) mod error;
+pub(super) mod hosts;
 #[cfg(feature = "http")]
 pub(super) mod http;
 #[cfg(feature = "http")]

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
+use super::hosts::share_of_time;
 use crate::clock::BootInstant;
 use crate::signal;
 
@@ -84,8 +85,7 @@ fn tcp(host: &str, port: u16, twice: bool, until: BootInstant) -> io::Result<(So
     let addresses = resolve(host, port, until)?;
     let mut last = io::Error::other("the host has no address");
     for (index, address) in addresses.iter().enumerate() {
-        // A silent address must leave time for the others.
-        let share = until.left() / u32::try_from(addresses.len() - index).unwrap_or(u32::MAX);
+        let share = share_of_time(until, addresses.len() - index).left();
         let second = if twice { begin(*address).ok() } else { None };
         match connect(*address, share) {
             Ok(socket) => return Ok((socket, second)),

@@ -16,6 +16,7 @@ use super::request::Request;
 use super::slot::SLOTS;
 use super::{lock, reply};
 use crate::clock::BootInstant;
+use crate::store::net::hosts::share_of_time;
 
 /// The maximum number of redirections of a request. More of them mean that the nodes do not agree yet.
 const MAX_REDIRECTS: usize = 8;
@@ -164,8 +165,7 @@ impl ClusterMap {
         let mut failed = None;
         let mut candidates = self.candidates().into_iter();
         while let Some(candidate) = candidates.next() {
-            let share = if candidates.len() == 0 { 1 } else { 2 };
-            match ask(&candidate, BootInstant::now().after(until.left() / share)) {
+            match ask(&candidate, time_for_node(until, candidates.len())) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failed = Some(failure),
             }
@@ -198,9 +198,7 @@ impl ClusterMap {
                 }
                 continue;
             }
-            // Leave time for another node if this one does not answer.
-            let share = if is_named || candidates.len() == 0 { 1 } else { 2 };
-            let until = BootInstant::now().after(options.until.left() / share);
+            let until = if is_named { options.until } else { time_for_node(options.until, candidates.len()) };
             let reply =
                 match self.while_asking(&node, || ask(&node, command, RequestOptions { until, asking, ..options })) {
                     Ok(reply) => reply,
@@ -327,6 +325,11 @@ fn endpoint(node: &Endpoint, host: &str, port: u16) -> Endpoint {
 /// Returns the command that reads all slots.
 pub(super) fn slots() -> Cmd {
     cmd("CLUSTER").arg("SLOTS").take()
+}
+
+/// Returns the end of the time for a node that so many `others` follow. Any node can answer, so it leaves time for only one.
+fn time_for_node(until: BootInstant, others: usize) -> BootInstant {
+    share_of_time(until, 1 + others.min(1))
 }
 
 pub(super) fn no_nodes() -> RequestError {

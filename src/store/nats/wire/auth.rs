@@ -11,6 +11,7 @@ use super::nkey::Seed;
 use crate::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
 use crate::store::nats::error::{RequestError, ServerError};
+use crate::store::net::hosts::share_of_time;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
@@ -31,9 +32,7 @@ impl Connection {
         let mut error = None;
         let count = servers.len();
         for (at, server) in servers.iter().cycle().skip(first % count).take(count).enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let share = until.left() / u32::try_from(count - at).unwrap_or(u32::MAX);
-            match connect(server, address, config, first_request, BootInstant::now().after(share)) {
+            match connect(server, address, config, first_request, share_of_time(until, count - at)) {
                 Ok(connection) => return Ok(connection),
                 // A refused login says more than the absence of another server, but only at a server of the URL.
                 Err(failure) if error.is_none() || failure.is_refusal() && server.cluster.is_none() => {

@@ -23,6 +23,7 @@ use crate::clock::BootInstant;
 use crate::codes::log_warn_once;
 use crate::secret::Secret;
 use crate::store::net::credentials::Credentials;
+use crate::store::net::hosts::share_of_time;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
@@ -42,9 +43,7 @@ impl Connection {
         let address = &credentials.access;
         let mut best_error = None;
         for (at, server) in address.hosts.iter().enumerate() {
-            // The servers share the time, so that a silent one leaves time for the others.
-            let share = until.left() / u32::try_from(address.hosts.len() - at).unwrap_or(u32::MAX);
-            let opened = Self::open_at(server, credentials, backlog, BootInstant::now().after(share));
+            let opened = Self::open_at(server, credentials, backlog, share_of_time(until, address.hosts.len() - at));
             // A server that has turned dlock away may be the primary. Another one that takes writes would be a second store.
             let may_have_primary =
                 best_error.as_ref().is_some_and(|error: &RequestError| error.is_crowded() || error.is_unknown());

@@ -1,9 +1,12 @@
-//! A single server that is restarted or frozen, or whose connections are cut.
+//! A single server that is distant, restarted or frozen, or whose connections are cut.
 
+use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::{BOUNDED, await_renewal, last_renewal, shared_store};
+use crate::support::address::PORT;
 use crate::support::journal::Journal;
+use crate::support::relay::{Connections, Relay, Verdict, pump};
 use crate::support::{Store, commit_proxy, etcd, mysql, nats, postgres, wait_for};
 
 /// Runs a test on a server of its own, once for each version in this tier.
@@ -154,4 +157,26 @@ fn check_disconnects(near: &Store, far_url: &str, ttl: &str, cut: impl Fn()) {
         waiter.finish().is(0, "", "");
     }
     journal.assert_order(&["a", "b", "c"]);
+}
+
+#[test(ci(nats), all(postgres, mysql, nats, etcd), calm)]
+fn a_distant_store_works_with_five_hosts(kind: &str) {
+    let Some(near) = shared_store(kind) else { return };
+    near.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let mut parts = near.url().split(['/', '@', ',', '?']);
+    let server = parts.find_map(|part| part.strip_suffix(&format!(":{PORT}"))).expect("the URL has a host");
+    let relays = [(); 5].map(|()| {
+        Relay::before(server, PORT, Connections::default(), |pair| {
+            pump((&pair.client, &pair.server), |_| Verdict::Forward);
+            pump((&pair.server, &pair.client), |_| {
+                thread::sleep(Duration::from_millis(150));
+                Verdict::Forward
+            });
+        })
+    });
+    let hosts = relays.each_ref().map(|relay| format!("{}:{PORT}", relay.host())).join(",");
+    let far = Store::new().at_url(&near.url().replace(&format!("{server}:{PORT}"), &hosts));
+    far.run(&["run", "k", "--", "echo", "in"]).is(0, "in\n", "");
+    let history = far.run(&["history", "k"]);
+    assert!(history.status.success() && history.stdout.contains("exit 0"), "{history:#?}");
 }
