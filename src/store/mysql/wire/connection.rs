@@ -135,6 +135,21 @@ impl Connection {
         statements: &[String],
         until: BootInstant,
     ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
+        // The usual rule of ProxySQL sends a request to a replica if it begins with SELECT.
+        let is_select = statements.first().is_some_and(|first| first.starts_with("SELECT"));
+        if !is_select {
+            return self.query(statements, until);
+        }
+        let (results, failure) = self.query(&[&["DO 0".into()], statements].concat(), until)?;
+        Ok((results.into_iter().skip(1).collect(), failure))
+    }
+
+    /// Sends statements as they are, and returns the same as [`Self::execute_some`].
+    fn query(
+        &mut self,
+        statements: &[String],
+        until: BootInstant,
+    ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
         // An error does not report whether a transaction is open, but every result before it does.
         let mut state = std::mem::replace(&mut self.state, State::Unusable);
         self.sequence = 0;
