@@ -167,11 +167,12 @@ fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, Sto
     if settings.store.value.directory().is_some() {
         return Ok(store);
     }
+    let url = settings.store.value.url().cloned();
     let settings = settings.clone();
     let identity = settings.store.value.identity();
     // A lock never moves to another store.
     let read_url = move || settings.read_store_again().ok()?.url().filter(|url| url.identity() == identity).cloned();
-    Ok(Arc::new(RefreshingStore::new(store, Box::new(read_url))))
+    Ok(Arc::new(RefreshingStore::opened_with(url, store, Box::new(read_url))))
 }
 
 /// Runs a request to the store. Retries it for `--store-timeout` while the store is unreachable.

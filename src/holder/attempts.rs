@@ -97,12 +97,25 @@ impl Attempts {
         let pause = match kind {
             // A crowded server gets no further connection before the open attempt is overdue.
             ErrorKind::Crowded if self.has_open() => return,
-            ErrorKind::Contended => MIN_TIMEOUT,
-            ErrorKind::Unreachable | ErrorKind::Crowded => MAX_BACKOFF.min(longest),
-            _ if count == 0 => MAX_BACKOFF.min(longest),
-            _ => backoff_after_refusals(count + 1).min(longest).max(MAX_BACKOFF),
+            ErrorKind::Contended => backoff_time(MIN_TIMEOUT),
+            ErrorKind::Unreachable | ErrorKind::Crowded => backoff_time(MAX_BACKOFF.min(longest)),
+            _ => self.pause_after_refusal(now, deadline, count + 1),
         };
-        self.due = Some(now.after(backoff_time(pause)));
+        self.due = Some(now.after(pause));
+    }
+
+    /// Returns the pause after so many `refusals` in a row. It doubles each time, but leaves a last attempt shortly before the end.
+    fn pause_after_refusal(&self, now: BootInstant, deadline: BootInstant, refusals: u32) -> Duration {
+        let last_chance = self.limits.last_chance();
+        let left = self.end(now.after(last_chance)).min(deadline).since(now);
+        let pause = backoff_time(backoff_after_refusals(refusals + 1));
+        if left >= last_chance + MIN_TIMEOUT {
+            pause.min(left.saturating_sub(last_chance))
+        } else if refusals == 1 {
+            pause.min(left / 2)
+        } else {
+            pause
+        }
     }
 
     /// Returns when the time is over, by what the store has done last.

@@ -65,6 +65,28 @@ pub(super) struct Heartbeat {
     pub(super) events: EventSender,
 }
 
+/// The last watches that the store has refused. Each of them may have been a login with an old password.
+#[derive(Default)]
+struct WatchRefusals {
+    count: u32,
+    /// The number of heartbeats that go without a watch. It doubles with each refusal.
+    skips: u32,
+}
+
+impl WatchRefusals {
+    const fn add(&mut self) {
+        self.skips = 2_u32.saturating_pow(self.count) - 1;
+        self.count += 1;
+    }
+
+    /// Returns whether this heartbeat goes without a watch, and counts it.
+    const fn skips_watch(&mut self) -> bool {
+        let skips = self.skips;
+        self.skips = skips.saturating_sub(1);
+        skips > 0
+    }
+}
+
 impl Heartbeat {
     /// Returns when the thread has something to do for the first time.
     pub(super) fn begins_at(&self) -> BootInstant {
@@ -128,8 +150,9 @@ impl Heartbeat {
     /// Renews the lease until it is lost or its release begins.
     fn renew(&self, deadline: Deadline) {
         let mut renewals = Renewals::new(self.ttl, self.interval, self.kill_after, deadline, self.held_since);
+        let mut refusals = WatchRefusals::default();
         loop {
-            self.sleep(renewals.due(), renewals.latency());
+            self.sleep(renewals.due(), renewals.latency(), &mut refusals);
             *lock(&self.state.renewing_since) = Some(BootInstant::now());
             let renewed = renewals.renew(&self.store, &self.key, self.level, &self.state.is_ending);
             if let Ok(deadline) = renewed {
@@ -150,17 +173,22 @@ impl Heartbeat {
     ///
     /// A store that closes the connection may have restarted without its data. If the connection was open for a while,
     /// this returns at once, so that the next renewal shows whether the lease still exists.
-    fn sleep(&self, next: BootInstant, latency: Duration) {
+    fn sleep(&self, next: BootInstant, latency: Duration, refusals: &mut WatchRefusals) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left().min(next.left()));
         // A shorter wait is not worth a connection. On a slow store, it would time out and cost the one for renewals.
-        if next.left() < latency.saturating_mul(4).max(WATCH_DELAY / 10) {
+        if next.left() < latency.saturating_mul(4).max(WATCH_DELAY / 10) || refusals.skips_watch() {
             return thread::sleep(next.left());
         }
         let watched_since = BootInstant::now();
         match self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
             Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {}
-            Err(_) => thread::sleep(next.left()),
-            Ok(()) => {}
+            Err(error) => {
+                if !error.is_temporary() {
+                    refusals.add();
+                }
+                thread::sleep(next.left());
+            }
+            Ok(()) => *refusals = WatchRefusals::default(),
         }
     }
 

@@ -73,6 +73,9 @@ const NO_NAMED_LOCKS: [u16; 4] = [1105, 1235, 1305, 1370];
 /// The server refuses the login: user or password, host, account, plugin.
 const NO_LOGIN: [u16; 8] = [1045, 1129, 1130, 1251, 1698, 1820, 1862, 3118];
 
+/// The server has blocked the account after too many wrong passwords: on MySQL, and on MariaDB.
+const BLOCKED_ACCOUNT: [u16; 2] = [3955, 4150];
+
 /// A proxy has lost the server.
 const SERVER_LOST: [u16; 2] = [2006, 2013];
 
@@ -80,9 +83,10 @@ const SERVER_LOST: [u16; 2] = [2006, 2013];
 const DENIED: [u16; 4] = [1044, 1142, 1143, 1227];
 
 /// The further errors that do not pass by themselves.
-const PERMANENT: [&[u16]; 4] = [
-    // The handshake, the database, the name of a table, a server that demands TLS, and a locked account of MariaDB.
-    &[1043, 1046, 1049, 1102, 1103, 1146, 3159, 4151],
+const PERMANENT: [&[u16]; 5] = [
+    &BLOCKED_ACCOUNT,
+    // The handshake, the database, the name of a table, a missing login plugin, a demand for TLS, and a locked account.
+    &[1043, 1046, 1049, 1102, 1103, 1146, 1524, 3159, 4151],
     // A statement, a variable or a function that the server does not know or allow.
     &[1064, 1193, 1231, 1235, 1286, 1305, 1370, 1665],
     // A table with other columns.
@@ -172,6 +176,11 @@ impl RequestError {
     pub(super) fn is_of_this_member(&self) -> bool {
         let is_busy = matches!(self.cause(), Self::Server(ServerError::TableLocked | ServerError::Crowded));
         is_busy || self.is_timeout() || self.is_unknown()
+    }
+
+    /// Returns whether the server has turned dlock away for now, without telling whether it is the primary.
+    pub(super) fn may_hide_primary(&self) -> bool {
+        self.is_crowded() || self.is_unknown() || BLOCKED_ACCOUNT.contains(&self.code())
     }
 
     /// Returns whether the transaction may have been committed although the server reported an error.

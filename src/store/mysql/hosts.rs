@@ -101,8 +101,7 @@ fn find_primary(
     let mut best_error: Option<RequestError> = None;
     for (at, server) in servers.iter().enumerate() {
         let until = share_of_time(until, servers.len() - at);
-        // A server that has turned dlock away does not tell whether it is the primary.
-        let refusal = best_error.as_ref().filter(|error| error.is_crowded() || error.is_unknown());
+        let refusal = best_error.as_ref().filter(|error| error.may_hide_primary());
         let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
             let is_suitable = match refusal {
                 _ if servers.len() > 1 && !connection.took_writes => false,

@@ -7,7 +7,7 @@ use std::path::Path;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::user_file::{self, Contents};
+use crate::user_file::Contents;
 
 /// Reads the certificates of a file, in their order.
 ///
@@ -72,7 +72,7 @@ pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Ve
 /// Returns a file and its text. Bytes outside the PEM blocks do not matter.
 fn read(path: &Path, wanted: &str) -> Result<(Contents, String), String> {
     // Some lists of revoked certificates are long.
-    let contents = user_file::read(path, 64)
+    let contents = super::credentials::read_file(path, 64)
         .map_err(|error| format!("cannot read {wanted} from '{}': {}", path.display(), crate::sys::words(&error)))?;
     // A file that was joined from others may have their last and first bytes before a block. MySQL ends files with a zero.
     let text = String::from_utf8_lossy(&contents.unmarked())

@@ -53,8 +53,8 @@ pub(in crate::store) struct SqlError {
 }
 
 /// The classes of errors that do not pass by themselves: features (0A), data (22), constraints (23), the login (28), the
-/// database and the schema (3D, 3F), syntax and rights (42), and limits of the program (54).
-const PERMANENT: [&str; 8] = ["0A", "22", "23", "28", "3D", "3F", "42", "54"];
+/// database and the schema (3D, 3F), syntax and rights (42), limits of the program (54), and a fixed parameter (55P02).
+const PERMANENT: [&str; 9] = ["0A", "22", "23", "28", "3D", "3F", "42", "54", "55P02"];
 
 /// The classes of errors that may be over soon: connections (08), transactions that collide or may not write (25, 40), lack of
 /// resources (53), locks (55P03), actions of an operator (57), and errors of the system (58, XX).

@@ -5,8 +5,8 @@
 
 use std::cell::OnceCell;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::clock::BootInstant;
@@ -16,31 +16,58 @@ use crate::model::{
 };
 use crate::store::api::listing::Listed;
 use crate::store::diagnosis::Diagnosis;
+#[cfg(feature = "remote")]
+use crate::store::net::credentials::has_any_file_changed;
 use crate::store::{
     Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
-    StoreUrl, WaitFor, examination,
+    StoreUrl, WaitFor, examination, lock,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
 pub type ReadUrl = Box<dyn Fn() -> Option<StoreUrl> + Send + Sync>;
 
-/// A store that reads its credentials again after a refusal, and repeats the request once.
+/// A store that reads its credentials again after a refusal, and repeats the request once if they have changed.
 ///
-/// If the store has refused every request so far, its credentials are wrong, not old. Then it does not repeat the request.
+/// It does not repeat a request with the same credentials, because servers lock an account after a few wrong passwords. If the
+/// store has refused every request so far, its credentials are wrong, not old. Then it does not read them again.
 pub struct RefreshingStore {
     store: Arc<dyn Store>,
     has_answered: AtomicBool,
+    /// Whether the store has refused the present credentials.
+    was_refused: AtomicBool,
+    /// The URL with the present credentials, if it is known.
+    url: Mutex<Option<StoreUrl>>,
     read_url: ReadUrl,
 }
 
 impl RefreshingStore {
     /// Creates a store that passes all requests on to `store`.
     pub fn new(store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
-        Self { store, has_answered: AtomicBool::new(false), read_url }
+        Self::opened_with(None, store, read_url)
     }
 
-    /// Runs a request, and repeats it with fresh credentials if the store refuses it.
+    /// Does the same for a store that has the credentials of `url`.
+    pub(crate) fn opened_with(url: Option<StoreUrl>, store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
+        let [has_answered, was_refused] = [false; 2].map(AtomicBool::new);
+        Self { store, has_answered, was_refused, url: Mutex::new(url), read_url }
+    }
+
+    /// Runs a request, and repeats it if the store refuses it and there are new credentials.
     fn request<T>(&self, request: impl Fn(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        // New credentials may have arrived since the refusal. With the old ones, a new session may have new rights.
+        if self.was_refused.swap(false, Ordering::Relaxed)
+            && let Some(url) = (self.read_url)()
+        {
+            self.use_credentials(&url);
+        }
+        self.repeat_if_changed(request).inspect_err(|error| {
+            let is_refusal = error.refused && !error.is_blocked() && self.has_answered.load(Ordering::Relaxed);
+            self.was_refused.fetch_or(is_refusal, Ordering::Relaxed);
+        })
+    }
+
+    /// Does the same, but keeps the open sessions unless there are new credentials.
+    fn repeat_if_changed<T>(&self, request: impl Fn(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         match request(&*self.store) {
             Err(error) if self.refresh(&error) => {
                 // The first attempt may have had an effect, whatever the second one reports.
@@ -65,14 +92,37 @@ impl RefreshingStore {
         self.request(|store| request(store, until.left()))
     }
 
-    /// Replaces the credentials if they may be the reason for `error`. Returns whether it did.
+    /// Replaces the credentials if they may be the reason for `error`, and have changed. Returns whether it did.
     fn refresh(&self, error: &StoreError) -> bool {
-        if !error.refused || !self.has_answered.load(Ordering::Relaxed) {
+        // A locked account makes a store unfit.
+        let may_be_login = error.refused || error.kind() == ErrorKind::Unfit;
+        if !may_be_login || !self.has_answered.load(Ordering::Relaxed) {
             return false;
         }
-        let url = (self.read_url)();
-        url.as_ref().inspect(|url| self.store.use_credentials(url)).is_some()
+        let Some(url) = (self.read_url)() else { return false };
+        let is_other_url = lock(&self.url).as_ref() != Some(&url);
+        let has_changed = is_other_url || has_any_file_changed() || error.refused && finds_own_credentials(&url);
+        if has_changed {
+            self.use_credentials(&url);
+        }
+        has_changed
     }
+}
+
+/// Returns whether a store gets its credentials from a source that only the next request asks.
+fn finds_own_credentials(url: &StoreUrl) -> bool {
+    match url {
+        #[cfg(feature = "s3")]
+        StoreUrl::S3(_) => true,
+        #[cfg(feature = "kubernetes")]
+        StoreUrl::Kubernetes(_) => true,
+        _ => false,
+    }
+}
+
+#[cfg(not(feature = "remote"))]
+const fn has_any_file_changed() -> bool {
+    false
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -87,6 +137,7 @@ impl Store for RefreshingStore {
 
     fn use_credentials(&self, url: &StoreUrl) {
         self.store.use_credentials(url);
+        *lock(&self.url) = Some(url.clone());
     }
 
     fn capabilities(&self) -> Capabilities {
@@ -231,7 +282,8 @@ impl Store for RefreshingStore {
 
     fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
         let until = timeout.map(|timeout| BootInstant::now().after(timeout));
-        self.request(|store| store.await_change(key, watch, until.map(BootInstant::left)))
+        // A holder may still renew its lease in the session that it has.
+        self.repeat_if_changed(|store| store.await_change(key, watch, until.map(BootInstant::left)))
     }
 
     fn close(&self) {

@@ -42,7 +42,7 @@ mod redis {
     use crate::support::certificates::certify;
     use crate::support::redis::tls::{PORT as TLS_PORT, with_tls};
     use crate::support::redis::{REDIS, Server, ServerList, on_both};
-    use crate::support::{Store, has};
+    use crate::support::{Running, Store, has, wait_for};
 
     #[test(all(redis), calm)]
     fn a_new_password_in_the_url_file_reaches_running_jobs() {
@@ -55,6 +55,46 @@ mod redis {
                 server.ask(&["CLIENT", "KILL", "USER", "app"]);
             });
         });
+    }
+
+    /// Starts a holder with this `ttl`, and changes the password of its user on the server alone.
+    fn with_old_password(store: &Store, ttl: &str) -> Running {
+        store.server().ask(&["ACL", "SETUSER", "app", "on", ">first", "~*", "&*", "+@all"]);
+        let url = store.url().replace("//", "//app:first@");
+        let holder = store.holding("k", &["-S", &url, "--ttl", ttl], "echo ready; cat");
+        store.server().ask(&["ACL", "SETUSER", "app", "resetpass", ">second"]);
+        holder
+    }
+
+    fn wrong_logins(store: &Store) -> u32 {
+        let errors: String = store.server().try_ask(&["INFO", "errorstats"]).expect("it answers");
+        errors.lines().find_map(|line| line.strip_prefix("errorstat_WRONGPASS:count=")?.parse().ok()).unwrap_or(0)
+    }
+
+    #[test(all(redis), calm)]
+    fn a_holder_with_an_old_password_makes_fewer_than_ten_logins() {
+        if has(REDIS) {
+            let store = Store::on(Server::start(REDIS, &[]));
+            let mut holder = with_old_password(&store, "30");
+            store.server().ask(&["CLIENT", "KILL", "USER", "app"]);
+            assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
+            holder.finish().says(76, &["lost 'k'", "WRONGPASS"]);
+            assert!((2..10).contains(&wrong_logins(&store)), "{}", wrong_logins(&store));
+        }
+    }
+
+    #[test(all(redis), calm)]
+    fn a_holder_with_an_old_password_keeps_the_session_that_it_has() {
+        if has(REDIS) {
+            let store = Store::on(Server::start(REDIS, &[]));
+            let holder = with_old_password(&store, "3");
+            for _ in 0..12 {
+                let before = store.server().record("k");
+                wait_for("a renewal", || store.server().record("k") != before);
+            }
+            holder.finish().is(0, "", "");
+            assert!(wrong_logins(&store) <= 4, "{}", wrong_logins(&store));
+        }
     }
 
     #[test(all(redis), calm)]

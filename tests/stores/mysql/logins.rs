@@ -101,3 +101,17 @@ fn a_login_that_the_server_refuses_is_not_repeated_quickly() {
     let logins = counter(&store, "Aborted_connects") - before;
     assert!(logins < 70, "{logins} logins");
 }
+
+#[test(all(mysql))]
+fn a_blocked_account_is_not_tried_again() {
+    if !has_mysql() {
+        return;
+    }
+    let store = Store::on_own_mysql(Server::start(if is_mariadb() { &["max-password-errors=1"] } else { &[] }));
+    let limit = if is_mariadb() { "" } else { "FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1" };
+    store.mysql_sql(&format!("CREATE USER cron IDENTIFIED BY 'right' {limit}; GRANT ALL ON *.* TO cron"));
+    assert!(!as_user(&store, "cron:wrong", "").run(&["status"]).status.success());
+    let done = as_user(&store, "cron:right", "").run(&["run", "k", "--", "true"]);
+    done.says(78, &["blocked"]);
+    assert!(!done.stderr.contains("gave up"), "{done:#?}");
+}

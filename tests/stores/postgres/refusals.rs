@@ -274,3 +274,14 @@ fn a_user_without_a_schema_gets_instructions() {
     super::works(&limited);
     store.sql(&format!("DROP SCHEMA {schema} CASCADE; DROP OWNED BY {user}; DROP ROLE {user}"));
 }
+
+#[test(all(postgres))]
+fn a_parameter_that_no_session_can_change_is_not_tried_again() {
+    if has_postgres() {
+        let store = Store::on_postgres();
+        let url = format!("{}&options=-c%20max_connections%3D5", store.url());
+        let done = store.run(&["run", "-S", &url, "k", "--", "true"]);
+        done.says(78, &["55P02"]);
+        assert!(!done.stderr.contains("gave up"), "{done:#?}");
+    }
+}

@@ -11,11 +11,11 @@ use super::nkey::Seed;
 use crate::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
 use crate::store::nats::error::{RequestError, ServerError};
+use crate::store::net::credentials;
 use crate::store::net::hosts::share_of_time;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
-use crate::user_file;
 
 impl Connection {
     /// Connects to the first of the `servers` that accepts the credentials, starting with the one at index `first`.
@@ -159,7 +159,7 @@ fn read(file: &Path) -> Result<String, RequestError> {
     if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
         return Err(invalid_file(file, "it is not a regular file"));
     }
-    let contents = user_file::read(file, 1).map_err(|error| {
+    let contents = credentials::read_file(file, 1).map_err(|error| {
         RequestError::Config(format!("cannot read '{}': {}", file.display(), crate::sys::words(&error)))
     })?;
     Ok(String::from_utf8_lossy(&contents.unmarked()).replace('\0', ""))
