@@ -35,6 +35,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) rationing: Rationing,
     /// The records that holders of this process have written last.
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
+    /// The levels that this process has tried to renew or to release.
+    pub(super) own_levels: Mutex<HashSet<(Key, LevelId)>>,
     /// The keys whose last write is on its way or has failed. The server may show such a write although no standby has it.
     pub(super) unconfirmed: Mutex<HashSet<Key>>,
     /// Whether the server has taken a change of this process.
@@ -63,6 +65,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             watchers: Watchers::default(),
             rationing: Rationing::default(),
             written: Mutex::default(),
+            own_levels: Mutex::default(),
             unconfirmed: Mutex::default(),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),

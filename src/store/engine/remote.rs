@@ -17,7 +17,7 @@ use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
     Capabilities, Changed, Connections, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
-    WaitFor, examination, parallel,
+    WaitFor, examination, lock, parallel,
 };
 
 /// How often an observer reads the records if the server does not announce their changes.
@@ -167,6 +167,7 @@ impl<B: Operations> RecordBackend for B {
     ) -> Result<T, StoreError> {
         let within = time_limit::shorten(within.unwrap_or(self.client().timeout));
         let call = Call::new(key, me, BootInstant::now().after(within));
+        lock(&self.client().own_levels).extend(me.map(|level| (key.clone(), level)));
         self.change(call, change).map_err(|failure| self.error(failure))
     }
 

@@ -7,10 +7,10 @@ use super::snapshot::Snapshot;
 use super::transact::{self, Call, Transactions};
 use super::wait::{self, Wait, Waits};
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, Record};
-use crate::store::Inspected;
+use crate::model::{Clock, Key, LevelState, Record};
 use crate::store::net::error::RequestError;
 use crate::store::net::socket::Endpoint;
+use crate::store::{Inspected, lock};
 
 /// The result of a write.
 pub(in crate::store) enum Swapped<V> {
@@ -65,6 +65,20 @@ pub(in crate::store) trait Server: Remote {
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, Failure<Self>> {
         keys.iter().map(|key| of_one_key::<Self>(self.read(connection, key, until))).collect()
+    }
+
+    /// Returns whether a server has a lease that this process holds.
+    ///
+    /// Such a server has followed the one that granted the lease. The id of a store proves less, since an old copy has it, too.
+    fn has_own_lease(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<bool, Failure<Self>> {
+        let own_levels = lock(&self.client().own_levels).clone();
+        for (key, level) in own_levels {
+            let record = self.read(connection, &key, until)?.and_then(Snapshot::into_record);
+            if record.is_some_and(|record| matches!(record.standing(level), LevelState::Holding { .. })) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.

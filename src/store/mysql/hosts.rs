@@ -1,7 +1,7 @@
 //! Chooses one of the servers of a URL.
 //!
 //! That is the first one that takes writes. Two such servers are two stores, unless they are members of one Galera cluster or
-//! group. So dlock leaves a server that is only busy for no other than such a member.
+//! group. So dlock leaves a server that is only busy only for another one that proves to have the locks.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -24,6 +24,9 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns a row if the server takes part in its group.
 const IS_ONLINE: &str = "SELECT 1 FROM performance_schema.replication_group_members \
      WHERE MEMBER_ID = @@server_uuid AND MEMBER_STATE = 'ONLINE'";
+
+/// Returns whether a server has a lease that this process holds.
+pub(super) type HasOwnLease<'a> = &'a dyn Fn(&mut Connection) -> Result<bool, RequestError>;
 
 /// What a process knows of the servers of its URL.
 #[derive(Default)]
@@ -56,6 +59,7 @@ impl Hosts {
     pub(super) fn connect(
         &self,
         credentials: &Credentials<Address>,
+        has_own_lease: HasOwnLease,
         until: BootInstant,
     ) -> Result<Connection, RequestError> {
         let last = lock(&self.0).clone();
@@ -65,7 +69,7 @@ impl Hosts {
         let left = last.filter(|last| last.is_left && position.is_some());
         let connection = match left.and_then(|left| find_member(&left.cluster, &servers[1..], credentials, until)) {
             Some(member) => member,
-            None => find_primary(&servers, credentials, until)?,
+            None => find_primary(&servers, credentials, has_own_lease, until)?,
         };
         if !tasks::is_abandoned() {
             let member = |cluster| Member { server: connection.server.clone(), cluster, is_left: false };
@@ -95,20 +99,26 @@ fn find_member(
 fn find_primary(
     servers: &[&Endpoint],
     credentials: &Credentials<Address>,
+    has_own_lease: HasOwnLease,
     until: BootInstant,
 ) -> Result<Connection, RequestError> {
     let address = &credentials.access;
     let mut best_error: Option<RequestError> = None;
+    let mut passed_over = None;
     for (at, server) in servers.iter().enumerate() {
         let until = share_of_time(until, servers.len() - at);
         let refusal = best_error.as_ref().filter(|error| error.may_hide_primary());
         let opened = auth::connect(server, address, &credentials.tls, until).and_then(|mut connection| {
-            let is_suitable = match refusal {
-                _ if servers.len() > 1 && !connection.took_writes => false,
-                Some(refusal) => is_in_charge(&mut connection, address, refusal, until)?,
-                None => true,
-            };
-            if is_suitable { Ok(connection) } else { Err(RequestError::Server(ServerError::Replica)) }
+            if servers.len() > 1 && !connection.took_writes {
+                return Err(RequestError::Server(ServerError::Replica));
+            }
+            if let Some(refusal) = refusal
+                && !is_in_charge(&mut connection, address, refusal, has_own_lease, until)?
+            {
+                passed_over.get_or_insert(connection.server.clone());
+                return Err(RequestError::Server(ServerError::Replica));
+            }
+            Ok(connection)
         });
         match opened.map_err(|failure| failure.at_server(server)) {
             Ok(connection) => return Ok(connection),
@@ -119,7 +129,7 @@ fn find_primary(
             Err(_) => {}
         }
     }
-    Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+    Err(best_error.unwrap_or(RequestError::Timeout).passing_over(passed_over).unchanged())
 }
 
 /// Returns whether a server that takes writes is an active member of its cluster. The settings of a group do not prove that.
@@ -135,14 +145,20 @@ fn is_in_charge(
     connection: &mut Connection,
     address: &Address,
     refusal: &RequestError,
+    has_own_lease: HasOwnLease,
     until: BootInstant,
 ) -> Result<bool, RequestError> {
     if is_member(connection, until)? {
         return Ok(true);
     }
     let Replication { follows, replicas } = Replication::of(connection, until)?;
-    let leads = matches!(replicas, Replicas::Awaited | Replicas::Asynchronous);
+    if follows {
+        return Ok(false);
+    }
+    if matches!(replicas, Replicas::Awaited | Replicas::Asynchronous) || has_own_lease(connection)? {
+        return Ok(true);
+    }
     // With `offline_mode`, an administrator takes a server out of service. Its successor may have no replica yet.
     let look = format!("SELECT 1 FROM {} LIMIT 0", address.table.records());
-    Ok(!follows && (leads || !refusal.is_crowded() && if_allowed(connection, &look, until)?.is_some()))
+    Ok(!refusal.is_crowded() && if_allowed(connection, &look, until)?.is_some())
 }

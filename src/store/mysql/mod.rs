@@ -178,7 +178,8 @@ impl Remote for MysqlBackend {
 
 impl Server for MysqlBackend {
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        let connection = self.hosts.connect(&self.credentials.get(), until)?;
+        let has_own_lease = |connection: &mut Connection| self.has_own_lease(connection, until);
+        let connection = self.hosts.connect(&self.credentials.get(), &has_own_lease, until)?;
         self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
         Ok(connection)
     }

@@ -18,6 +18,8 @@ pub(in crate::store) enum RequestError<S> {
     Unchanged(Box<Self>),
     /// The request to this server failed.
     AtServer(Endpoint, Box<Self>),
+    /// The request failed, and was not sent to this later server of the URL, which may be a second store.
+    PassedOver(Endpoint, Box<Self>),
     /// Connecting, sending or receiving failed.
     Io(io::Error),
     /// The complete answer did not come in time.
@@ -204,7 +206,7 @@ impl<S: ClassifyError> RequestError<S> {
     pub(in crate::store) fn server(&self) -> Option<&Endpoint> {
         match self {
             Self::AtServer(server, _) => Some(server),
-            Self::Unchanged(failure) => failure.server(),
+            Self::Unchanged(failure) | Self::PassedOver(_, failure) => failure.server(),
             _ => None,
         }
     }
@@ -212,7 +214,7 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns the error without the information about the server and about changes.
     pub(in crate::store) fn cause(&self) -> &Self {
         match self {
-            Self::AtServer(_, failure) | Self::Unchanged(failure) => failure.cause(),
+            Self::AtServer(_, failure) | Self::PassedOver(_, failure) | Self::Unchanged(failure) => failure.cause(),
             failure => failure,
         }
     }
@@ -222,6 +224,14 @@ impl<S: ClassifyError> RequestError<S> {
         match self {
             Self::AtServer(..) => self,
             error => Self::AtServer(server.clone(), error.into()),
+        }
+    }
+
+    /// Adds the information that dlock has not used this later server, if there is one.
+    pub(in crate::store) fn passing_over(self, server: Option<Endpoint>) -> Self {
+        match server {
+            Some(server) => Self::PassedOver(server, self.into()),
+            None => self,
         }
     }
 
@@ -257,6 +267,12 @@ impl<S: ClassifyError> RequestError<S> {
                 return StoreError { trouble: ErrorKind::Contended, ..failure.describe(name, address) };
             }
             Self::AtServer(server, failure) => return failure.describe(&S::server_name(address, &server), address),
+            Self::PassedOver(server, failure) => {
+                let error = failure.describe(name, address);
+                let words =
+                    format!("{error}; {server} takes writes, but was passed over, because it may be a second store");
+                return StoreError { words, ..error };
+            }
             // Only the server's own texts can repeat a password. In dlock's texts, a short password could match
             // ordinary words.
             Self::Server(reported) => {

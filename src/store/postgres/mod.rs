@@ -52,6 +52,9 @@ use crate::store::diagnosis::Diagnosis;
 /// The transaction that has last written a row, if it was read. Writes do not need it: they compare the record.
 type Version = Option<String>;
 
+/// Reads whether the server is a standby, and whether it has standbys.
+const ROLE: &str = "SELECT pg_is_in_recovery(), EXISTS (SELECT FROM pg_stat_replication)";
+
 /// A store in a PostgreSQL database.
 pub struct PostgresBackend {
     client: Client<Connection, Version>,
@@ -111,6 +114,18 @@ impl PostgresBackend {
     /// They may be executed twice, so they must be read-only or idempotent.
     fn execute(&self, statements: &[Statement], until: BootInstant) -> Result<Vec<QueryResult>, RequestError> {
         self.with_connection(until, |connection| connection.execute(statements, until))
+    }
+
+    /// Returns whether a server shows that it has the locks: it has standbys, or a lease of this process.
+    ///
+    /// Fails for a standby.
+    fn is_in_charge(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+        let role = connection.execute(&[plain(ROLE)], until)?.pop().unwrap_or_default();
+        if role.is_true(0) {
+            return Err(RequestError::Server(ServerError::Standby));
+        }
+        // A subscriber has the lease, too, but its publisher would not learn of a renewal.
+        Ok(role.is_true(1) || self.has_own_lease(connection, until)? && !self.is_subscribed(connection, until)?)
     }
 
     /// Parses the result of [`CLOCK`], and remembers the time.
@@ -184,7 +199,8 @@ impl Remote for PostgresBackend {
 
 impl Server for PostgresBackend {
     fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        Connection::open(&self.credentials.get(), &self.backlog, until)
+        let is_in_charge = |connection: &mut Connection| self.is_in_charge(connection, until);
+        Connection::open(&self.credentials.get(), &self.backlog, &is_in_charge, until)
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {

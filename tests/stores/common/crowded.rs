@@ -182,7 +182,8 @@ fn stays_with_the_first_server<T>(both: &Store, other: &Store, fill: impl FnOnce
     other.run(&["setup"]).store_id();
     assert!(both.run(&["acquire", "k", "--ttl", "1h"]).status.success());
     let _crowd = fill();
-    both.run(&["run", "-w", "2s", "k", "--", "echo", "in"]).says(69, &["connections", "gave up after 2s"]);
+    both.run(&["run", "-w", "2s", "k", "--", "echo", "in"])
+        .says(69, &["connections", "was passed over", "gave up after 2s"]);
 }
 
 #[test(ci(postgres), calm)]

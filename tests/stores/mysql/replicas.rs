@@ -69,6 +69,32 @@ fn a_promoted_replica_without_the_lock_ends_the_run() {
     assert_rule!(next > fence, "{next} follows {fence}");
 }
 
+#[test(all(mysql), calm)]
+fn a_holder_leaves_a_crowded_host_for_a_promoted_replica_with_its_lease() {
+    if !has_mysql() {
+        return;
+    }
+    let [primary, replica, _] = with_replica();
+    let (first, second) = (&primary.mysql().host, &replica.mysql().host);
+    let url = primary.url().replace(first.as_str(), &format!("{first}:6390,{second}"));
+    let mut holder = primary.holding("k", &["-S", &url, "--ttl", "12"], "echo ready; cat");
+    await_copy(&primary, &replica);
+    detach(&replica);
+    let end = lease_end(&replica);
+    replica.mysql_sql("SET GLOBAL read_only = OFF");
+    // The first server then has no room for the user.
+    primary.mysql_sql("ALTER USER dlock WITH MAX_CONNECTIONS_PER_HOUR 1");
+    primary.run(&["status", "--store-timeout", "0.1"]);
+    for session in primary.mysql_sql("SELECT id FROM information_schema.processlist WHERE user = 'dlock'").lines() {
+        // The session may have ended.
+        let _ = primary.mysql().try_ask(&format!("KILL {session}"));
+    }
+    wait_for("a renewal on the promoted server", || holder.has_ended() || lease_end(&replica) > end);
+    primary.run(&["run", "-S", &url, "-w", "1s", "other", "--", "true"]).says(69, &["was passed over"]);
+    holder.finish().is(0, "", "");
+    assert_eq!(replica.status("k")["held"], false);
+}
+
 #[test(all(mysql))]
 fn doctor_finds_an_asynchronous_replica_with_and_without_further_rights() {
     if !has_mysql() {

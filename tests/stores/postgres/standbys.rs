@@ -1,5 +1,6 @@
 //! Standbys and read-only servers: what they confirm, and what they may answer.
 
+use crate::support::address::PORT;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::{Running, Store, wait_for};
 
@@ -110,5 +111,69 @@ fn doctor_writes_nothing_to_a_subscriber_and_a_read_only_one_answers_no_verb() {
     copy.sql("ALTER ROLE postgres SET default_transaction_read_only = on");
     for args in [&["run", "k", "--", "true"][..], &["wait", "k"], &["status"]] {
         copy.run(&[&args[..1], &["--store-timeout", "2s"], &args[1..]].concat()).says(69, &["read-only subscriber"]);
+    }
+}
+
+/// Starts a server that the user `app` can use, and whose key `k` has had a run.
+fn start_for_app(wal_level: &str) -> Store {
+    let store = Store::on_own_postgres(Server::start(&[&format!("wal_level={wal_level}")]));
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    store.sql("CREATE ROLE app LOGIN; GRANT ALL ON dlock, dlock_life TO app");
+    store
+}
+
+/// Starts a holder of `k` whose URL names a `later` server, too.
+fn hold_on_both(first: &Store, later: &Server) -> Running {
+    let url = format!("postgres://app@{}:{PORT},{}:{PORT}/postgres", first.postgres().host, later.host);
+    first.holding("k", &["-S", &url, "--ttl", "9"], "echo ready; cat")
+}
+
+/// Lets a server refuse the user `app` as if it were full.
+fn crowd_out(store: &Store) {
+    store.sql("ALTER ROLE app CONNECTION LIMIT 0");
+    store.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'");
+}
+
+fn record(server: &Server) -> String {
+    server.ask("SELECT record FROM dlock WHERE key = 'k'")
+}
+
+#[test(ci(postgres), calm)]
+fn a_holder_leaves_a_crowded_host_for_a_promoted_standby_with_its_lease() {
+    if !has_postgres() {
+        return;
+    }
+    let first = start_for_app("replica");
+    let standby = Server::standby_of(first.postgres());
+    let mut holder = hold_on_both(&first, &standby);
+    wait_for("the copy of the lease", || record(&standby) == record(first.postgres()));
+    standby.ask("SELECT pg_promote()");
+    let copied = record(&standby);
+    crowd_out(&first);
+    wait_for("a renewal on the promoted server", || holder.has_ended() || record(&standby) != copied);
+    holder.finish().is(0, "", "");
+    assert_eq!(Store::new().at_url(&standby.url()).status("k")["held"], false);
+}
+
+#[test(ci(postgres), calm)]
+fn a_holder_does_not_leave_a_crowded_host_for_an_old_copy_or_a_subscriber() {
+    for is_subscriber in [false, true].into_iter().filter(|_| has_postgres()) {
+        let first = start_for_app("logical");
+        let later = Server::standby_of(first.postgres());
+        later.ask("SELECT pg_promote()");
+        if is_subscriber {
+            first.postgres().ask("CREATE PUBLICATION locks FOR TABLE dlock");
+            later.ask(&format!(
+                "CREATE SUBSCRIPTION copy CONNECTION '{}' PUBLICATION locks WITH (copy_data = false)",
+                first.postgres().url()
+            ));
+        }
+        let mut holder = hold_on_both(&first, &later);
+        wait_for("the copy of the lease", || !is_subscriber || record(&later) == record(first.postgres()));
+        crowd_out(&first);
+        assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
+        holder
+            .finish()
+            .says(76, &["too many connections", &format!("{}:{PORT} takes writes, but was passed over", later.host)]);
     }
 }

@@ -30,29 +30,29 @@ use crate::store::net::tls::{self, TlsConfig};
 use crate::store::postgres::address::{Address, Target};
 use crate::store::postgres::error::{RequestError, ServerError, SqlError, Stage};
 
-/// Reads whether the server is a primary with standbys.
-const LEADS: &str = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_stat_replication)";
-
 impl Connection {
     /// Connects to the first server that accepts the login and can grant locks.
+    ///
+    /// A server that has turned dlock away may be the primary. A later one then has to prove that it `is_in_charge`.
     pub(in crate::store) fn open(
         credentials: &Credentials<Address>,
         backlog: &Backlog,
+        is_in_charge: &dyn Fn(&mut Self) -> Result<bool, RequestError>,
         until: BootInstant,
     ) -> Result<Self, RequestError> {
         let address = &credentials.access;
         let mut best_error = None;
+        let mut passed_over = None;
         for (at, server) in address.hosts.iter().enumerate() {
             let opened = Self::open_at(server, credentials, backlog, share_of_time(until, address.hosts.len() - at));
-            // A server that has turned dlock away may be the primary. Another one that takes writes would be a second store.
             let may_have_primary =
                 best_error.as_ref().is_some_and(|error: &RequestError| error.is_crowded() || error.is_unknown());
             match opened.map_err(|failure| failure.at_server(&server.endpoint)) {
-                Ok(mut connection) if may_have_primary => {
-                    if connection.execute(&[plain(LEADS)], until).is_ok_and(|it| it[0].is_true(0)) {
-                        return Ok(connection);
-                    }
-                }
+                Ok(mut connection) if may_have_primary => match is_in_charge(&mut connection) {
+                    Ok(true) => return Ok(connection),
+                    Ok(false) => passed_over = passed_over.or_else(|| Some(server.endpoint.clone())),
+                    Err(_) => {}
+                },
                 Ok(connection) => return Ok(connection),
                 Err(_) if may_have_primary => {}
                 // A refused login says more than a standby or the absence of another server.
@@ -60,7 +60,7 @@ impl Connection {
                 Err(_) => {}
             }
         }
-        Err(best_error.unwrap_or(RequestError::Timeout).unchanged())
+        Err(best_error.unwrap_or(RequestError::Timeout).passing_over(passed_over).unchanged())
     }
 
     fn open_at(
