@@ -24,6 +24,12 @@ pub trait Connections {
         None
     }
 
+    /// Returns whether a request still waits for its connection, and so has not been sent.
+    #[cfg(feature = "redis")]
+    fn is_connecting(&self) -> bool {
+        false
+    }
+
     /// Returns how many requests for different keys a caller should send at the same time.
     fn parallel_requests(&self) -> usize {
         parallel::USUAL

@@ -254,6 +254,10 @@ impl Connections for RedisStore {
         self.router.doubt();
     }
 
+    fn is_connecting(&self) -> bool {
+        self.router.pool.is_connecting()
+    }
+
     fn shard_of(&self, key: &Key) -> Option<String> {
         self.router.cluster()?.server_of(self.slot(key)).ok().map(|server| self.address.name_of(&server))
     }

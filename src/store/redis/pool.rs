@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
@@ -29,6 +30,8 @@ pub(super) struct ConnectionPool {
     /// Connections on which an acquire request got no answer. The server may still read that request later, and then
     /// whatever follows it on the same connection.
     unanswered: Mutex<Vec<(LevelId, Connection)>>,
+    /// The number of connections that are being opened.
+    connecting: AtomicUsize,
     /// Cancels pending reads.
     pub(super) cancel: CancelToken,
 }
@@ -59,6 +62,7 @@ impl ConnectionPool {
             credentials: CurrentCredentials::new(access.clone()),
             idle: Mutex::default(),
             unanswered: Mutex::default(),
+            connecting: AtomicUsize::new(0),
             cancel: CancelToken::default(),
         }
     }
@@ -74,8 +78,14 @@ impl ConnectionPool {
             return Err(RequestError::Timeout.unchanged());
         }
         let credentials = self.credentials.get();
+        self.connecting.fetch_add(1, Ordering::SeqCst);
         let opened = Connection::open(server, &credentials.access, &credentials.tls, &self.cancel, until.left());
+        self.connecting.fetch_sub(1, Ordering::SeqCst);
         opened.map_err(RequestError::unchanged)
+    }
+
+    pub(super) fn is_connecting(&self) -> bool {
+        self.connecting.load(Ordering::SeqCst) > 0
     }
 
     /// Sends commands on an idle connection or a new one.

@@ -519,3 +519,33 @@ fn each_quorum_node_can_have_its_own_login_and_tls() {
         wait_for("the first node to have no leases", || first.run(&["status"]).status.code() == Some(1));
     }
 }
+
+#[test(all(redis), calm)]
+fn a_busy_host_releases_its_lease_on_a_node_that_has_not_answered_yet() {
+    with_a_proxy(|nodes, proxy, store| {
+        proxy.inject("acquire", Fault::Swallowed);
+        // Each thread is slow to go on after it has waited for a reply.
+        let slow = ["-f", "-e", "trace=poll", "-e", "inject=poll:delay_exit=30000"];
+        let Some(done) = store.under_strace(&slow, &["run", "k", "--ttl", "1h", "--", "true"]) else { return };
+        // strace may complain of a thread that ends during a delay.
+        assert!(done.status.success() && !done.stderr.contains("dlock"), "{done:#?}");
+        assert!(proxy.fault_occurred());
+        wait_for("the release on the late node", || !has_lease(&nodes.0[2]));
+    });
+}
+
+#[test(all(redis), calm)]
+fn a_failed_job_releases_its_lease_on_a_node_that_has_not_confirmed_its_start_yet() {
+    let late = Fault::Late(Duration::from_millis(150));
+    for faults in [&[("start", late)][..], &[("acquire", Fault::Swallowed), ("start", Fault::Swallowed)]] {
+        with_a_proxy(|nodes, proxy, store| {
+            for (operation, fault) in faults {
+                proxy.inject(operation, *fault);
+            }
+            store
+                .run(&["run", "k", "--ttl", "1h", "--once-per", "year", "--attempts", "3", "--", "false"])
+                .is(1, "", "");
+            wait_for("the release on the distant node", || proxy.seen("release") > 1 && !has_lease(&nodes.0[2]));
+        });
+    }
+}

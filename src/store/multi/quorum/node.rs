@@ -4,7 +4,7 @@
 //! a slow node does not delay the others.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -25,6 +25,10 @@ pub(super) struct Node {
     queue: Mutex<Option<Sender<Job>>>,
     /// The number of queued and running requests.
     pending: Arc<AtomicUsize>,
+    /// The number of all requests so far.
+    requests: AtomicU64,
+    /// The number of the last request whose caller no longer waits for the answer. The earlier ones must not delay it.
+    cancelled: Arc<AtomicU64>,
     /// The error of the request that has ended last, if it has failed.
     last_error: Arc<Mutex<Option<StoreError>>>,
 }
@@ -34,8 +38,7 @@ type Request = Box<dyn FnOnce(&dyn Voter) + Send>;
 /// A request to a node.
 struct Job {
     ask: Request,
-    /// Whether the caller no longer waits for the answer.
-    cancelled: Arc<AtomicBool>,
+    number: u64,
 }
 
 /// A request that was sent to several nodes in parallel.
@@ -51,7 +54,8 @@ struct AskedNode {
     index: usize,
     /// Whether it was still busy with an earlier request.
     was_busy: bool,
-    cancelled: Arc<AtomicBool>,
+    /// The number of the request.
+    number: u64,
 }
 
 /// The index of a node, and its answer.
@@ -59,7 +63,14 @@ pub(super) type Answered<T> = (usize, Result<T, StoreError>);
 
 impl Node {
     pub(super) fn new(store: Arc<dyn Voter>) -> Self {
-        Self { store, queue: Mutex::default(), pending: Arc::default(), last_error: Arc::default() }
+        Self {
+            store,
+            queue: Mutex::default(),
+            pending: Arc::default(),
+            requests: AtomicU64::new(0),
+            cancelled: Arc::default(),
+            last_error: Arc::default(),
+        }
     }
 
     /// Returns why the newest request has no answer, or `None` if the node has answered it.
@@ -68,6 +79,11 @@ impl Node {
             return Some(self.timeout_error());
         }
         lock(&self.last_error).clone()
+    }
+
+    /// Returns whether the newest request has to wait for an earlier one.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.pending.load(Ordering::SeqCst) > 1
     }
 
     fn timeout_error(&self) -> StoreError {
@@ -83,26 +99,33 @@ impl Node {
         }
     }
 
-    /// Queues a request. Returns whether the node was still busy with an earlier one.
-    fn enqueue(&self, job: Job) -> io::Result<bool> {
+    /// Queues a request to this node, which has this `index`.
+    fn enqueue(&self, index: usize, ask: Request) -> io::Result<AskedNode> {
         let mut queue = lock(&self.queue);
         if queue.is_none() {
             let (sender, jobs) = mpsc::channel();
             let (store, pending) = (Arc::clone(&self.store), Arc::clone(&self.pending));
-            spawn(move || run_jobs(&*store, &jobs, &pending))?;
+            let cancelled = Arc::clone(&self.cancelled);
+            spawn(move || run_jobs(&*store, &jobs, &pending, &cancelled))?;
             *queue = Some(sender);
         }
         let sender = queue.as_ref().expect("the queue was created above");
         let was_busy = self.pending.fetch_add(1, Ordering::SeqCst) > 0;
+        let number = self.requests.fetch_add(1, Ordering::SeqCst) + 1;
         // The thread runs as long as this sender exists, unless it panicked.
-        sender.send(job).map(|()| was_busy).map_err(|_| io::Error::other("the dlock thread for this node has stopped"))
+        sender.send(Job { ask, number }).map_err(|_| io::Error::other("the dlock thread for this node has stopped"))?;
+        Ok(AskedNode { index, was_busy, number })
     }
 }
 
 /// Runs the requests to a node until the queue is closed.
-fn run_jobs(store: &dyn Voter, jobs: &Receiver<Job>, pending: &AtomicUsize) {
+fn run_jobs(store: &dyn Voter, jobs: &Receiver<Job>, pending: &AtomicUsize, cancelled: &AtomicU64) {
     while let Ok(job) = jobs.recv() {
-        store.hurry(job.cancelled.load(Ordering::SeqCst));
+        // In this order, a cancellation at the same time is not undone.
+        store.hurry(false);
+        if job.number <= cancelled.load(Ordering::SeqCst) {
+            store.hurry(true);
+        }
         (job.ask)(store);
         pending.fetch_sub(1, Ordering::SeqCst);
     }
@@ -138,7 +161,6 @@ impl<T: Send + 'static> Round<T> {
         let (sender, answers) = mpsc::channel();
         let (mut silent, mut asked) = (Vec::new(), Vec::new());
         for index in indexes {
-            let cancelled = Arc::new(AtomicBool::new(false));
             let (ask, answers) = (Arc::clone(&ask), sender.clone());
             let last_error = Arc::clone(&nodes[index].last_error);
             let work = move |store: &dyn Voter| {
@@ -148,9 +170,8 @@ impl<T: Send + 'static> Round<T> {
                 let _ = answers.send((index, answer));
             };
             silent.push(index);
-            let job = Job { ask: Box::new(work), cancelled: Arc::clone(&cancelled) };
-            match nodes[index].enqueue(job) {
-                Ok(was_busy) => asked.push(AskedNode { index, was_busy, cancelled }),
+            match nodes[index].enqueue(index, Box::new(work)) {
+                Ok(node) => asked.push(node),
                 Err(error) => {
                     let error =
                         StoreError::new(ErrorKind::Os, format_args!("{}: {error}", nodes[index].store.describe()));
@@ -187,7 +208,7 @@ impl<T: Send + 'static> Round<T> {
         let silent = self.asked.iter().filter(|asked| self.silent.contains(&asked.index));
         let (cancelled, others): (Vec<_>, Vec<_>) = silent.partition(which);
         for asked in cancelled {
-            asked.cancelled.store(true, Ordering::SeqCst);
+            nodes[asked.index].cancelled.fetch_max(asked.number, Ordering::SeqCst);
             nodes[asked.index].store.hurry(true);
         }
         others.is_empty()

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::node::{Answered, Round, timeout_errors};
+use super::node::{Answered, Node, Round, timeout_errors};
 use super::past::ALL_NODES;
 use super::{GRACE, Quorum, SEND_TIMEOUT};
 use crate::clock::BootInstant;
 use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::store::{StoreError, WaitFor, lock};
 
-/// Takes the place of [`SEND_TIMEOUT`] for nodes that are late anyway and, as far as is known, have nothing of the lease.
-const LATE_SEND_TIMEOUT: Duration = Duration::from_millis(2);
+/// How often dlock looks whether a node has been sent its request.
+const SEND_CHECK: Duration = Duration::from_millis(2);
 
 impl Quorum {
     /// Releases a level, and returns the answer of the majority.
@@ -76,26 +76,29 @@ impl Quorum {
         Ok(best.filter(|_| gone < self.majority()).unwrap_or(Released::NotYours))
     }
 
-    /// Waits until the nodes have been sent the request that ends a level, because this process may exit right after
-    /// it.
-    ///
-    /// Nodes that were late already are not waited for.
+    /// Waits until the request that ends a level is written to each node with an open connection. This process may exit right
+    /// after it.
     pub(super) fn finish_sending(
         &self,
         round: &mut Round<Released>,
         level: LevelId,
         mut collect: impl FnMut(Answered<Released>),
     ) {
-        let voted = lock(&self.voted);
+        let voted = lock(&self.voted).clone();
         let all_late = round.cancel_late(&self.nodes, |index| voted.contains(&(index, level)));
-        drop(voted);
-        let spans: &[Duration] = if all_late { &[LATE_SEND_TIMEOUT] } else { &[GRACE, SEND_TIMEOUT] };
-        for span in spans {
-            let until = BootInstant::now().after(*span);
-            while let Some(answered) = round.next(until) {
-                collect(answered);
+        let mut wait_while = |round: &mut Round<Released>, span, is_awaited: fn(&Node) -> bool| {
+            let until = BootInstant::now().after(span);
+            while round.silent.iter().any(|index| is_awaited(&self.nodes[*index])) && !until.left().is_zero() {
+                round.next(BootInstant::now().after(SEND_CHECK)).map(&mut collect);
             }
+        };
+        if !all_late {
+            // To cancel an earlier request would close the connection that this one needs.
+            wait_while(round, SEND_TIMEOUT, Node::has_backlog);
+            wait_while(round, GRACE, |_| true);
             round.cancel_all(&self.nodes);
         }
+        // A cancelled request ends as soon as it is written. A node that accepts no connection must not delay each run.
+        wait_while(round, SEND_TIMEOUT, |node| !node.store.connections().is_connecting());
     }
 }
