@@ -12,6 +12,8 @@ use std::path::Path;
 use nix::errno::Errno;
 
 pub(super) use self::file_system::FileSystem;
+#[cfg(feature = "nfs")]
+pub(super) use self::rights::MAPPED_USERS;
 pub(super) use self::rights::Rights;
 use crate::process::missing_proc;
 use crate::store::{ErrorKind, StoreError};

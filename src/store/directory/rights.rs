@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::untrusted;
 use crate::store::StoreError;
 
+/// The remedy for an NFS server that does not let dlock write under the uid of its process.
+pub(in crate::store) const MAPPED_USERS: &str = "if the server maps all users to one, give the directory to that user";
+
 /// The users who may write to a directory.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(in crate::store) struct Rights {
@@ -16,11 +19,15 @@ pub(in crate::store) struct Rights {
     /// The group, if the directory is shared with it.
     pub(in crate::store) group: Option<u32>,
     pub(super) mode: u32,
+    /// The user who gets the files that dlock creates.
+    user: u32,
 }
 
 impl Rights {
-    /// Fails if other users could forge the locks in a directory. `scheme` is that of its URL.
-    pub(in crate::store) fn check(path: &Path, stat: &FileStat, scheme: &str) -> Result<Self, StoreError> {
+    /// Fails if other users could forge the locks in a directory.
+    ///
+    /// `user` gets the files that dlock creates there, and `scheme` is that of its URL.
+    pub(in crate::store) fn check(path: &Path, stat: &FileStat, user: Uid, scheme: &str) -> Result<Self, StoreError> {
         let set_gid = stat.st_mode & Mode::S_ISGID.bits() != 0;
         let group_writes = stat.st_mode & Mode::S_IWGRP.bits() != 0;
         if stat.st_mode & Mode::S_IWOTH.bits() != 0 {
@@ -36,18 +43,26 @@ impl Rights {
             let reason = "its group may write to it; run 'chmod g-w', or 'chmod g+s' to share it with the group";
             return Err(untrusted(path, reason));
         }
-        let own_uid = geteuid().as_raw();
         let shared = group_writes && set_gid;
-        if stat.st_uid != own_uid && own_uid != 0 && !shared {
-            let reason = format!("it belongs to uid {}, but dlock runs as uid {own_uid}", stat.st_uid);
-            return Err(untrusted(path, &reason));
+        let (owner, own_uid) = (stat.st_uid, geteuid());
+        if owner != user.as_raw() && !user.is_root() && !shared {
+            let problem = if user != own_uid {
+                format!("the server gives the files of dlock to uid {user}; give the directory to that user")
+            } else if scheme == "nfs" {
+                format!(
+                    "dlock runs as uid {user}; run dlock as the owner, or share the directory with a group; {MAPPED_USERS}"
+                )
+            } else {
+                format!("dlock runs as uid {user}")
+            };
+            return Err(untrusted(path, &format!("it belongs to uid {owner}, but {problem}")));
         }
-        Ok(Self { owner: stat.st_uid, group: shared.then_some(stat.st_gid), mode: stat.st_mode & 0o7777 })
+        Ok(Self { owner, group: shared.then_some(stat.st_gid), mode: stat.st_mode & 0o7777, user: user.as_raw() })
     }
 
     /// Returns whether a file with this owner and group comes from a user of the directory.
     pub(in crate::store) fn trusts(self, uid: u32, gid: u32) -> bool {
-        [geteuid().as_raw(), 0, self.owner].contains(&uid) || self.group == Some(gid)
+        [self.user, 0, self.owner].contains(&uid) || self.group == Some(gid)
     }
 
     /// Returns the mode of new files.
@@ -57,6 +72,6 @@ impl Rights {
 
     /// Returns the owner if root uses the directory of another user. That user could not use files of root.
     pub(in crate::store) fn other_owner(self) -> Option<Uid> {
-        (geteuid().is_root() && self.owner != 0).then(|| Uid::from_raw(self.owner))
+        (geteuid().is_root() && self.user == 0 && self.owner != 0).then(|| Uid::from_raw(self.owner))
     }
 }

@@ -13,7 +13,7 @@ use nix::sys::stat::{Mode, fchmod, fstat, fstatat, futimens};
 use nix::sys::statfs::fstatfs;
 use nix::sys::statvfs::fstatvfs;
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, fchown, fsync, linkat, unlinkat};
+use nix::unistd::{UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
 
 use super::format::{self, Content};
 use crate::model::Key;
@@ -104,7 +104,7 @@ impl Directory {
         let stat = fstat(&fd).map_err(|error| io_error("access", &path, &error.into()))?;
         let system = fstatfs(&fd).map_err(|error| io_error("access", &path, &error.into()))?.filesystem_type();
         check_file_system(&path, FileSystem::of(system), kind)?;
-        let rights = Rights::check(&path, &stat, "file")?;
+        let rights = Rights::check(&path, &stat, geteuid(), "file")?;
         if kind == Kind::Locks && fstatat(&fd, NFS_MARKER, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() {
             let message =
                 format!("'{0}' is an 'nfs:' store, whose locks 'file:' does not see; use 'nfs:{0}'", path.display());

@@ -111,3 +111,10 @@ fn clients_follow_moves_and_new_exports_and_share_a_sticky_directory() {
         run_in_guest(Stamps::Fine, &format!("mount_clients 4 {options}; follow_the_administrator; race_as_users"));
     }
 }
+
+#[test(all(nfs), alone)]
+fn a_server_may_map_all_users_to_one() {
+    for options in [V3, V4] {
+        run_in_guest(Stamps::Fine, &format!("map_all_users {options}"));
+    }
+}

@@ -6,10 +6,10 @@ use std::os::fd::OwnedFd;
 
 use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
-use nix::sys::stat::{Mode, UtimensatFlags, mkdirat, utimensat};
+use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise, renameat};
+use nix::sys::stat::{Mode, UtimensatFlags, fstatat, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, fsync, symlinkat, unlinkat};
+use nix::unistd::{Uid, UnlinkatFlags, fsync, symlinkat, unlinkat};
 
 use crate::store::directory::Rights;
 
@@ -69,6 +69,15 @@ impl Folder {
             Err(Errno::EEXIST) => Ok(false),
             result => result.map(|()| true),
         }
+    }
+
+    /// Returns the user to whom the server gives the files of this process.
+    pub(super) fn owner_of_new_files(&self) -> nix::Result<Uid> {
+        let name = format!("owner.{:016x}", getrandom::u64().map_err(|_| Errno::EIO)?);
+        self.make(&name)?;
+        let stat = fstatat(&self.fd, &*name, AtFlags::AT_SYMLINK_NOFOLLOW);
+        self.remove_if_empty(&name)?;
+        Ok(Uid::from_raw(stat?.st_uid))
     }
 
     /// Removes a directory if it is empty. Returns whether it did.

@@ -10,14 +10,14 @@ use nix::sys::stat::{Mode, fstat, futimens, lstat};
 use nix::sys::statfs::fstatfs;
 use nix::sys::statvfs::fstatvfs;
 use nix::sys::time::TimeSpec;
-use nix::unistd::{AccessFlags, faccessat, geteuid, setfsgid, setfsuid};
+use nix::unistd::{AccessFlags, Uid, faccessat, geteuid, setfsgid, setfsuid};
 use rustix::fs::{CWD, StatxFlags, statx};
 
 use super::folder::{DIRECTORY, Folder};
 use crate::model::Timestamp;
 use crate::store::directory::doctor::{Space, mount_of};
 use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER};
-use crate::store::directory::{FileSystem, Rights, create_directory, io_error, untrusted};
+use crate::store::directory::{FileSystem, MAPPED_USERS, Rights, create_directory, io_error, untrusted};
 use crate::store::nfs::protocol::Facts;
 use crate::store::{ErrorKind, StoreError};
 
@@ -48,8 +48,7 @@ impl Share {
             top.make(NFS_MARKER).map_err(failed)?;
         }
         check_file_system(path, file_system)?;
-        top.rights = check_rights(path, &top)?;
-        let marker = as_owner(path, top.rights, || match top.open(NFS_MARKER) {
+        let marker = enter(path, &mut top, |top| match top.open(NFS_MARKER) {
             Err(Errno::EACCES) => Err(changed_rights(path, top.rights)),
             opened => opened.map_err(failed),
         })?;
@@ -74,8 +73,7 @@ impl Share {
         create_directory(path).map_err(|error| failed(Errno::try_from(error).unwrap_or(Errno::EIO)))?;
         let mut top =
             Folder { fd: open(path, DIRECTORY, Mode::empty()).map_err(failed)?, rights: Rights::default(), is_nfs };
-        top.rights = check_rights(path, &top)?;
-        as_owner(path, top.rights, || make_marker(&top).map_err(failed))?;
+        enter(path, &mut top, |top| make_marker(top).map_err(failed))?;
         Self::open(path)
     }
 
@@ -166,9 +164,28 @@ fn check_file_system(path: &Path, file_system: FileSystem) -> Result<(), StoreEr
     Err(untrusted(path, &format!("{reason}; use NFS, or a store on a server")))
 }
 
-fn check_rights(path: &Path, top: &Folder) -> Result<Rights, StoreError> {
+/// Checks and notes the rights of the directory of a store, and runs the first `work` in it.
+///
+/// A client may show other owners than it uses itself: the server may map all users to one, or name them in another domain. So
+/// if the uid of the process is refused, dlock takes the owner that the server gives to a new file.
+fn enter<T>(path: &Path, top: &mut Folder, work: impl Fn(&Folder) -> Result<T, StoreError>) -> Result<T, StoreError> {
+    let enter_as = |top: &mut Folder, user| {
+        top.rights = check_rights(path, top, user)?;
+        as_owner(path, top.rights, || work(top))
+    };
+    match enter_as(top, geteuid()) {
+        Err(error) if top.is_nfs && error.kind() == ErrorKind::Untrusted => match top.owner_of_new_files() {
+            Ok(user) if user != geteuid() => enter_as(top, user),
+            // The first error says more than that of the trial.
+            _ => Err(error),
+        },
+        result => result,
+    }
+}
+
+fn check_rights(path: &Path, top: &Folder, user: Uid) -> Result<Rights, StoreError> {
     let failed = |errno| failure("write to", path, errno);
-    let rights = Rights::check(path, &fstat(&top.fd).map_err(failed)?, "nfs")?;
+    let rights = Rights::check(path, &fstat(&top.fd).map_err(failed)?, user, "nfs")?;
     // Root must not act as the owner on a server that gives it no rights.
     faccessat(&top.fd, ".", AccessFlags::W_OK, AtFlags::AT_EACCESS).map_err(failed)?;
     Ok(rights)
@@ -225,15 +242,10 @@ pub(super) fn failure(action: &str, path: &Path, errno: Errno) -> StoreError {
     match errno {
         Errno::EACCES | Errno::EPERM if geteuid().is_root() => {
             let remedy = "if the export has 'root_squash', run dlock as the owner of the directory, and not as root";
-            StoreError::new(error.kind(), format!("{error}; {remedy}"))
+            StoreError::new(error.kind(), format!("{error}; {remedy}; {MAPPED_USERS}"))
         }
-        Errno::EACCES
-        | Errno::EPERM
-        | Errno::EROFS
-        | Errno::ENOTDIR
-        | Errno::EISDIR
-        | Errno::ELOOP
-        | Errno::ENAMETOOLONG => error,
+        Errno::EACCES => StoreError::new(error.kind(), format!("{error}; {MAPPED_USERS}")),
+        Errno::EPERM | Errno::EROFS | Errno::ENOTDIR | Errno::EISDIR | Errno::ELOOP | Errno::ENAMETOOLONG => error,
         _ if error.kind() == ErrorKind::Os && errno != Errno::EIO => error,
         _ => StoreError::new(ErrorKind::Unreachable, error),
     }

@@ -205,3 +205,21 @@ refuse_mistakes() {
     rm /mnt/server/filler
     expect 0 started on 1 run new -- echo started
 }
+
+# The server gives the files of all users to one, as an access point of Amazon EFS does.
+map_all_users() { # OPTIONS
+    local user=(setpriv --reuid 1000 --regid 1000 --clear-groups) pod=(setpriv --bounding-set -setuid --inh-caps -setuid)
+    install -d -o 50000 -g 50000 -m 700 /mnt/server/volume
+    install -d -o 1000 -m 755 /mnt/server/own
+    install -d -o 2000 -m 755 /mnt/server/other
+    export_with all_squash,anonuid=50000,anongid=50000
+    add_client 1 "$1"
+    expect 0 '????????????' "${user[@]}" dlock -S nfs:/mnt/1/volume/locks setup
+    expect 0 ran "${user[@]}" dlock -S nfs:/mnt/1/volume/locks run k -- echo ran
+    expect 0 ran dlock -S nfs:/mnt/1/volume/locks run k -- echo ran
+    expect 0 ran "${pod[@]}" dlock -S nfs:/mnt/1/volume/locks run k -- echo ran
+    expect 0 '*sound*' "${user[@]}" dlock -S nfs:/mnt/1/volume/locks doctor
+    expect 1 '' sh -c 'ls /mnt/server/volume/locks | grep ^owner'
+    expect 73 '*maps all users to one, give the directory to that user' "${user[@]}" dlock -S nfs:/mnt/1/own setup
+    expect 73 '*maps all users to one, give the directory to that user' "${user[@]}" dlock -S nfs:/mnt/1/other setup
+}
