@@ -8,7 +8,7 @@ use crate::jobs::schedule::yearly;
 use crate::stores::file::directory::set_mode;
 use crate::stores::file::users::{ALICE, BOB, TEAM, as_user, is_root, shared};
 use crate::support::nfs::names;
-use crate::support::{DLOCK, Done, Running, Store, finish};
+use crate::support::{DLOCK, Done, Running, Store, command, finish, wait_for};
 
 const RUN: [&str; 5] = ["run", "-n", "k", "--", "true"];
 
@@ -151,4 +151,16 @@ fn a_catch_up_leaves_the_trace_of_its_skip_although_its_first_read_has_outlasted
     run.finish().says(75, &["has succeeded for"]);
     let history = store.run(&["history", "k"]).stdout;
     assert!(history.contains("skipped: done by"), "{history}");
+}
+
+#[test(ci(nfs))]
+fn a_job_that_deletes_old_files_finds_none_of_a_key_in_use() {
+    let store = Store::new();
+    let id = with_nfs(&store, &["setup", "--local"]).store_id().to_owned();
+    let run = || finish(store.dlock(&[&[&*url("nfs", &store)], &RUN[..]].concat()).env("DLOCK_STORE_ID", &id));
+    let find = |words: &[&str]| finish(command("find").arg(store.path("locks")).args(["!", "-type", "d"]).args(words));
+    run().is(0, "", "");
+    find(&["-exec", "touch", "--no-dereference", "--date", "40 days ago", "{}", "+"]).is(0, "", "");
+    run().is(0, "", "");
+    wait_for("fresh files", || find(&["-mtime", "+30"]).stdout.is_empty());
 }

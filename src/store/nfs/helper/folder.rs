@@ -11,6 +11,7 @@ use nix::sys::stat::{Mode, UtimensatFlags, fstatat, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Uid, UnlinkatFlags, fsync, symlinkat, unlinkat};
 
+use crate::model::Timestamp;
 use crate::store::directory::Rights;
 
 /// The flags for opening a directory.
@@ -130,7 +131,18 @@ impl Folder {
     /// Deletes a file. That takes minutes if a host with a delegation of it is cut off.
     pub(super) fn delete(&self, name: &str) -> nix::Result<()> {
         // This call waits for the delegations. The next one would block the whole directory on this host while it waits.
-        utimensat(&self.fd, name, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW, UtimensatFlags::NoFollowSymlink)?;
+        self.touch(name)?;
         unlinkat(&self.fd, name, UnlinkatFlags::NoRemoveDir)
+    }
+
+    /// Gives a file the present time, unless it was changed in the same second as the server's time `now`.
+    pub(super) fn keep_fresh(&self, name: &str, now: Timestamp) -> nix::Result<()> {
+        let changed = fstatat(&self.fd, name, AtFlags::AT_SYMLINK_NOFOLLOW)?.st_mtime;
+        let is_fresh = u64::try_from(changed).is_ok_and(|seconds| seconds >= now.micros() / 1_000_000);
+        if is_fresh { Ok(()) } else { self.touch(name) }
+    }
+
+    fn touch(&self, name: &str) -> nix::Result<()> {
+        utimensat(&self.fd, name, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW, UtimensatFlags::NoFollowSymlink)
     }
 }

@@ -38,7 +38,7 @@ enum Look {
 }
 
 impl Head {
-    fn name(self, prefix: &str) -> String {
+    pub(super) fn name(self, prefix: &str) -> String {
         format!("{prefix}{}.{:016x}", self.number, self.nonce)
     }
 
@@ -70,8 +70,16 @@ pub(super) fn list(share: &Share) -> Result<BTreeSet<Key>, StoreError> {
 }
 
 /// Reads the record of a key, unless it still has the `known` head.
-pub(super) fn read(share: &Share, key: &Key, known: Option<Head>) -> Result<Found, StoreError> {
-    read_named(share, &file_name(key, SUFFIX), known)
+pub(super) fn read(share: &Arc<Share>, key: &Key, known: Option<Head>) -> Result<Found, StoreError> {
+    let name = file_name(key, SUFFIX);
+    let found = read_named(share, &name, known)?;
+    // Runs depend on the id of the store and on its list of pauses, but only read them.
+    if let Found::Record { head, .. } = found
+        && (key.is_hidden() || *key == Key::pauses())
+    {
+        sweep::keep_fresh(Arc::clone(share), name, head);
+    }
+    Ok(found)
 }
 
 fn read_named(share: &Share, name: &str, known: Option<Head>) -> Result<Found, StoreError> {

@@ -1,4 +1,5 @@
-//! Deletes old records, and what killed or slower clients have left behind.
+//! Deletes old records, and what killed or slower clients have left behind. Keeps the files that are in use fresh, so
+//! that a job which deletes old files spares them.
 //!
 //! A deletion can wait for a host that is cut off, so it runs in the background. After an error, the next change tries again.
 
@@ -10,7 +11,7 @@ use nix::errno::Errno;
 
 use super::folder::{Folder, unless_gone};
 use super::key::{HEAD, RECORD};
-use super::share::Share;
+use super::share::{README, Share};
 use crate::model::Timestamp;
 use crate::store::lock;
 use crate::store::nfs::protocol::Head;
@@ -24,9 +25,27 @@ static HAS_ENDED: Condvar = Condvar::new();
 
 /// Starts to clean up after a change of the key whose directory has this name.
 pub(super) fn start(share: Arc<Share>, key: String) {
-    let sweep = move || {
-        let _ = share.top.open(&key).and_then(|folder| delete_records(&folder));
+    in_background(move || {
+        let _ = share.top.open(&key).and_then(|folder| clean_key(&share, &folder));
         let _ = delete_drafts(&share, &key);
+        let _ = share.last_stamp().and_then(|now| share.marker.keep_fresh(README, now));
+    });
+}
+
+/// Starts to renew the time stamps of a key that is in use, although no client changes it.
+pub(super) fn keep_fresh(share: Arc<Share>, key: String, head: Head) {
+    let touch = move || {
+        let (folder, now) = (share.top.open(&key)?, share.last_stamp()?);
+        [HEAD, RECORD].into_iter().try_for_each(|prefix| folder.keep_fresh(&head.name(prefix), now))
+    };
+    in_background(move || {
+        let _ = touch();
+    });
+}
+
+fn in_background(work: impl FnOnce() + Send + 'static) {
+    let sweep = move || {
+        work();
         *lock(&RUNNING) -= 1;
         HAS_ENDED.notify_all();
     };
@@ -40,9 +59,11 @@ pub(super) fn await_all(timeout: Duration) {
 }
 
 /// Deletes the files that the present head rules out. A failed rename proves nothing, because it may have succeeded before.
-fn delete_records(folder: &Folder) -> nix::Result<()> {
+fn clean_key(share: &Share, folder: &Folder) -> nix::Result<()> {
     let names = folder.list()?;
     let Some(head) = Head::among(&names) else { return Ok(()) };
+    // A rename keeps the time stamp of the head.
+    let _ = folder.keep_fresh(&head.name(HEAD), share.last_stamp()?);
     for name in &names {
         let is_dead = match Head::parse(name, RECORD).or_else(|| Head::parse(name, HEAD)) {
             Some(version) => version != head && version.number <= head.number,
