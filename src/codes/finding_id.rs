@@ -108,4 +108,5 @@ stable_ids! {
     // NFS.
     GracePeriod "grace-period"
     MixedDirectory "mixed-directory"
+    DirectoryDelegations "directory-delegations"
 }

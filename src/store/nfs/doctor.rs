@@ -1,5 +1,6 @@
 //! Describes a share for `dlock doctor`, and names the risks that no client can see.
 
+use std::fs;
 use std::time::Duration;
 
 use super::NfsAddress;
@@ -7,6 +8,9 @@ use super::protocol::Facts;
 use crate::codes::FindingId;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::directory::doctor::{check_file_system, check_rights, check_space};
+
+/// The setting by which newer Linux clients ask for delegations of directories.
+const DIRECTORY_DELEGATIONS: &str = "/sys/module/nfsv4/parameters/directory_delegations";
 
 /// Returns the diagnosis of a store whose holders survive a `silence` of this length.
 pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -> Diagnosis {
@@ -20,6 +24,7 @@ pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -
     } else if let [_, source, options] = mount.split(' ').collect::<Vec<_>>()[..] {
         diagnosis.know("server", source.replace("\\040", " "));
         diagnosis.know("mount_options", options);
+        check_delegations(options, &mut diagnosis);
     }
     check_rights(facts.rights, &mut diagnosis);
     check_space(facts.space, &mut diagnosis);
@@ -48,4 +53,19 @@ pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -
          two thirds of its ttl",
     ));
     diagnosis
+}
+
+/// Warns if this host asks for delegations of directories on a mount with these `options`. They came with NFS 4.1.
+fn check_delegations(options: &str, diagnosis: &mut Diagnosis) {
+    let has_delegations = options.split(',').any(|option| option.starts_with("vers=4.") && option != "vers=4.0");
+    // Older kernels lack the setting.
+    if !has_delegations || fs::read_to_string(DIRECTORY_DELEGATIONS).unwrap_or_default().trim() != "Y" {
+        return;
+    }
+    diagnosis.findings.push(Finding::warning(
+        FindingId::DirectoryDelegations,
+        "this host asks the server for delegations of directories",
+        "if the server grants them, runs on other hosts wait for this one, and their jobs stop if it loses its network",
+        format!("write 'N' to {DIRECTORY_DELEGATIONS} on each client, and keep that with 'options nfsv4 directory_delegations=N' in /etc/modprobe.d"),
+    ));
 }

@@ -118,3 +118,8 @@ fn a_server_may_map_all_users_to_one() {
         run_in_guest(Stamps::Fine, &format!("map_all_users {options}"));
     }
 }
+
+#[test(all(nfs), alone)]
+fn doctor_warns_of_directory_delegations() {
+    run_in_guest(Stamps::Fine, &format!("add_client 1 {V4}; add_client 2 {V3}; turn_on_directory_delegations"));
+}

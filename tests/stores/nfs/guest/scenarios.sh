@@ -223,3 +223,16 @@ map_all_users() { # OPTIONS
     expect 73 '*maps all users to one, give the directory to that user' "${user[@]}" dlock -S nfs:/mnt/1/own setup
     expect 73 '*maps all users to one, give the directory to that user' "${user[@]}" dlock -S nfs:/mnt/1/other setup
 }
+
+# The kernel of the guest has no delegations of directories, so this only imitates their setting.
+turn_on_directory_delegations() {
+    local parameters=/sys/module/nfsv4/parameters
+    expect 0 '*' on 1 setup
+    mount -t tmpfs tmpfs "${parameters%/*}"
+    mkdir "$parameters"
+    echo Y >"$parameters/directory_delegations"
+    expect 1 "*'N' to $parameters/directory_delegations*directory-delegations*" on 1 doctor
+    expect 0 '*sound*' on 2 doctor
+    echo N >"$parameters/directory_delegations"
+    expect 0 '*sound*' on 1 doctor
+}
