@@ -41,6 +41,7 @@ stable_ids! {
     SharedByGroup "shared-by-group"
     ForeignOwner "foreign-owner"
     UnusableKeyFiles "unusable-key-files"
+    SharedFileSystem "shared-file-system"
     // Redis and Valkey.
     NoPassword "no-password"
     NotTold "not-told"

@@ -61,6 +61,7 @@ stable_ids! {
     AmbiguousDuration "ambiguous-duration"
     NoteCut "note-cut"
     OddDirectory "odd-directory"
+    SharedFileSystem "shared-file-system"
     OddKey "odd-key"
     UnreadableConfig "unreadable-config"
     HiddenStore "hidden-store"
@@ -105,7 +106,6 @@ macro_rules! log_warn {
 }
 
 /// Prints a warning the first time that this call is reached. It is for problems that each new connection has.
-#[cfg(feature = "postgres")]
 macro_rules! log_warn_once {
     ($code:ident, $($text:tt)+) => {{
         static WARNED: std::sync::Once = std::sync::Once::new();
@@ -120,6 +120,4 @@ macro_rules! log_info {
     };
 }
 
-#[cfg(feature = "postgres")]
-pub(crate) use log_warn_once;
-pub(crate) use {log_error, log_info, log_warn};
+pub(crate) use {log_error, log_info, log_warn, log_warn_once};

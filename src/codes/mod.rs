@@ -5,7 +5,5 @@ mod message_code;
 mod stable_ids;
 
 pub(crate) use self::finding_id::FindingId;
-#[cfg(feature = "postgres")]
-pub(crate) use self::message_code::log_warn_once;
-pub(crate) use self::message_code::{MessageCode, log_error, log_info, log_warn};
+pub(crate) use self::message_code::{MessageCode, log_error, log_info, log_warn, log_warn_once};
 pub(crate) use self::stable_ids::{StableIds, released_ids};

@@ -44,6 +44,14 @@ pub(in crate::store) fn mount_of(fd: &OwnedFd) -> Option<String> {
 pub(in crate::store) fn check_file_system(file_system: FileSystem, diagnosis: &mut Diagnosis) {
     let name = file_system.name();
     diagnosis.know("file_system", &name);
+    if file_system.is_tolerated() {
+        diagnosis.findings.push(Finding::warning(
+            FindingId::SharedFileSystem,
+            format!("the directory is on {name}, a shared file system on which dlock was not tested"),
+            "jobs on different hosts may hold the same key at once",
+            "name a local directory, or use a store on a server",
+        ));
+    }
     if file_system.is_in_memory() {
         diagnosis.findings.push(Finding::note(
             FindingId::InMemory,

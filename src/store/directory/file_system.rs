@@ -23,6 +23,9 @@ const REMOTE_FILE_SYSTEMS: [(i128, &str); 13] = [
     (0x4750_4653, "GPFS"),
 ];
 
+/// Further shared file systems. The `file:` store only warns of them, because released versions have accepted them.
+const TOLERATED_FILE_SYSTEMS: [(i128, &str); 2] = [(0x0116_1970, "GFS2"), (0x1983_0326, "BeeGFS")];
+
 /// Local file systems, by their numbers in statfs(2) (linux/magic.h).
 const LOCAL_FILE_SYSTEMS: [(i128, &str); 11] = [
     (0xef53, "ext4"),
@@ -59,7 +62,12 @@ impl FileSystem {
 
     /// Returns the name of a file system that depends on a server or a daemon, and `None` for a local one.
     pub(in crate::store) fn remote_name(self) -> Option<&'static str> {
-        self.name_in(&REMOTE_FILE_SYSTEMS)
+        self.name_in(&REMOTE_FILE_SYSTEMS).or_else(|| self.name_in(&TOLERATED_FILE_SYSTEMS))
+    }
+
+    /// Returns whether this is a shared file system that the `file:` store accepts with a warning.
+    pub(in crate::store) fn is_tolerated(self) -> bool {
+        self.name_in(&TOLERATED_FILE_SYSTEMS).is_some()
     }
 
     /// Returns the name, or the number if dlock knows no name.

@@ -16,6 +16,7 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
 
 use super::format::{self, Content};
+use crate::codes::log_warn_once;
 use crate::model::Key;
 use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER, file_name, parse_name};
 use crate::store::directory::{FileSystem, Rights, create_directory, io_error, untrusted};
@@ -281,6 +282,14 @@ impl Directory {
 
 fn check_file_system(path: &Path, file_system: FileSystem, kind: Kind) -> Result<(), StoreError> {
     let Some(name) = file_system.remote_name() else { return Ok(()) };
+    if file_system.is_tolerated() {
+        log_warn_once!(
+            SharedFileSystem,
+            "'{}' is on {name}, where 'file:' may not keep out the jobs of other hosts; use a local directory, or a store on a server",
+            path.display()
+        );
+        return Ok(());
+    }
     let mut reason = format!("{name} does not keep file locks when a machine or a daemon fails; use a local directory");
     if file_system.is_nfs() && kind == Kind::Locks {
         reason += " with '-S file:DIR' to lock on this host, or '-S nfs:DIR' and 'dlock setup' to lock on all hosts";

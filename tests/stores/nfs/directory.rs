@@ -164,3 +164,18 @@ fn a_job_that_deletes_old_files_finds_none_of_a_key_in_use() {
     run().is(0, "", "");
     wait_for("fresh files", || find(&["-mtime", "+30"]).stdout.is_empty());
 }
+
+#[test(ci(nfs))]
+fn gfs2_and_beegfs_are_refused_for_nfs_and_get_a_warning_for_files() {
+    for (name, number) in [("GFS2", 0x0116_1970_u64), ("BeeGFS", 0x1983_0326)] {
+        let store = Store::new();
+        // The number of the file system comes first in the result of statfs(2).
+        let poke = format!("inject=statfs,fstatfs:poke_exit=@arg2={:016x}", number.swap_bytes());
+        let run = |args: &[&str]| store.under_strace(&["-f", "-e", "trace=statfs,fstatfs", "-e", &poke], args);
+        let Some(refused) = run(&[&url("nfs", &store), "setup", "--local"]) else { return };
+        refused.says(73, &[name]);
+        run(&RUN).expect("strace runs").says(0, &[&format!("is on {name}")]);
+        let doctor = run(&["doctor"]).expect("strace runs");
+        assert!(doctor.status.code() == Some(1) && doctor.stdout.contains("shared-file-system"), "{doctor:#?}");
+    }
+}
