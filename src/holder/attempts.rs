@@ -93,12 +93,17 @@ impl Attempts {
         let same = self.failures.filter(|failures| failures.kind == kind);
         let Failures { since, count, .. } = same.unwrap_or(Failures { kind, since: now, count: 0 });
         self.failures = Some(Failures { kind, since, count: count + 1 });
-        let longest = (self.end(now).min(deadline).since(now) / 2).min(self.limits.overdue);
+        let left = self.end(now).min(deadline).since(now);
+        let usual = MAX_BACKOFF.min(left / 2);
         let pause = match kind {
             // A crowded server gets no further connection before the open attempt is overdue.
             ErrorKind::Crowded if self.has_open() => return,
             ErrorKind::Contended => backoff_time(MIN_TIMEOUT),
-            ErrorKind::Unreachable | ErrorKind::Crowded => backoff_time(MAX_BACKOFF.min(longest)),
+            ErrorKind::Unreachable => backoff_time(usual.min(self.limits.overdue)),
+            // A refused connection costs the server work, too. The pause doubles while there is time for several attempts.
+            ErrorKind::Crowded => {
+                backoff_time(backoff_after_refusals(count + 1).min(left / 4).max(usual).min(self.limits.overdue))
+            }
             _ => self.pause_after_refusal(now, deadline, count + 1),
         };
         self.due = Some(now.after(pause));

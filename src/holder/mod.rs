@@ -167,7 +167,7 @@ pub fn backoff(max: Duration) {
 
 /// Returns the maximum delay after a store has refused this many requests in a row. It doubles each time.
 ///
-/// Only new credentials can help then, and servers block hosts and users that try too often.
+/// Each attempt costs the server work, and servers block hosts and users that try too often.
 fn backoff_after_refusals(refusals: u32) -> Duration {
     MAX_BACKOFF.saturating_mul(2_u32.saturating_pow(refusals.saturating_sub(1)))
 }
