@@ -46,8 +46,8 @@ const NEWCOMER_PATIENCE: Duration = Duration::from_millis(30);
 
 /// How long a holder relies on the finding that holders are many. Up to as much is added at random.
 ///
-/// To ask at each heartbeat would cost a busy server a quarter more.
-const CROWDED_SPAN: Duration = Duration::from_secs(5);
+/// To ask at each heartbeat would cost a busy server a quarter more. Holders that come back and leave again cost it connections.
+const CROWDED_SPAN: Duration = Duration::from_secs(30);
 
 impl PostgresBackend {
     /// Locks the row of a key, and reads its record.
