@@ -69,7 +69,7 @@ impl RequestLimits {
         (ttl / 5).min(interval / 5 * 6)
     }
 
-    /// Returns the limits of a renewal, which ends only when the command has to stop. The last one has taken `latency`.
+    /// Returns the limits of a renewal, which ends only when the command has to stop. The store may well take `latency`.
     pub(super) fn of_renewal(ttl: Duration, latency: Duration) -> Self {
         // Soon after the end, the guardian would stop the command, and blame dlock.
         Self { latency: latency * 9 / 8, grace: Duration::ZERO, ..Self::uniform(ttl, Duration::MAX) }

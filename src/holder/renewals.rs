@@ -13,6 +13,12 @@ use crate::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
 use crate::store::{Store, StoreError};
 
+/// How many times its latency a store with many holders counts for the delay of a renewal, and for that of a probe.
+///
+/// A slow answer of such a store shows a queue of new connections. The queue grows quickly, and each probe makes it longer.
+const RELIEF_IN_CROWD: u32 = 4;
+const PATIENCE_IN_CROWD: u32 = 16;
+
 /// Why a lease was not renewed.
 #[derive(Debug)]
 pub(crate) enum Loss {
@@ -35,6 +41,8 @@ pub(crate) struct Renewals {
     durations: [Duration; 2],
     /// How long the attempt took that was answered last.
     answered_after: Duration,
+    /// Whether the store had many holders at the last renewal.
+    is_in_crowd: bool,
 }
 
 impl Renewals {
@@ -47,7 +55,15 @@ impl Renewals {
         granted: BootInstant,
     ) -> Self {
         let took = granted.since(deadline.moment().before(ttl));
-        Self { ttl, interval, kill_after, deadline, durations: [Duration::ZERO, took], answered_after: Duration::ZERO }
+        Self {
+            ttl,
+            interval,
+            kill_after,
+            deadline,
+            durations: [Duration::ZERO, took],
+            answered_after: Duration::ZERO,
+            is_in_crowd: false,
+        }
     }
 
     fn last_renewal(&self) -> BootInstant {
@@ -67,7 +83,8 @@ impl Renewals {
         // One slow answer is no sign of an overload.
         let took = self.durations[0].min(self.durations[1]);
         let spare = (self.interval * 2).saturating_sub(took.saturating_mul(3) / 2);
-        let relief = took.saturating_add(jitter(took)).min(self.interval / 2).min(spare);
+        let least = if self.is_in_crowd { took.saturating_mul(RELIEF_IN_CROWD) } else { took };
+        let relief = least.saturating_add(jitter(least)).min(self.interval / 2).min(spare);
         self.last_renewal().after(self.interval + relief)
     }
 
@@ -93,7 +110,9 @@ impl Renewals {
         let deadline = &|| if is_ending() { began } else { stop_at };
         let (own_key, ttl) = (key.clone(), self.ttl);
         let attempt = move |store: &dyn Store, within| store.renew(&own_key, level, ttl, within);
-        let limits = RequestLimits::of_renewal(ttl, self.answered_after);
+        self.is_in_crowd = store.connections().has_many_holders();
+        let latency = if self.is_in_crowd { self.latency() * PATIENCE_IN_CROWD } else { self.answered_after };
+        let limits = RequestLimits::of_renewal(ttl, latency);
         match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
             Ok(Reply { answer: Renewed::Until(_), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];

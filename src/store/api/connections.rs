@@ -19,6 +19,11 @@ pub trait Connections {
     /// that are on their way go on.
     fn doubt(&self, is_silent: bool);
 
+    /// Returns whether holders are so many that they open a new connection for each heartbeat.
+    fn has_many_holders(&self) -> bool {
+        false
+    }
+
     /// Returns a message that names the servers which keep a request from its answer, if the store asks several at once.
     fn explain_silence(&self) -> Option<String> {
         None

@@ -39,6 +39,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) own_levels: Mutex<HashSet<(Key, LevelId)>>,
     /// The keys whose last write is on its way or has failed. The server may show such a write although no standby has it.
     pub(super) unconfirmed: Mutex<HashSet<Key>>,
+    /// Whether holders were many when a holder of this process last asked.
+    pub(super) has_many_holders: AtomicBool,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
     /// The time before which the server wants no request.
@@ -67,6 +69,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             written: Mutex::default(),
             own_levels: Mutex::default(),
             unconfirmed: Mutex::default(),
+            has_many_holders: AtomicBool::new(false),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
         }

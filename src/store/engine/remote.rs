@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::client::Client;
@@ -277,6 +278,10 @@ impl<B: Operations> Connections for B {
         if is_silent {
             self.prefer_next_server();
         }
+    }
+
+    fn has_many_holders(&self) -> bool {
+        self.client().has_many_holders.load(Ordering::Relaxed)
     }
 
     fn parallel_requests(&self) -> usize {

@@ -2,6 +2,7 @@
 //!
 //! The wait ends with a notification, or at a time that the record names. Without notifications, the caller polls.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::overflow::{self, Overflow};
@@ -250,9 +251,11 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
     let (client, is_holder) = (server.client(), wait.is_of_holder());
     if is_holder {
         wait.limit = wait.limit.min(S::HOLDER_LIMIT);
-        if let Some(until) = wait.until
-            && server.has_many_holders(until)?
-        {
+    }
+    if is_holder && let Some(until) = wait.until {
+        let has_many_holders = server.has_many_holders(until)?;
+        client.has_many_holders.store(has_many_holders, Ordering::Relaxed);
+        if has_many_holders {
             // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
             client.idle.clear();
             clock::sleep(until.left());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::network::Network;
@@ -156,6 +157,10 @@ impl Transactions for MemoryBackend {}
 
 impl Waits for MemoryBackend {
     type Waiting = ();
+
+    fn has_many_holders(&self, _: BootInstant) -> Result<bool, RequestError> {
+        Ok(self.network.has_many_holders.load(Ordering::Relaxed))
+    }
 }
 
 impl Overflow for MemoryBackend {

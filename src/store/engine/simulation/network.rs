@@ -1,7 +1,7 @@
 //! The way between the clients and the server. It delays and loses messages, and freezes clients.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use super::memory::{Refusal, RequestError, Tables};
@@ -28,6 +28,8 @@ pub(super) struct Network {
     cut: Mutex<Option<Cut>>,
     /// How often clients have begun to connect.
     connections: AtomicU32,
+    /// Whether the server tells holders that they are many.
+    pub(super) has_many_holders: AtomicBool,
 }
 
 /// A time `from` which the open connections are silent for good. So are those that are opened `until` a later time.
@@ -40,7 +42,15 @@ pub(super) struct Cut {
 impl Network {
     pub(super) fn new(tables: Tables, rarity: u64, forecast: Forecast) -> Self {
         let (tables, forecast) = (Mutex::new(tables), Mutex::new(forecast));
-        Self { tables, late: Mutex::default(), rarity, forecast, cut: Mutex::default(), connections: AtomicU32::new(0) }
+        Self {
+            tables,
+            late: Mutex::default(),
+            rarity,
+            forecast,
+            cut: Mutex::default(),
+            connections: AtomicU32::new(0),
+            has_many_holders: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn weather(&self) -> Weather {

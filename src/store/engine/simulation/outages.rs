@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::checks::OUTCOME;
@@ -15,7 +15,7 @@ use crate::holder::renewals::{Loss, Renewals};
 use crate::holder::{Lease, MAX_BACKOFF, REQUEST_TIMEOUT, new_lease_id};
 use crate::model::{CommandExit, Key, Released};
 use crate::os::simulated_time;
-use crate::store::{RecordStore, Store};
+use crate::store::{RecordStore, Store, WaitFor};
 
 const NEVER: BootInstant = BootInstant::since_boot(Duration::MAX);
 
@@ -46,6 +46,19 @@ impl Cell {
     fn fail_over_before(&self, end: BootInstant) {
         self.network
             .cut(Cut { from: BootInstant::now(), until: end.before(Duration::from_secs(2).min(self.ttl / 10)) });
+    }
+
+    /// Renews the lease on a server whose holders are so many that they disconnect between their heartbeats.
+    fn renew_in_crowd(&mut self, times: u32) -> Result<(), Loss> {
+        self.network.has_many_holders.store(true, Ordering::Relaxed);
+        (0..times).try_for_each(|_| {
+            let (lease, due) = (&self.lease, self.renewals.due());
+            lease
+                .store()
+                .await_change(lease.key(), &WaitFor::Hold(lease.level()), Some(due.left()))
+                .expect("it sleeps");
+            self.renew(1)
+        })
     }
 
     fn renew(&mut self, times: u32) -> Result<(), Loss> {
@@ -219,5 +232,25 @@ fn a_holder_backs_off_from_a_full_server_and_goes_on_if_it_has_room_shortly_befo
         cell.network.set_weather(Weather::Full, cell.stop_at().before(Duration::from_secs(1)));
         let without_backoff = cell.stop_at().since(due).div_duration_f64(MAX_BACKOFF);
         cell.renew(1).is_ok() && f64::from(cell.network.connections()) < without_backoff / 4.0 + 12.0
+    });
+}
+
+#[test]
+fn one_of_many_holders_adds_no_connection_to_a_server_that_gets_slower() {
+    in_each_cell(|mut cell| {
+        cell.network.set_weather(Weather::Slow(cell.ttl / 25), NEVER);
+        cell.renew_in_crowd(3).expect("the store is fast enough");
+        let (due, before) = (cell.renewals.due(), cell.network.connections());
+        cell.network.set_weather(Weather::Slow(cell.stop_at().since(due).saturating_sub(cell.ttl / 30)), NEVER);
+        cell.renew_in_crowd(1).is_ok() && cell.network.connections() == before + 1
+    });
+}
+
+#[test]
+fn one_of_many_holders_on_a_fast_server_goes_on_if_a_new_server_answers_shortly_before_the_stop() {
+    in_each_cell(|mut cell| {
+        cell.renew_in_crowd(3).expect("the store is healthy");
+        cell.fail_over_before(cell.stop_at());
+        cell.renew_in_crowd(5).is_ok()
     });
 }
