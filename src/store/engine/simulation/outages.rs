@@ -226,12 +226,11 @@ fn a_holder_goes_on_if_the_server_throttles_until_shortly_before_the_stop() {
 #[test]
 fn a_holder_backs_off_from_a_full_server_and_goes_on_if_it_has_room_shortly_before_the_stop() {
     with_each_ttl([30, 300], |mut cell| {
+        cell.renew_in_crowd(1).expect("the store is healthy");
         let due = cell.renewals.due();
-        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
-        cell.lease.store().connections().doubt(true);
         cell.network.set_weather(Weather::Full, cell.stop_at().before(Duration::from_secs(1)));
         let without_backoff = cell.stop_at().since(due).div_duration_f64(MAX_BACKOFF);
-        cell.renew(1).is_ok() && f64::from(cell.network.connections()) < without_backoff / 4.0 + 12.0
+        cell.renew_in_crowd(1).is_ok() && f64::from(cell.network.connections()) < without_backoff / 4.0 + 12.0
     });
 }
 
