@@ -104,9 +104,10 @@ impl RequestLimits {
         Self { down, contended: ttl.max(time), refused: Duration::ZERO, ..Self::uniform(ttl, time) }
     }
 
-    /// Returns how long before the end the last attempt begins. That is well within the failover window.
+    /// Returns how long before the end the last attempt begins. That is just within the failover window, so that a slow
+    /// server has time to answer.
     pub(super) fn last_chance(&self) -> Duration {
-        self.failover_window / 4 * 3
+        self.failover_window / 16 * 15
     }
 
     /// Returns the limits for a repetition of a request whose answer was late.

@@ -163,6 +163,15 @@ fn a_holder_goes_on_if_a_new_server_answers_shortly_before_the_stop() {
 }
 
 #[test]
+fn a_holder_goes_on_if_a_slow_server_takes_over_well_before_the_stop() {
+    with_each_ttl([30, 60], |mut cell| {
+        cell.network.set_weather(Weather::Slow(Duration::from_millis(1700)), NEVER);
+        cell.fail_over_before(cell.stop_at());
+        cell.renew(1).is_ok()
+    });
+}
+
+#[test]
 fn a_dead_store_stops_the_command_in_time_after_few_connections() {
     in_each_cell(|mut cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
