@@ -7,7 +7,7 @@ use super::limits::RequestLimits;
 use super::request::{Reply, Request};
 use super::{REQUEST_TIMEOUT, retry_on};
 use crate::clock::BootInstant;
-use crate::model::{CommandExit, EventKind, Key, LevelId, Released};
+use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::os::forced_exit;
 use crate::store::{ErrorKind, Store, StoreError};
 
@@ -94,11 +94,11 @@ impl Answers {
     }
 }
 
-/// Returns whether the history of a key shows the release of a lease.
+/// Returns whether the history of a key shows the success of a lease.
 ///
 /// The store recognises a repeated success only until another run of the key succeeds.
 fn is_in_history(store: &dyn Store, key: &Key, lease: LevelId) -> bool {
     // After an error, the caller reports that the success may be lost.
     let Ok(Some(record)) = store.inspect(key) else { return false };
-    record.events.iter().any(|event| event.kind == EventKind::Released && event.lease == lease.short())
+    record.events.iter().any(|event| event.is_success() && event.lease == lease.short())
 }
