@@ -12,7 +12,7 @@ use crate::event::Event;
 use crate::event_loop::EventSender;
 use crate::model::Key;
 use crate::signal;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// The time between two reads.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -31,12 +31,17 @@ impl PauseWatch {
         let watch = Self { is_paused: Arc::default(), _alive: alive };
         let is_paused = Arc::clone(&watch.is_paused);
         let run = move || {
-            while dropped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
-                // An error only delays the news. The records are read again before a command starts.
-                let mut records = keys.iter().filter_map(|key| store.inspect_head(key).ok().flatten());
-                if records.any(|record| record.pauses().next().is_some()) {
-                    is_paused.store(true, Ordering::Relaxed);
-                    return events.send(Event::Waited);
+            let mut period = PERIOD;
+            while dropped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
+                match is_any_paused(&*store, &keys) {
+                    Ok(true) => {
+                        is_paused.store(true, Ordering::Relaxed);
+                        return events.send(Event::Waited);
+                    }
+                    // Each read may be a login with an old password.
+                    Err(error) if !error.is_temporary() => period = period.saturating_mul(2),
+                    // An error only delays the news. The records are read again before a command starts.
+                    Ok(false) | Err(_) => period = PERIOD,
                 }
             }
         };
@@ -48,4 +53,13 @@ impl PauseWatch {
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::Relaxed)
     }
+}
+
+fn is_any_paused(store: &dyn Store, keys: &[Key]) -> Result<bool, StoreError> {
+    for key in keys {
+        if store.inspect_head(key)?.is_some_and(|record| record.pauses().next().is_some()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
