@@ -97,6 +97,19 @@ fn one_of_the_hosts_that_start_together_runs_while_a_node_is_down() {
 }
 
 #[test(ci(redis), calm)]
+fn a_lease_that_only_one_of_the_answering_nodes_has_is_a_holder() {
+    with_a_proxy(|nodes, proxy, store| {
+        proxy.refuse();
+        assert!(store.run(&["acquire", "k", "--ttl", "1h", "--note", "the first"]).status.success());
+        proxy.admit();
+        nodes.0[0].freeze();
+        store
+            .run(&["run", "-n", "--store-timeout", "2s", "k", "--", "true"])
+            .says(75, &["'k' is held by", "the first"]);
+    });
+}
+
+#[test(ci(redis), calm)]
 fn a_lease_that_only_one_of_the_living_nodes_has_is_a_holder() {
     with_a_proxy(|nodes, proxy, store| {
         proxy.refuse();

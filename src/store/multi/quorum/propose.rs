@@ -39,8 +39,17 @@ impl Quorum {
         };
         // The rest of the time is for founding the quorum.
         let founding_deadline = BootInstant::now().after(until.left() / 2);
+        let began = BootInstant::now();
         loop {
-            let Some((index, vote)) = round.next(if tally.may_found() { founding_deadline } else { until }) else {
+            let deadline = if tally.may_found() {
+                founding_deadline
+            } else if tally.judge(true) == VoteDecision::Split {
+                // A silent node must leave time for the next round. Until then, the votes of this one block other clients.
+                until.min(BootInstant::now().after(GRACE + BootInstant::now().since(began)))
+            } else {
+                until
+            };
+            let Some((index, vote)) = round.next(deadline) else {
                 tally.errors.extend(timeout_errors(&self.nodes, &round.silent));
                 let decision = tally.judge(true);
                 return Some((tally, decision));
