@@ -35,8 +35,6 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) rationing: Rationing,
     /// The records that holders of this process have written last.
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
-    /// The levels that this process has tried to renew or to release.
-    pub(super) own_levels: Mutex<HashSet<(Key, LevelId)>>,
     /// The keys whose last write is on its way or has failed. The server may show such a write although no standby has it.
     pub(super) unconfirmed: Mutex<HashSet<Key>>,
     /// Whether holders were many when a holder of this process last asked.
@@ -67,7 +65,6 @@ impl<C: PooledConnection, V> Client<C, V> {
             watchers: Watchers::default(),
             rationing: Rationing::default(),
             written: Mutex::default(),
-            own_levels: Mutex::default(),
             unconfirmed: Mutex::default(),
             has_many_holders: AtomicBool::new(false),
             was_served: AtomicBool::new(false),

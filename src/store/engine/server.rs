@@ -1,5 +1,7 @@
 //! The single calls that every server has, and the use of its connections.
 
+use std::cell::RefCell;
+
 use super::overflow::Overflow;
 use super::plan::Write;
 use super::remote::{Failure, Operations, Remote};
@@ -7,10 +9,15 @@ use super::snapshot::Snapshot;
 use super::transact::{self, Call, Transactions};
 use super::wait::{self, Wait, Waits};
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, LevelState, Record};
+use crate::model::{Clock, Key, LevelId, LevelState, Record};
+use crate::store::Inspected;
 use crate::store::net::error::RequestError;
 use crate::store::net::socket::Endpoint;
-use crate::store::{Inspected, lock};
+
+thread_local! {
+    /// The level that this thread changes now, unless it asks for a key.
+    pub(super) static OWN_LEVEL: RefCell<Option<(Key, LevelId)>> = const { RefCell::new(None) };
+}
 
 /// The result of a write.
 pub(in crate::store) enum Swapped<V> {
@@ -67,18 +74,14 @@ pub(in crate::store) trait Server: Remote {
         keys.iter().map(|key| of_one_key::<Self>(self.read(connection, key, until))).collect()
     }
 
-    /// Returns whether a server has a lease that this process holds.
+    /// Returns whether a server has the lease that this thread renews or releases.
     ///
     /// Such a server has followed the one that granted the lease. The id of a store proves less, since an old copy has it, too.
+    /// The server may lack the holders of other keys, so the connection must serve no other request.
     fn has_own_lease(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<bool, Failure<Self>> {
-        let own_levels = lock(&self.client().own_levels).clone();
-        for (key, level) in own_levels {
-            let record = self.read(connection, &key, until)?.and_then(Snapshot::into_record);
-            if record.is_some_and(|record| matches!(record.standing(level), LevelState::Holding { .. })) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let Some((key, level)) = OWN_LEVEL.with_borrow(Clone::clone) else { return Ok(false) };
+        let record = self.read(connection, &key, until)?.and_then(Snapshot::into_record);
+        Ok(record.is_some_and(|record| matches!(record.standing(level), LevelState::Holding { .. })))
     }
 
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.

@@ -25,7 +25,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const IS_ONLINE: &str = "SELECT 1 FROM performance_schema.replication_group_members \
      WHERE MEMBER_ID = @@server_uuid AND MEMBER_STATE = 'ONLINE'";
 
-/// Returns whether a server has a lease that this process holds.
+/// Returns whether a server has the lease of the present request.
 pub(super) type HasOwnLease<'a> = &'a dyn Fn(&mut Connection) -> Result<bool, RequestError>;
 
 /// What a process knows of the servers of its URL.
@@ -155,10 +155,14 @@ fn is_in_charge(
     if follows {
         return Ok(false);
     }
-    if matches!(replicas, Replicas::Awaited | Replicas::Asynchronous) || has_own_lease(connection)? {
+    if matches!(replicas, Replicas::Awaited | Replicas::Asynchronous) {
         return Ok(true);
     }
     // With `offline_mode`, an administrator takes a server out of service. Its successor may have no replica yet.
     let look = format!("SELECT 1 FROM {} LIMIT 0", address.table.records());
-    Ok(!refusal.is_crowded() && if_allowed(connection, &look, until)?.is_some())
+    if !refusal.is_crowded() && if_allowed(connection, &look, until)?.is_some() {
+        return Ok(true);
+    }
+    connection.is_for_one_request = true;
+    has_own_lease(connection)
 }

@@ -116,7 +116,7 @@ impl PostgresBackend {
         self.with_connection(until, |connection| connection.execute(statements, until))
     }
 
-    /// Returns whether a server shows that it has the locks: it has standbys, or a lease of this process.
+    /// Returns whether a server shows that it has the locks: it has standbys, or the lease of the present request.
     ///
     /// Fails for a standby.
     fn is_in_charge(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
@@ -124,8 +124,12 @@ impl PostgresBackend {
         if role.is_true(0) {
             return Err(RequestError::Server(ServerError::Standby));
         }
+        if role.is_true(1) {
+            return Ok(true);
+        }
+        connection.is_for_one_request = true;
         // A subscriber has the lease, too, but its publisher would not learn of a renewal.
-        Ok(role.is_true(1) || self.has_own_lease(connection, until)? && !self.is_subscribed(connection, until)?)
+        Ok(self.has_own_lease(connection, until)? && !self.is_subscribed(connection, until)?)
     }
 
     /// Parses the result of [`CLOCK`], and remembers the time.

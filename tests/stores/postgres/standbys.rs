@@ -156,6 +156,25 @@ fn a_holder_leaves_a_crowded_host_for_a_promoted_standby_with_its_lease() {
 }
 
 #[test(ci(postgres), calm)]
+fn a_later_host_that_has_the_lease_of_a_run_grants_it_no_further_key() {
+    if !has_postgres() {
+        return;
+    }
+    let first = start_for_app("replica");
+    let standby = Server::standby_of(first.postgres());
+    assert!(first.run(&["acquire", "other", "--ttl", "1h"]).status.success());
+    let url = format!("postgres://app@{}:{PORT},{}:{PORT}/postgres", first.postgres().host, standby.host);
+    let args = ["run", "-S", &url, "--ttl", "9", "-w", "15s", "k", "--also", "other", "--", "echo", "in"];
+    let run = Running::start(&mut first.dlock(&args));
+    first.await_waiting("other", 1);
+    wait_for("the copy of the lease", || record(&standby) == record(first.postgres()));
+    standby.ask("SELECT pg_promote()");
+    standby.ask("DELETE FROM dlock WHERE key = 'other'");
+    crowd_out(&first);
+    run.finish().says(69, &["too many connections", "was passed over"]);
+}
+
+#[test(ci(postgres), calm)]
 fn a_holder_does_not_leave_a_crowded_host_for_an_old_copy_or_a_subscriber() {
     for is_subscriber in [false, true].into_iter().filter(|_| has_postgres()) {
         let first = start_for_app("logical");

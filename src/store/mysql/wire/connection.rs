@@ -60,6 +60,8 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) session: u64,
     /// Whether the server took writes when the session began.
     pub(in crate::store) took_writes: bool,
+    /// Whether the connection must not serve a further request.
+    pub(in crate::store) is_for_one_request: bool,
     /// Whether the server is a node of a Galera cluster.
     pub(in crate::store) is_galera: bool,
     /// The id of its Galera cluster, or the group in its settings. `None` if the URL names no other server.
@@ -108,6 +110,7 @@ impl Connection {
             is_present: false,
             session: 0,
             took_writes: false,
+            is_for_one_request: false,
             is_galera: false,
             cluster: None,
             is_semi_sync: false,
@@ -292,7 +295,7 @@ impl Drop for Connection {
 
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {
-        self.state == State::Idle && !self.has_ended()
+        self.state == State::Idle && !self.is_for_one_request && !self.has_ended()
     }
 
     fn listens(&self) -> bool {

@@ -56,6 +56,8 @@ pub(in crate::store) struct Connection {
     unused_since: Option<BootInstant>,
     /// Whether the server has stopped to wait for its standbys during the present request.
     is_unconfirmed: bool,
+    /// Whether the connection must not serve a further request.
+    pub(in crate::store) is_for_one_request: bool,
     /// The channels on which the session listens.
     pub(in crate::store) channels: BTreeSet<String>,
     notifications: VecDeque<Notification>,
@@ -120,6 +122,7 @@ impl Connection {
             is_direct: None,
             unused_since: Some(BootInstant::now()),
             is_unconfirmed: false,
+            is_for_one_request: false,
             channels: BTreeSet::new(),
             notifications: VecDeque::new(),
         }
@@ -346,7 +349,7 @@ impl Drop for Connection {
 
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {
-        if self.state != IDLE {
+        if self.state != IDLE || self.is_for_one_request {
             return false;
         }
         let mut queued = std::mem::take(&mut self.notifications);
