@@ -82,18 +82,24 @@ fn the_failure_of_a_minority_affects_no_client() {
 }
 
 #[test(all(redis), crowd)]
-fn one_of_the_hosts_that_start_together_runs_while_a_node_is_down() {
-    on_nodes(3, |nodes, store| {
-        store.run(&["run", "first", "--", "true"]).is(0, "", "");
-        nodes.0[2].kill();
-        for round in 0..200 {
-            let key = round.to_string();
-            let start = |()| Running::start(&mut store.dlock(&["run", "-n", "-E", "0", &key, "--", "echo", "ran"]));
-            let hosts = [(); 2].map(start).map(Running::finish);
-            assert!(hosts.iter().all(|host| host.status.success()), "{hosts:#?}");
-            assert!(hosts.iter().any(|host| host.stdout == "ran\n"), "{hosts:#?}");
-        }
-    });
+fn one_of_the_hosts_that_start_together_runs_while_a_node_is_down_or_silent() {
+    for is_silent in [false, true] {
+        on_nodes(3, |nodes, store| {
+            store.run(&["run", "first", "--", "true"]).is(0, "", "");
+            if is_silent {
+                nodes.0[2].freeze();
+            } else {
+                nodes.0[2].kill();
+            }
+            for round in 0..200 {
+                let key = round.to_string();
+                let start = |()| Running::start(&mut store.dlock(&["run", "-n", "-E", "0", &key, "--", "echo", "ran"]));
+                let hosts = [(); 2].map(start).map(Running::finish);
+                assert!(hosts.iter().all(|host| host.status.success()), "{hosts:#?}");
+                assert!(hosts.iter().any(|host| host.stdout == "ran\n"), "{hosts:#?}");
+            }
+        });
+    }
 }
 
 #[test(ci(redis), calm)]

@@ -37,17 +37,18 @@ impl Quorum {
             }
             self.ask_for_votes(key, ask, 0..self.nodes.len(), until)
         };
-        // The rest of the time is for founding the quorum.
-        let founding_deadline = BootInstant::now().after(until.left() / 2);
         let began = BootInstant::now();
+        // The rest of the time is for founding the quorum, or for further rounds.
+        let half_time = began.after(until.left() / 2);
         loop {
-            let deadline = if tally.may_found() {
-                founding_deadline
-            } else if tally.judge(true) == VoteDecision::Split {
-                // A silent node must leave time for the next round. Until then, the votes of this one block other clients.
-                until.min(BootInstant::now().after(GRACE + BootInstant::now().since(began)))
-            } else {
-                until
+            let deadline = match tally.judge(true) {
+                _ if tally.may_found() => half_time,
+                VoteDecision::Split if tally.earlier.is_empty() => half_time,
+                // A silent node has had its time. Other clients would take votes that stay for those of a holder.
+                VoteDecision::Split | VoteDecision::Busy(..) if !tally.earlier.is_empty() => {
+                    until.min(BootInstant::now().after(GRACE + BootInstant::now().since(began)))
+                }
+                _ => until,
             };
             let Some((index, vote)) = round.next(deadline) else {
                 tally.errors.extend(timeout_errors(&self.nodes, &round.silent));
