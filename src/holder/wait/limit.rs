@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::BootInstant;
-use crate::holder::{RELEASE_TIMEOUT, Timeouts};
+use crate::holder::{RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts};
 use crate::os::time_limit;
 
 /// The timeout of the first attempt, during which dlock does not react to signals.
@@ -81,6 +81,14 @@ impl WaitLimit {
     /// Returns whether it is too late to start a command, although the keys were granted in time.
     pub(crate) fn is_missed(&self, now: BootInstant) -> bool {
         self.end().is_some_and(|end| end.after(GRACE * 2) < now)
+    }
+
+    /// Returns whether `-w` is over, and the store's answer of the time `answered` is too old to show that the store is alive.
+    pub(super) fn needs_fresh_answer(&self, answered: BootInstant, now: BootInstant) -> bool {
+        let Some(end) = self.end() else { return false };
+        // A slower store could not answer again before the run has to leave.
+        let has_time = self.slow_answer.unwrap_or_default() <= GRACE * 2;
+        has_time && end <= now && end.since(answered) > REQUEST_TIMEOUT
     }
 
     /// Notes that the run gives up, and that its last attempt is over at the time `done`.

@@ -26,7 +26,7 @@ pub(crate) use self::pool_claim::PoolClaim;
 pub(crate) use self::pool_watch::{Reopen, relief};
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
-use super::{Lease, LeaseSet, RELEASE_TIMEOUT, RequestLimits, WaitProgress, release_until};
+use super::{Lease, LeaseSet, RELEASE_TIMEOUT, RequestLimits, WaitProgress, release_until, timed_out};
 use crate::clock::{self, BootInstant};
 use crate::codes::{log_info, log_warn};
 use crate::event::Event;
@@ -284,11 +284,13 @@ impl<F> Ended<F> {
             }
             End::GaveUp | End::Answered => {
                 let began = BootInstant::now();
-                let Some((key, released)) = leave(RELEASE_TIMEOUT.min(limit.spare_time())) else {
-                    return Ok(Answer::Busy(taken));
-                };
-                let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
+                let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
                 let last_look = lock(&self.wait).last_look.take();
+                if last_look.is_none() && limit.needs_fresh_answer(taken_at, began) {
+                    check_alive(&*store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
+                }
+                let Some((key, released)) = left else { return Ok(Answer::Busy(taken)) };
+                let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
                 let seen = match (released, last_look) {
                     (Err(error), _) if !error.is_temporary() => Err(error),
                     (_, Some(seen)) if is_slow => Ok(seen),
@@ -306,6 +308,27 @@ impl<F> Ended<F> {
                 Ok(Answer::Busy(taken))
             }
         }
+    }
+}
+
+/// Fails if the store has fallen silent during a wait. A waiter in a queue learns that from its `release`, and others from a read.
+fn check_alive(
+    store: &dyn Store,
+    release: Option<&Result<Released, StoreError>>,
+    taken: &[TakenKey],
+    limit: &WaitLimit,
+) -> Result<(), StoreError> {
+    let error = match (release, taken.first()) {
+        (Some(release), _) => release.clone().err(),
+        (None, Some(taken)) => limit.in_spare_time(|| store.inspect_head(&taken.key)).err(),
+        (None, None) => None,
+    };
+    match error {
+        Some(error) if error.kind() == ErrorKind::Unreachable => {
+            Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default()))
+        }
+        // Any other error is an answer. For example, the waiters themselves may have filled the server.
+        _ => Ok(()),
     }
 }
 

@@ -285,3 +285,23 @@ fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
         assert_within!(sent, PROMPTLY);
     }
 }
+
+#[test(ci(redis), all(every_server), calm)]
+fn a_store_that_falls_silent_early_in_a_wait_is_not_busy(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    for key in ["a", "b"] {
+        assert!(proxy.store.run(&["acquire", key, "--ttl", "5m"]).status.success());
+    }
+    let kinds: [&[&str]; 3] =
+        [&["run", "-E", "0", "a", "--", "true"], &["run", "-E", "0", "a", "--or", "b", "--", "true"], &["wait", "a"]];
+    let options = ["-v", "-w", "8s", "--store-timeout", "5s"];
+    let waiters = kinds.map(|args| {
+        let mut waiter = Running::start(&mut proxy.store.dlock(&[&args[..1], &options, &args[1..]].concat()));
+        waiter.await_message("held by");
+        waiter
+    });
+    proxy.delay(SILENCE);
+    for done in waiters.map(Running::finish) {
+        assert!(done.status.code() == Some(69) && done.stderr.contains("gave up after"), "{done:#?}");
+    }
+}
