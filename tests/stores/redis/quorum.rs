@@ -93,7 +93,9 @@ fn one_of_the_hosts_that_start_together_runs_while_a_node_is_down_or_silent() {
             }
             for round in 0..200 {
                 let key = round.to_string();
-                let start = |()| Running::start(&mut store.dlock(&["run", "-n", "-E", "0", &key, "--", "echo", "ran"]));
+                let limit = if round % 2 == 0 { "-n" } else { "-w0.5" };
+                let start =
+                    |()| Running::start(&mut store.dlock(&["run", limit, "-E", "0", &key, "--", "echo", "ran"]));
                 let hosts = [(); 2].map(start).map(Running::finish);
                 assert!(hosts.iter().all(|host| host.status.success()), "{hosts:#?}");
                 assert!(hosts.iter().any(|host| host.stdout == "ran\n"), "{hosts:#?}");
@@ -126,6 +128,36 @@ fn a_lease_that_only_one_of_the_living_nodes_has_is_a_holder() {
         store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by", "the first"]);
         assert_eq!(proxy.seen("acquire") - before, 2, "the second vote decides");
     });
+}
+
+#[test(all(redis), calm)]
+fn a_slow_node_outvotes_a_lease_that_is_left_on_one_node() {
+    with_a_proxy(|nodes, proxy, store| {
+        leave_lease_on_first(nodes, store);
+        proxy.inject("acquire", Fault::Late(Duration::from_millis(600)));
+        store.run(&["run", "-n", "k", "--", "echo", "in"]).is(0, "in\n", "");
+    });
+}
+
+#[test(ci(redis), calm)]
+fn a_run_that_only_a_minority_has_queued_votes_three_more_times_before_it_waits() {
+    with_a_proxy(|nodes, proxy, store| {
+        leave_lease_on_first(nodes, store);
+        nodes.0[1].kill();
+        let before = proxy.seen("acquire");
+        store.run(&["run", "-w", "0.1", "k", "--", "true"]).says(75, &["gave up"]);
+        assert_eq!(proxy.seen("acquire") - before, 4);
+    });
+}
+
+/// Acquires `k`, and deletes its lease on all nodes but the first.
+fn leave_lease_on_first(nodes: &ServerList, store: &Store) {
+    assert!(store.run(&["acquire", "k", "--ttl", "1h"]).status.success());
+    wait_for("the lease on each node", || nodes.0.iter().all(has_lease));
+    for node in &nodes.0[1..] {
+        node.ask(&["EVAL", "return redis.call('DEL', unpack(redis.call('KEYS', '*{k}*')))", "0"]);
+        assert!(!has_lease(node));
+    }
 }
 
 #[test(ci(redis), calm)]

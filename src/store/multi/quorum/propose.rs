@@ -18,8 +18,11 @@ const SPLIT_PAUSE: Duration = Duration::from_millis(12);
 /// How often a request votes again after a split vote.
 const MAX_SPLITS: u32 = 3;
 
+/// The least time after a split vote: for the pause, the withdrawal and the next vote on nodes that are far away.
+const REVOTE_TIME: Duration = Duration::from_millis(800);
+
 impl Quorum {
-    /// Runs one round of votes, after one with the `earlier` votes. Returns `None` if the level was released meanwhile.
+    /// Runs one round of votes, after a split one with the `earlier` votes. Returns `None` if the level was released meanwhile.
     fn vote(
         &self,
         key: &Key,
@@ -38,14 +41,13 @@ impl Quorum {
             self.ask_for_votes(key, ask, 0..self.nodes.len(), until)
         };
         let began = BootInstant::now();
-        // The rest of the time is for founding the quorum, or for further rounds.
+        // The rest of the time is for founding the quorum.
         let half_time = began.after(until.left() / 2);
         loop {
             let deadline = match tally.judge(true) {
                 _ if tally.may_found() => half_time,
-                VoteDecision::Split if tally.earlier.is_empty() => half_time,
                 // A silent node has had its time. Other clients would take votes that stay for those of a holder.
-                VoteDecision::Split | VoteDecision::Busy(..) if !tally.earlier.is_empty() => {
+                VoteDecision::Split | VoteDecision::Busy(..) | VoteDecision::Queued(_) if !tally.earlier.is_empty() => {
                     until.min(BootInstant::now().after(GRACE + BootInstant::now().since(began)))
                 }
                 _ => until,
@@ -112,7 +114,8 @@ impl Quorum {
         ask: &AcquireRequest,
         within: Duration,
     ) -> Result<AcquireResult, StoreError> {
-        let until = BootInstant::now().after(within);
+        let mut until = BootInstant::now().after(within);
+        let is_waiter = self.state().waiting.contains_key(&ask.level);
         let mut seen = Fence::default();
         if let Some(expected) = ask.if_fence {
             seen = self.fence(key)?;
@@ -127,21 +130,23 @@ impl Quorum {
         let mut earlier = Vec::new();
         loop {
             let proposed = AcquireRequest { proposal: Some(Proposal { fence, again: false }), ..ask.clone() };
-            let Some((tally, decision)) = self.vote(key, &proposed, std::mem::take(&mut earlier), until) else {
+            let Some((mut tally, mut decision)) = self.vote(key, &proposed, std::mem::take(&mut earlier), until) else {
                 return Ok(AcquireResult::Refused(Refusal::Lost));
             };
+            earlier = std::mem::take(&mut tally.earlier);
+            // Clients that split the votes would wait for each other. A waiter keeps its places in the queues, though.
+            let may_start_again = !is_waiter && splits < MAX_SPLITS;
+            if matches!(decision, VoteDecision::Queued(_)) && may_start_again && tally.is_queued_by_minority() {
+                decision = VoteDecision::Split;
+            }
             // While a node is down, another one that has missed the end of a pause prevents a majority.
             let may_be_stale = matches!(decision, VoteDecision::Busy(..) | VoteDecision::Queued(_))
                 && !tally.errors.is_empty()
                 && tally.agreed().next().is_some()
                 && !std::mem::replace(&mut has_corrected, true);
-            let has_ended_pause = may_be_stale
-                && self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records).has_ended);
+            let has_ended_pause = may_be_stale && self.end_stale_pause(key, ask.level, &tally);
             match decision {
-                _ if has_ended_pause && until.left() > GRACE => {
-                    self.withdraw_votes(key, ask.level, &tally);
-                    fence = next_fence(fence);
-                }
+                _ if has_ended_pause && until.left() > GRACE => fence = next_fence(fence),
                 VoteDecision::Won(grant)
                     if Deadline::of_lease(started, ask.ttl.unwrap_or_default()).moment().left().is_zero() =>
                 {
@@ -166,11 +171,14 @@ impl Quorum {
                     }
                     fence = next_fence(highest);
                 }
-                VoteDecision::Split if splits < MAX_SPLITS && until.left() > SPLIT_PAUSE + GRACE => {
+                VoteDecision::Split if splits < MAX_SPLITS => {
                     splits += 1;
+                    earlier = tally.votes;
+                    // The wait for a silent node may have used up the time. The next round does not wait for that node.
+                    until = until.max(BootInstant::now().after(REVOTE_TIME));
                     self.withdraw(key, ask.level, 0..self.nodes.len());
                     // After several round trips, the client that returns first is likely to be alone.
-                    wait::pause((SPLIT_PAUSE + BootInstant::now().since(started) * 4).min(until.left() / 4));
+                    wait::pause((SPLIT_PAUSE + BootInstant::now().since(started) * 4).min(REVOTE_TIME / 4));
                     fence = next_fence(fence);
                 }
                 VoteDecision::Queued(ahead) => {
@@ -190,9 +198,15 @@ impl Quorum {
                     };
                 }
             }
-            earlier = tally.votes;
             started = BootInstant::now();
         }
+    }
+
+    /// Ends a pause on the nodes that have missed its end. Returns whether there was such a pause.
+    fn end_stale_pause(&self, key: &Key, level: LevelId, tally: &Tally) -> bool {
+        // Another client would take votes that stay during the read for those of a holder.
+        self.withdraw_votes(key, level, tally);
+        self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records).has_ended)
     }
 
     /// Completes a lease that a majority has granted.

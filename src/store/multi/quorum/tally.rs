@@ -19,7 +19,7 @@ pub(super) struct Tally {
     pub(super) errors: Vec<(usize, StoreError)>,
     /// A node that votes with a different node list.
     other_list: Option<usize>,
-    /// The votes of the round before this one.
+    /// The votes of the last round that was split.
     pub(super) earlier: Vec<(usize, Vote)>,
 }
 
@@ -179,7 +179,11 @@ impl Tally {
                 }
                 _ if !all_in => VoteDecision::Open,
                 [] if waiting > 0 => VoteDecision::Busy(Vec::new(), waiting),
-                _ if !self.is_blocked_again() => VoteDecision::Split,
+                _ if !self.is_blocked_again() => match too_low.into_iter().max() {
+                    // The free nodes are a majority, and only need a higher fence.
+                    Some(fence) if !self.excludes_majority(busy.len() + self.unknown()) => VoteDecision::TooLow(fence),
+                    _ => VoteDecision::Split,
+                },
                 [] => VoteDecision::Busy(Vec::new(), waiting),
                 [(_, hold), ..] => VoteDecision::Busy(vec![hold.clone()], waiting),
             };
@@ -188,6 +192,12 @@ impl Tally {
             Some(fence) => VoteDecision::TooLow(fence),
             None => refusals.first().map_or(VoteDecision::Unknown, |refusal| VoteDecision::Refused(*refusal)),
         }
+    }
+
+    /// Returns whether a node has agreed, and only a minority has put the request into its queue.
+    pub(super) fn is_queued_by_minority(&self) -> bool {
+        let queued = self.votes.iter().filter(|(_, vote)| matches!(vote.answer, AcquireResult::Queued(_))).count();
+        queued < majority(self.nodes) && self.agreed().next().is_some()
     }
 
     /// Returns whether leases that the earlier round has seen, too, leave no majority.
@@ -269,6 +279,7 @@ mod tests {
         assert_eq!(judge(vec![old(granted(7)), old(granted(6)), None], true), VoteDecision::TooLow(Fence(6)));
         let low = |fence| old(AcquireResult::Refused(Refusal::Fence(Fence(fence))));
         assert_eq!(judge(vec![low(8), low(9)], false), VoteDecision::TooLow(Fence(9)));
+        assert_eq!(judge(vec![old(busy(0)), low(8), low(9)], true), VoteDecision::TooLow(Fence(9)));
         assert_eq!(
             judge(vec![old(granted(7)), old(AcquireResult::Queued(2)), old(AcquireResult::Queued(1))], true),
             VoteDecision::Queued(2)
