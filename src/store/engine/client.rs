@@ -27,7 +27,7 @@ pub(in crate::store) struct Client<C, V> {
     /// Whether a change of a key creates missing tables or buckets.
     pub(in crate::store) creates_store: bool,
     /// The time limit of an operation, unless the caller sets another one.
-    pub(super) timeout: Duration,
+    pub(in crate::store) timeout: Duration,
     pub(in crate::store) idle: ConnectionPool<C>,
     pub(in crate::store) clock: ServerClock,
     pub(in crate::store) entries: OwnEntries,

@@ -30,6 +30,7 @@ use self::value::Version;
 use self::wire::connection::{Connection, KnownServer, plain};
 use super::engine::{Client, Read, Remote, Server, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
+use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::{ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
@@ -75,6 +76,11 @@ impl NatsBackend {
         self.client.clock.fix(now);
     }
 
+    /// Returns by when a server has to answer a read. One that falls silent after the login must leave time for the others.
+    fn end_of_read(&self, until: BootInstant) -> BootInstant {
+        until.min(share_of_time(BootInstant::now().after(self.client.timeout), self.address.hosts.len()))
+    }
+
     /// Returns a connection with a subscription to a subject.
     fn listen(&self, subject: &str, until: BootInstant) -> Result<Connection, RequestError> {
         let subscribed = self.take_connection(Some(subject), until, |connection| connection.subscribe(subject, until));
@@ -89,7 +95,8 @@ impl NatsBackend {
         let mut seen = 0;
         loop {
             let request = serde_json::json!({ "subjects_filter": format!("{prefix}>"), "offset": seen }).to_string();
-            let reply = &connection.request(&[plain(bucket.stream_api("INFO"), request)], self.until())?[0];
+            let reply =
+                &connection.request(&[plain(bucket.stream_api("INFO"), request)], self.end_of_read(self.until()))?[0];
             let info = schema::parse_info(reply, &self.address)?;
             let Some(info) = info else { return Ok(keys) };
             let subjects = info.state.subjects;
@@ -157,7 +164,7 @@ impl Remote for NatsBackend {
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let probe = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
         let time = self.with_connection(self.until(), |connection| {
-            let snapshot = self.read_snapshot(connection, &probe, true, self.until())?;
+            let snapshot = self.read_snapshot(connection, &probe, true, self.end_of_read(self.until()))?;
             snapshot.map_or_else(|| self.time_without_bucket(connection), |snapshot| Ok(snapshot.now))
         });
         time.map_err(RequestError::unchanged)
@@ -197,7 +204,7 @@ impl Server for NatsBackend {
         let credentials = self.credentials.get();
         let (access, tls) = (&credentials.access, &credentials.tls);
         let mut connection = Connection::open(&servers, first, access, tls, &|info| self.creation_check(info), until)?;
-        self.finish_login(&mut connection, until)
+        self.finish_login(&mut connection, share_of_time(until, self.address.hosts.len()))
             .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
         let mut servers = lock(&self.servers);
         servers.truncate(self.address.hosts.len());
@@ -225,7 +232,7 @@ impl Server for NatsBackend {
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_snapshots(connection, keys, false, until)
+        self.read_snapshots(connection, keys, false, self.end_of_read(until))
     }
 
     fn swap(
