@@ -7,7 +7,7 @@ use crate::codes::log_warn;
 use crate::config::LeaseName;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
-use crate::store::OpenMode;
+use crate::store::{OpenMode, OwnLevel};
 
 /// The output for a lease that does not expire.
 const NO_EXPIRY: &str = "inf";
@@ -18,6 +18,7 @@ const NO_EXPIRY: &str = "inf";
 pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(check)?;
     let key = &name.key;
+    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
     let store = super::open(settings, OpenMode::Look)?;
     let mut sent = BootInstant::now();
     let record = super::retry(settings, &*store, || {

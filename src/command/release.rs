@@ -9,7 +9,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, RequestLimits};
 use crate::keeper::{kept, release_notice};
 use crate::model::{self, Key, Released};
-use crate::store::OpenMode;
+use crate::store::{OpenMode, OwnLevel};
 
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
 pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -19,6 +19,7 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
     if notice.as_ref().is_some_and(|notice| is_put_off(notice, &name.key)) {
         return Ok(ExitStatus::OK);
     }
+    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     if name.id.is_none() && kept::is_for_stranger(&hold) {

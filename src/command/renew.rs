@@ -7,12 +7,13 @@ use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;
-use crate::store::{OpenMode, Store};
+use crate::store::{OpenMode, OwnLevel, Store};
 
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
 pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(&renew.mine)?;
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
+    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
     let store = super::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);

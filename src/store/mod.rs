@@ -41,6 +41,7 @@ use self::api::examination;
 pub use self::api::examination::{Diagnosis, Finding, FindingId};
 pub use self::api::listing::{Inspected, Listing, Scope};
 pub use self::api::observer::{Changed, Observer};
+pub(crate) use self::api::own_level::OwnLevel;
 pub use self::api::record_backend::RecordBackend;
 pub use self::api::record_store::RecordStore;
 pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};

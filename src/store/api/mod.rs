@@ -6,6 +6,7 @@ pub(super) mod error;
 pub(super) mod examination;
 pub(super) mod listing;
 pub(super) mod observer;
+pub(super) mod own_level;
 pub(crate) mod parallel;
 pub(super) mod record_backend;
 pub(super) mod record_store;

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::client::Client;
-use super::server::OWN_LEVEL;
 use super::transact::Call;
 use super::wait::Wait;
 use crate::clock::{self, BootInstant};
@@ -18,8 +17,8 @@ use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
-    Capabilities, Changed, Connections, Inspected, Observer, RecordBackend, Scope, SetupOutcome, StoreError, StoreUrl,
-    WaitFor, examination, parallel,
+    Capabilities, Changed, Connections, Inspected, Observer, OwnLevel, RecordBackend, Scope, SetupOutcome, StoreError,
+    StoreUrl, WaitFor, examination, parallel,
 };
 
 /// How often an observer reads the records if the server does not announce their changes.
@@ -169,10 +168,8 @@ impl<B: Operations> RecordBackend for B {
     ) -> Result<T, StoreError> {
         let within = time_limit::shorten(within.unwrap_or(self.client().timeout));
         let call = Call::new(key, me, BootInstant::now().after(within));
-        let outer = OWN_LEVEL.replace(me.map(|level| (key.clone(), level)));
-        let result = self.change(call, change);
-        OWN_LEVEL.set(outer);
-        result.map_err(|failure| self.error(failure))
+        let _own_level = me.map(|level| OwnLevel::set(key, level));
+        self.change(call, change).map_err(|failure| self.error(failure))
     }
 
     fn transact_for_request<T>(

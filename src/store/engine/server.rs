@@ -1,7 +1,5 @@
 //! The single calls that every server has, and the use of its connections.
 
-use std::cell::RefCell;
-
 use super::overflow::Overflow;
 use super::plan::Write;
 use super::remote::{Failure, Operations, Remote};
@@ -9,15 +7,10 @@ use super::snapshot::Snapshot;
 use super::transact::{self, Call, Transactions};
 use super::wait::{self, Wait, Waits};
 use crate::clock::BootInstant;
-use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::store::Inspected;
+use crate::model::{Clock, EventKind, Key, LevelState, Record};
 use crate::store::net::error::RequestError;
 use crate::store::net::socket::Endpoint;
-
-thread_local! {
-    /// The level that this thread changes now, unless it asks for a key.
-    pub(super) static OWN_LEVEL: RefCell<Option<(Key, LevelId)>> = const { RefCell::new(None) };
-}
+use crate::store::{Inspected, OwnLevel};
 
 /// The result of a write.
 pub(in crate::store) enum Swapped<V> {
@@ -79,9 +72,14 @@ pub(in crate::store) trait Server: Remote {
     /// Such a server has followed the one that granted the lease. The id of a store proves less, since an old copy has it, too.
     /// The server may lack the holders of other keys, so the connection must serve no other request.
     fn has_own_lease(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<bool, Failure<Self>> {
-        let Some((key, level)) = OWN_LEVEL.with_borrow(Clone::clone) else { return Ok(false) };
-        let record = self.read(connection, &key, until)?.and_then(Snapshot::into_record);
-        Ok(record.is_some_and(|record| matches!(record.standing(level), LevelState::Holding { .. })))
+        let Some((key, level)) = OwnLevel::get() else { return Ok(false) };
+        let Some(record) = self.read(connection, &key, until)?.and_then(Snapshot::into_record) else {
+            return Ok(false);
+        };
+        // The answer to a release may have been lost.
+        let was_released =
+            record.events.iter().any(|event| event.kind == EventKind::Released && event.lease == level.short());
+        Ok(was_released || matches!(record.standing(level), LevelState::Holding { .. }))
     }
 
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.

@@ -156,6 +156,27 @@ fn a_holder_leaves_a_crowded_host_for_a_promoted_standby_with_its_lease() {
 }
 
 #[test(ci(postgres), calm)]
+fn a_script_leaves_a_crowded_host_for_a_promoted_standby_with_its_lease() {
+    if !has_postgres() {
+        return;
+    }
+    let first = start_for_app("replica");
+    let lease = first.run(&["acquire", "k", "--ttl", "1h"]).stdout;
+    let standby = Server::standby_of(first.postgres());
+    standby.ask("SELECT pg_promote()");
+    crowd_out(&first);
+    let url = format!("postgres://app@{}:{PORT},{}:{PORT}/postgres", first.postgres().host, standby.host);
+    let run = |verb| Running::start(first.dlock(&[verb, "-S", &url, "k"]).env("DLOCK_LEASE", lease.trim())).finish();
+    for verb in ["check", "renew", "release"] {
+        let done = run(verb);
+        assert!(done.status.success(), "{done:#?}");
+    }
+    assert_eq!(Store::new().at_url(&standby.url()).status("k")["held"], false);
+    // A release whose answer was lost is repeated like this.
+    run("release").says(76, &["'k'"]);
+}
+
+#[test(ci(postgres), calm)]
 fn a_later_host_that_has_the_lease_of_a_run_grants_it_no_further_key() {
     if !has_postgres() {
         return;
