@@ -77,7 +77,7 @@ impl Attempts {
         self.failures.take_if(|failures| is_probe && failures.kind == ErrorKind::Contended);
         self.open += 1;
         let end = self.end(now).min(deadline);
-        let overdue = now.after(self.overdue_after(end.since(now), is_probe));
+        let overdue = now.after(self.overdue_after(now.since(self.began), end.since(now), is_probe));
         self.due = Some(overdue);
         Step::Send { until: if is_probe { overdue } else { end }, is_probe }
     }
@@ -141,13 +141,18 @@ impl Attempts {
         if earliest_end.since(now) >= MIN_TIMEOUT { earliest_end } else { self.began.after(time) }
     }
 
-    /// Returns after how long an attempt is overdue, if so much time is `left`.
-    fn overdue_after(&self, left: Duration, is_probe: bool) -> Duration {
-        let RequestLimits { overdue, slow, failover_window, latency, .. } = self.limits;
+    /// Returns after how long an attempt is overdue, if so much time is `spent` and `left`.
+    fn overdue_after(&self, spent: Duration, left: Duration, is_probe: bool) -> Duration {
+        let RequestLimits { overdue, slow, is_urgent, failover_window, latency, .. } = self.limits;
         if left < failover_window / 5 || is_probe && left <= failover_window {
             return left;
         }
         let until_last = left.saturating_sub(self.limits.last_chance()).max(left / 2);
+        // A short probe must leave the time for a whole one.
+        let early_probe = spent.max(overdue);
+        if is_probe && is_urgent && early_probe < slow && early_probe + slow <= until_last {
+            return early_probe;
+        }
         // The attempt before the last probe takes the rest, rather than leaving a short time to yet another one.
         let (patience, short) = if is_probe { (slow, slow / 2) } else { (overdue, failover_window) };
         let overdue = if until_last < patience + short { until_last } else { patience };

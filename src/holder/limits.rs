@@ -21,6 +21,8 @@ pub(crate) struct RequestLimits {
     pub(super) overdue: Duration,
     /// The time that a slow store may need, and that a probe gets.
     pub(super) slow: Duration,
+    /// Whether early probes get less, because other runs wait for the request. Each gets as long as the request has lasted.
+    pub(super) is_urgent: bool,
     /// The time before the end from which a server that has just taken over has to answer.
     pub(super) failover_window: Duration,
     /// How long a slow store usually takes. An earlier probe would only compete with the open attempt.
@@ -50,6 +52,7 @@ impl RequestLimits {
         Self {
             overdue: slow.min(Duration::from_secs(15)),
             slow,
+            is_urgent: true,
             failover_window: Duration::from_secs(2).min(ttl / 10),
             latency: Duration::ZERO,
             grace: Duration::from_millis(250),
@@ -72,7 +75,7 @@ impl RequestLimits {
     /// Returns the limits of a renewal, which ends only when the command has to stop. The store may well take `latency`.
     pub(super) fn of_renewal(ttl: Duration, latency: Duration) -> Self {
         // Soon after the end, the guardian would stop the command, and blame dlock.
-        Self { latency: latency * 9 / 8, grace: Duration::ZERO, ..Self::uniform(ttl, Duration::MAX) }
+        Self { latency: latency * 9 / 8, grace: Duration::ZERO, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }
     }
 
     /// Returns the limits of a success whose lease has at least so much time `left`, or does not expire by time.

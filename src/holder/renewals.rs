@@ -19,6 +19,9 @@ use crate::store::{Store, StoreError};
 const RELIEF_IN_CROWD: u32 = 4;
 const PATIENCE_IN_CROWD: u32 = 16;
 
+/// The longest delay of a probe in a crowd. After it, a lost connection is more likely than a queue.
+const MAX_PATIENCE: Duration = Duration::from_secs(4);
+
 /// Why a lease was not renewed.
 #[derive(Debug)]
 pub(crate) enum Loss {
@@ -111,8 +114,8 @@ impl Renewals {
         let (own_key, ttl) = (key.clone(), self.ttl);
         let attempt = move |store: &dyn Store, within| store.renew(&own_key, level, ttl, within);
         self.is_in_crowd = store.connections().has_many_holders();
-        let latency = if self.is_in_crowd { self.latency() * PATIENCE_IN_CROWD } else { self.answered_after };
-        let limits = RequestLimits::of_renewal(ttl, latency);
+        let patience = if self.is_in_crowd { self.latency() * PATIENCE_IN_CROWD } else { Duration::ZERO };
+        let limits = RequestLimits::of_renewal(ttl, patience.min(MAX_PATIENCE).max(self.answered_after));
         match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
             Ok(Reply { answer: Renewed::Until(_), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];

@@ -207,6 +207,24 @@ fn a_success_finds_a_new_server_within_a_third_of_the_ttl() {
 }
 
 #[test]
+fn a_success_with_a_long_lease_is_recorded_soon_after_a_short_outage() {
+    with_each_ttl([600, 3600], |cell| {
+        let (began, outage) = (BootInstant::now(), Duration::from_secs(20));
+        cell.network.cut(Cut { from: began, until: began.after(outage) });
+        cell.lease.release(Some(&success())).is_ok() && BootInstant::now() < began.after(outage * 2)
+    });
+}
+
+#[test]
+fn a_success_with_a_long_lease_is_recorded_if_a_firewall_forgets_its_connections_to_a_slow_store() {
+    with_each_ttl([300, 3600], |cell| {
+        cell.network.set_weather(Weather::Slow(cell.ttl / 5), NEVER);
+        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
+        matches!(cell.lease.release(Some(&success())), Ok(Released::Freed))
+    });
+}
+
+#[test]
 fn another_release_survives_forgotten_connections() {
     in_each_cell(|cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
@@ -244,8 +262,8 @@ fn a_holder_backs_off_from_a_full_server_and_goes_on_if_it_has_room_shortly_befo
 }
 
 #[test]
-fn one_of_many_holders_adds_no_connection_to_a_server_that_gets_slower() {
-    in_each_cell(|mut cell| {
+fn one_of_many_holders_with_a_short_lease_adds_no_connection_to_a_server_that_gets_slower() {
+    with_each_ttl([6, 8], |mut cell| {
         cell.network.set_weather(Weather::Slow(cell.ttl / 25), NEVER);
         cell.renew_in_crowd(3).expect("the store is fast enough");
         let (due, before) = (cell.renewals.due(), cell.network.connections());
@@ -260,5 +278,17 @@ fn one_of_many_holders_on_a_fast_server_goes_on_if_a_new_server_answers_shortly_
         cell.renew_in_crowd(3).expect("the store is healthy");
         cell.fail_over_before(cell.stop_at());
         cell.renew_in_crowd(5).is_ok()
+    });
+}
+
+#[test]
+fn one_of_many_holders_on_a_distant_server_survives_a_lost_connection() {
+    with_each_ttl([30, 60], |mut cell| {
+        cell.network.set_weather(Weather::Slow(cell.ttl.saturating_sub(cell.kill_after) / 25), NEVER);
+        cell.renew_in_crowd(3).expect("the store is fast enough");
+        // The next renewal begins in the first half of the time until the stop.
+        let now = BootInstant::now();
+        cell.network.cut(Cut { from: now, until: now.after(cell.stop_at().since(now) / 5 * 3) });
+        cell.renew_in_crowd(3).is_ok()
     });
 }
