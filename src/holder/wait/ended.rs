@@ -1,0 +1,146 @@
+//! Concludes a wait: takes its request back, and finds out whether the key is still busy.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::limit::LEAVE_TIME;
+use super::{Answer, End, TakenKey, Wait, WaitLimit};
+use crate::clock::BootInstant;
+use crate::codes::{log_info, log_warn};
+use crate::holder::{RELEASE_TIMEOUT, RequestLimits, release_until, timed_out};
+use crate::model::{Key, LevelId, Released, WAITER_TTL};
+use crate::os::mutex::lock;
+use crate::store::{ErrorKind, Store, StoreError};
+
+/// The timeout of the release when a signal or an error has ended the wait.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// After a release that took longer, the rest of the second is needed for the note of the refusal.
+const QUICK_RELEASE: Duration = Duration::from_millis(100);
+
+/// A wait that has ended, and may have left a request in the store.
+#[must_use]
+pub(crate) struct Ended<F = Infallible> {
+    pub(crate) wait: Arc<Mutex<Wait<F>>>,
+    pub(crate) end: End,
+}
+
+impl<F> Ended<F> {
+    /// Takes back what the wait has left in the store, and returns its result. `limit` gets what the wait has used of it.
+    pub(crate) fn conclude(self, limit: &mut WaitLimit) -> Result<Answer<F>, StoreError> {
+        let mut wait = lock(&self.wait);
+        *limit = wait.state.limit;
+        let mut level = wait.level.take().filter(|_| wait.has_asked || wait.state.is_pending());
+        let (store, answer) = (Arc::clone(&wait.store), wait.answer.take());
+        let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
+        let was_taken = wait.state.was_taken;
+        drop(wait);
+        for key in &mut taken {
+            key.now = key.now.after(BootInstant::now().since(taken_at));
+        }
+        match (&self.end, answer) {
+            (End::Answered, answer) => return Ok(answer.expect("an answer has ended the wait")),
+            (_, Some(Answer::Granted(lease) | Answer::Entered(lease, _))) => {
+                level = None;
+                if let Err(error) = lease.end(None, false) {
+                    log_warn!(NotReleased, "cannot release '{}', which was granted too late: {error}", lease.key());
+                }
+            }
+            _ => {}
+        }
+        let leave = |timeout| {
+            let (key, level) = level.as_ref()?;
+            Some((key, leave_queue(&store, key, *level, timeout)))
+        };
+        match self.end {
+            End::Signal(signal) => {
+                if let Some((key, Err(error))) = leave(LEAVE_TIMEOUT).filter(|_| was_taken) {
+                    let remedy = "the store removes this waiter by itself";
+                    log_warn!(NotReleased, "cannot leave the queue of '{key}': {error}; {remedy}");
+                }
+                Ok(Answer::Signal(signal))
+            }
+            End::Failed(error) => {
+                // The caller needs the error that has ended the wait, and not that of the release.
+                leave(LEAVE_TIMEOUT.min(limit.spare_time()));
+                Err(error)
+            }
+            End::InDoubt(error) => {
+                // A waiter in a queue knows only its level.
+                let queued = level.iter().map(|(key, _)| key).filter(|_| taken.is_empty());
+                let keys: Vec<&Key> = taken.iter().map(|taken| &taken.key).chain(queued).collect();
+                let still_taken = limit.in_spare_time(|| read_if_taken(&*store, &keys));
+                leave(LEAVE_TIMEOUT.min(limit.spare_time()));
+                still_taken.map(Answer::Busy).ok_or(error)
+            }
+            End::GaveUp | End::Answered => {
+                let began = BootInstant::now();
+                let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
+                let last_look = lock(&self.wait).last_look.take();
+                if last_look.is_none() && limit.needs_fresh_answer(taken_at, began) {
+                    check_alive(&*store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
+                }
+                let Some((key, released)) = left else { return Ok(Answer::Busy(taken)) };
+                let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
+                let seen = match (released, last_look) {
+                    (Err(error), _) if !error.is_temporary() => Err(error),
+                    (_, Some(seen)) if is_slow => Ok(seen),
+                    (released, _) => released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key))),
+                };
+                match seen {
+                    Ok(seen) => {
+                        taken.retain(|other| other.key != seen.key);
+                        taken.push(seen);
+                    }
+                    // The holders stay unknown. The store removes the waiter by itself.
+                    Err(error) if error.is_temporary() => log_info!(Retry, "{error}"),
+                    Err(error) => return Err(error),
+                }
+                Ok(Answer::Busy(taken))
+            }
+        }
+    }
+}
+
+/// Fails if the store has fallen silent during a wait. A waiter in a queue learns that from its `release`, and others from a read.
+fn check_alive(
+    store: &dyn Store,
+    release: Option<&Result<Released, StoreError>>,
+    taken: &[TakenKey],
+    limit: &WaitLimit,
+) -> Result<(), StoreError> {
+    let error = match (release, taken.first()) {
+        (Some(release), _) => release.clone().err(),
+        (None, Some(taken)) => limit.in_spare_time(|| store.inspect_head(&taken.key)).err(),
+        (None, None) => None,
+    };
+    match error {
+        Some(error) if error.kind() == ErrorKind::Unreachable => {
+            Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default()))
+        }
+        // Any other error is an answer. For example, the waiters themselves may have filled the server.
+        _ => Ok(()),
+    }
+}
+
+/// Reads these keys. Returns `None` unless the store answers that each of them has a holder.
+fn read_if_taken(store: &dyn Store, keys: &[&Key]) -> Option<Vec<TakenKey>> {
+    let read = |key: &&Key| TakenKey::read(store, key).ok().filter(|taken| !taken.holders.is_empty());
+    keys.iter().map(read).collect()
+}
+
+/// Removes a waiter that gives up from the queue. Only a store that does not answer gets the whole `timeout`.
+fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
+    let limits = RequestLimits {
+        overdue: LEAVE_TIME,
+        slow: LEAVE_TIME,
+        // Hundreds of waiters may leave at once, so they open no connections for a last chance.
+        failover_window: Duration::ZERO,
+        crowded: timeout.min(LEAVE_TIME),
+        // A waiter that stays in the queue delays the others. A caller in a hurry cannot help that.
+        contended: if timeout >= RELEASE_TIMEOUT { WAITER_TTL } else { timeout },
+        ..RequestLimits::brief(WAITER_TTL, timeout, timeout)
+    };
+    release_until(store, key, level, None, limits)
+}
