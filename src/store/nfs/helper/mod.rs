@@ -61,7 +61,7 @@ fn serve() -> io::Result<()> {
             threads.extend(thread::Builder::new().spawn(move || serve_connection(path.as_ref(), &socket.into())));
         }
     }
-    sweep::await_all(LAST_SWEEP);
+    sweep::finish(LAST_SWEEP);
     Ok(())
 }
 

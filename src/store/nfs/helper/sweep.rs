@@ -3,9 +3,11 @@
 //!
 //! A deletion can wait for a host that is cut off, so it runs in the background. After an error, the next change tries again.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{mem, thread};
 
 use nix::errno::Errno;
 
@@ -23,6 +25,16 @@ const DRAFT_LIFE: Duration = Duration::from_secs(600);
 static RUNNING: Mutex<usize> = Mutex::new(0);
 static HAS_ENDED: Condvar = Condvar::new();
 
+/// The keys of [`keep_fresh`], by their paths.
+static ONLY_READ: Mutex<BTreeMap<PathBuf, ReadKey>> = Mutex::new(BTreeMap::new());
+
+struct ReadKey {
+    share: Arc<Share>,
+    /// The name of its directory.
+    key: String,
+    head: Head,
+}
+
 /// Starts to clean up after a change of the key whose directory has this name.
 pub(super) fn start(share: Arc<Share>, key: String) {
     in_background(move || {
@@ -32,8 +44,14 @@ pub(super) fn start(share: Arc<Share>, key: String) {
     });
 }
 
-/// Starts to renew the time stamps of a key that is in use, although no client changes it.
+/// Notes a key that is in use, although no client changes it. [`finish`] renews its time stamps.
+///
+/// That can wait for a host that is cut off, and blocks the readers of the record meanwhile. The exit of this process ends it.
 pub(super) fn keep_fresh(share: Arc<Share>, key: String, head: Head) {
+    lock(&ONLY_READ).insert(share.path.join(&key), ReadKey { share, key, head });
+}
+
+fn start_to_touch(ReadKey { share, key, head }: ReadKey) {
     let touch = move || {
         let (folder, now) = (share.top.open(&key)?, share.last_stamp()?);
         [HEAD, RECORD].into_iter().try_for_each(|prefix| folder.keep_fresh(&head.name(prefix), now))
@@ -53,8 +71,9 @@ fn in_background(work: impl FnOnce() + Send + 'static) {
     *running += usize::from(thread::Builder::new().spawn(sweep).is_ok());
 }
 
-/// Waits until all sweeps have ended, but no longer than `timeout`.
-pub(super) fn await_all(timeout: Duration) {
+/// Starts the last sweeps before the exit. Waits until all have ended, but no longer than `timeout`.
+pub(super) fn finish(timeout: Duration) {
+    mem::take(&mut *lock(&ONLY_READ)).into_values().for_each(start_to_touch);
     drop(HAS_ENDED.wait_timeout_while(lock(&RUNNING), timeout, |running| *running > 0));
 }
 

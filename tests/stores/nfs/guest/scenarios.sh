@@ -123,10 +123,13 @@ END
 
 # Client 2 makes a backup, and is cut off with its delegations. The holder must not wait for them.
 keep_a_delegation() {
-    expect 0 '' on 1 run k -- true
+    local id
+    id=$(on 1 setup)
+    expect 0 '' on 1 run k -- sleep 1
     await sh -c 'for round in 1 2; do tar -cf backup -C /mnt/2 locks; done; grep -q DELEG /proc/locks'
     cut_off 2
-    expect 0 '' on 1 run k --ttl 3s -- sleep 5
+    # Both runs read the id of the store, whose file is delegated, too.
+    DLOCK_STORE_ID=$id expect 0 '' on 1 run k --ttl 3s -- sh -c 'sleep 1; dlock run -n --store-timeout 2s other -- sleep 4'
 }
 
 # An administrator moves a held key, replaces the store by a copy, and reloads the exports.
