@@ -112,7 +112,11 @@ fn check_alive(
 ) -> Result<(), StoreError> {
     let error = match (release, taken.first()) {
         (Some(release), _) => release.clone().err(),
-        (None, Some(taken)) => limit.in_spare_time(|| store.inspect_head(&taken.key)).err(),
+        (None, Some(taken)) => {
+            // There is time for only one request, and a firewall may have forgotten the idle connections.
+            store.connections().doubt(false);
+            limit.in_spare_time(|| store.inspect_head(&taken.key)).err()
+        }
         (None, None) => None,
     };
     match error {
