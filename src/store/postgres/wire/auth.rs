@@ -10,13 +10,14 @@ use fallible_iterator::FallibleIterator as _;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Uid, User};
 use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
+use postgres_protocol::authentication::sasl::{SCRAM_SHA_256, SCRAM_SHA_256_PLUS};
 use postgres_protocol::message::backend::{AuthenticationSaslBody, ErrorResponseBody, Message};
 use postgres_protocol::message::frontend;
 
 use super::backlog::Backlog;
 use super::connection::{Connection, plain};
 use super::hosts::Server;
+use super::scram::{ChannelBinding, Exchange};
 use super::security::{Binding, Method, Mode};
 use super::tls::{PROTOCOL, end_point};
 use crate::clock::BootInstant;
@@ -229,7 +230,7 @@ impl Login<'_> {
     fn run(mut self) -> Result<(), RequestError> {
         let mut accepted = false;
         loop {
-            match self.connection.receive(self.until)? {
+            match self.receive()? {
                 Message::AuthenticationOk => {
                     self.check_proof()?;
                     accepted = true;
@@ -255,7 +256,6 @@ impl Login<'_> {
                 Message::AuthenticationKerberosV5 | Message::AuthenticationScmCredential => {
                     return Err(unsupported_method());
                 }
-                Message::ErrorResponse(body) => return Err(self.server_error(&body)),
                 Message::BackendKeyData(body) if accepted => self.connection.process = body.process_id(),
                 Message::ReadyForQuery(body) if accepted => {
                     self.connection.state = body.status();
@@ -314,6 +314,14 @@ impl Login<'_> {
         self.connection.write(&bytes, self.until)
     }
 
+    /// Returns the server's next message, unless that is an error.
+    fn receive(&mut self) -> Result<Message, RequestError> {
+        match self.connection.receive(self.until)? {
+            Message::ErrorResponse(body) => Err(self.server_error(&body)),
+            message => Ok(message),
+        }
+    }
+
     /// Returns the server's error without the password, which the message may repeat.
     fn server_error(&self, body: &ErrorResponseBody) -> RequestError {
         let error = SqlError::read(body);
@@ -338,13 +346,9 @@ impl Login<'_> {
         };
         let certificate = certificate.filter(|_| wanted != Binding::Disable);
         let (name, binding) = match certificate {
-            Some(hash) if offers(SCRAM_SHA_256_PLUS) => {
-                (SCRAM_SHA_256_PLUS, ChannelBinding::tls_server_end_point(hash))
-            }
-            // This tells the server that dlock supports channel binding. So the server notices if an attacker has
-            // removed its offer.
-            Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
-            None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
+            Some(hash) if offers(SCRAM_SHA_256_PLUS) => (SCRAM_SHA_256_PLUS, ChannelBinding::EndPoint(hash)),
+            Some(_) => (SCRAM_SHA_256, ChannelBinding::NotOffered),
+            None => (SCRAM_SHA_256, ChannelBinding::Unsupported),
         };
         if !offers(name) {
             return Err(RequestError::Login(format!(
@@ -356,25 +360,30 @@ impl Login<'_> {
         if proof != ServerProof::Bound && wanted == Binding::Require {
             return Err(missing_binding());
         }
-        let mut exchange = ScramSha256::new(self.password()?.expose(), binding);
-        self.send(|bytes| frontend::sasl_initial_response(name, exchange.message(), bytes))?;
-        let wrong_proof =
-            |_| RequestError::Login("it did not prove that it knows the password, so it may be another server".into());
-        loop {
-            match self.connection.receive(self.until)? {
-                Message::AuthenticationSaslContinue(body) => {
-                    exchange.update(body.data()).map_err(wrong_proof)?;
-                    self.send(|bytes| frontend::sasl_response(exchange.message(), bytes))?;
-                }
-                Message::AuthenticationSaslFinal(body) => {
-                    exchange.finish(body.data()).map_err(wrong_proof)?;
-                    return Ok(proof);
-                }
-                Message::ErrorResponse(body) => return Err(self.server_error(&body)),
-                _ => return Err(RequestError::Protocol),
-            }
+        self.exchange_proofs(name, binding).map(|()| proof)
+    }
+
+    /// Proves that dlock knows the password, and checks the proof of the server.
+    fn exchange_proofs(&mut self, mechanism: &str, binding: ChannelBinding) -> Result<(), RequestError> {
+        let password = self.password()?;
+        let exchange = Exchange::new(binding)
+            .map_err(|error| RequestError::Login(format!("there are no random bytes for the login: {error}")))?;
+        self.send(|bytes| frontend::sasl_initial_response(mechanism, exchange.first_message().as_bytes(), bytes))?;
+        let Message::AuthenticationSaslContinue(challenge) = self.receive()? else {
+            return Err(RequestError::Protocol);
+        };
+        let response = exchange.respond(&password, challenge.data()).ok_or_else(wrong_proof)?;
+        self.send(|bytes| frontend::sasl_response(response.message.as_bytes(), bytes))?;
+        match self.receive()? {
+            Message::AuthenticationSaslFinal(proof) if response.is_confirmed_by(proof.data()) => Ok(()),
+            Message::AuthenticationSaslFinal(_) => Err(wrong_proof()),
+            _ => Err(RequestError::Protocol),
         }
     }
+}
+
+fn wrong_proof() -> RequestError {
+    RequestError::Login("it did not prove that it knows the password, so it may be another server".into())
 }
 
 fn unsupported_method() -> RequestError {

@@ -5,5 +5,6 @@ pub(super) mod backlog;
 pub(super) mod connection;
 pub(super) mod hosts;
 pub(super) mod libpq;
+mod scram;
 pub(super) mod security;
 pub(super) mod tls;
