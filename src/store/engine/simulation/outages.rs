@@ -29,17 +29,14 @@ struct Cell {
     network: Arc<Network>,
     lease: Lease,
     renewals: Renewals,
+    /// When the lease ends without a further renewal.
+    deadline: BootInstant,
 }
 
 impl Cell {
-    /// Returns when the lease ends without a renewal.
-    fn deadline(&self) -> BootInstant {
-        self.lease.deadline().expect("it ends by time").moment()
-    }
-
     /// Returns when the command is stopped without a renewal.
     fn stop_at(&self) -> BootInstant {
-        self.deadline().before(self.kill_after)
+        self.deadline.before(self.kill_after)
     }
 
     /// Lets all connections die, and a new server answer as late before `end` as the manual allows.
@@ -65,7 +62,9 @@ impl Cell {
         (0..times).try_for_each(|_| {
             sleep(self.renewals.due().left());
             let Self { lease, renewals, .. } = self;
-            renewals.renew(lease.store(), lease.key(), lease.level(), &AtomicBool::new(false)).map(drop)
+            self.deadline =
+                renewals.renew(lease.store(), lease.key(), lease.level(), &AtomicBool::new(false))?.moment();
+            Ok(())
         })
     }
 }
@@ -108,7 +107,7 @@ fn begin(ttl: Duration, kill_after: Duration, phase: u32) -> Cell {
     let (deadline, interval) = (lease.deadline().expect("it ends by time"), ttl.saturating_sub(kill_after) / 3);
     let renewals = Renewals::new(ttl, interval, kill_after, deadline, BootInstant::now());
     sleep(renewals.due().left() * phase / (PHASES - 1));
-    Cell { ttl, kill_after, network, lease, renewals }
+    Cell { ttl, kill_after, network, lease, renewals, deadline: deadline.moment() }
 }
 
 fn success() -> CommandExit {
@@ -183,7 +182,7 @@ fn a_dead_store_stops_the_command_in_time_after_few_connections() {
 #[test]
 fn a_success_is_recorded_if_a_new_server_answers_shortly_before_the_lease_ends() {
     in_each_cell(|cell| {
-        cell.fail_over_before(cell.deadline());
+        cell.fail_over_before(cell.deadline);
         matches!(cell.lease.release(Some(&success())), Ok(Released::Freed))
     });
 }
