@@ -11,6 +11,7 @@ use super::request::{Reply, Request};
 use crate::clock::{self, BootInstant, Deadline, jitter};
 use crate::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
+use crate::os::send_time;
 use crate::store::{Store, StoreError};
 
 /// How many times its latency a store with many holders counts for the delay of a renewal, and for that of a probe.
@@ -78,15 +79,23 @@ impl Renewals {
         self.durations[1]
     }
 
+    /// Returns the longer time of the last two requests. The other one may have needed no new connection.
+    fn worst_latency(&self) -> Duration {
+        self.durations[0].max(self.durations[1])
+    }
+
     /// Returns when the next renewal is due.
     ///
     /// It is later on a slow store. So many holders ask an overloaded store less often, and those that began together spread
     /// out. The delay leaves at least half of the time for attempts, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
-        // One slow answer is no sign of an overload.
-        let took = self.durations[0].min(self.durations[1]);
-        let spare = (self.interval * 2).saturating_sub(took.saturating_mul(3) / 2);
-        let least = if self.is_in_crowd { took.saturating_mul(RELIEF_IN_CROWD) } else { took };
+        let least = if self.is_in_crowd {
+            self.worst_latency().saturating_mul(RELIEF_IN_CROWD)
+        } else {
+            // One slow answer is no sign of an overload.
+            self.durations[0].min(self.durations[1])
+        };
+        let spare = (self.interval * 2).saturating_sub(self.worst_latency().saturating_mul(3) / 2);
         let relief = least.saturating_add(jitter(least)).min(self.interval / 2).min(spare);
         self.last_renewal().after(self.interval + relief)
     }
@@ -112,20 +121,23 @@ impl Renewals {
         }
         let deadline = &|| if is_ending() { began } else { stop_at };
         let (own_key, ttl) = (key.clone(), self.ttl);
-        let attempt = move |store: &dyn Store, within| store.renew(&own_key, level, ttl, within);
+        let attempt = move |store: &dyn Store, within| {
+            let (renewed, sent) = send_time::of(|| store.renew(&own_key, level, ttl, within));
+            Ok((renewed?, Deadline::of_lease(sent, ttl)))
+        };
         self.is_in_crowd = store.connections().has_many_holders();
-        let patience = if self.is_in_crowd { self.latency() * PATIENCE_IN_CROWD } else { Duration::ZERO };
+        let patience = if self.is_in_crowd { self.worst_latency() * PATIENCE_IN_CROWD } else { Duration::ZERO };
         let limits = RequestLimits::of_renewal(ttl, patience.min(MAX_PATIENCE).max(self.answered_after));
         match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
-            Ok(Reply { answer: Renewed::Until(_), sent, .. }) => {
+            Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];
                 self.answered_after = BootInstant::now().since(sent);
-                self.deadline = Deadline::of_lease(sent, ttl);
-                Ok(self.deadline)
+                self.deadline = deadline;
+                Ok(deadline)
             }
             _ if is_ending() => Err(Loss::Released),
-            Ok(Reply { answer: Renewed::Revoked, .. }) => Err(Loss::Revoked),
-            Ok(Reply { answer: Renewed::NotYours, .. }) => {
+            Ok(Reply { answer: (Renewed::Revoked, _), .. }) => Err(Loss::Revoked),
+            Ok(Reply { answer: (Renewed::NotYours, _), .. }) => {
                 Err(Loss::Lost(format!("{} no longer has this lease", store.describe())))
             }
             Err(error) => {

@@ -7,6 +7,7 @@ pub(crate) mod forced_exit;
 pub(crate) mod mutex;
 pub mod process;
 pub(crate) mod progress;
+pub(crate) mod send_time;
 pub mod signal;
 #[cfg(test)]
 pub(crate) mod simulated_time;

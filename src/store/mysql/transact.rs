@@ -21,6 +21,7 @@ use super::wire::session;
 use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
+use crate::os::send_time;
 use crate::store::api::error::shown;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 
@@ -124,6 +125,7 @@ impl MysqlBackend {
     pub(super) fn lock_row(&self, call: &Call<'_>, patience: Option<Duration>) -> Result<Begun<Self>, RequestError> {
         let Call { key, until, .. } = *call;
         let (connection, snapshot) = self.take_connection(Self::WRITER, until, |connection| {
+            send_time::note();
             // The server counts whole seconds. If this is too long, the client gives up first.
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
             connection.turnstile = self.turnstile(key);

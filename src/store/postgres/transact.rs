@@ -18,6 +18,7 @@ use super::{PostgresBackend, Version, encoding};
 use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
+use crate::os::send_time;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
@@ -139,6 +140,7 @@ impl PostgresBackend {
         patience: Duration,
     ) -> Result<Begun<Self>, RequestError> {
         let (connection, snapshot) = self.take_connection(None, call.until, |connection| {
+            send_time::note();
             let name = call.key.as_str().to_owned();
             // The server must report a row that stays locked before the time of the operation is over, also after two waits.
             let limit = call.until.left() * 9 / if queues { 20 } else { 10 };

@@ -1,9 +1,13 @@
 //! A store that is slow or silent: holders keep their leases, and waits end in time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use crate::support::address::PORT;
+use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::slow::{SILENCE, SlowProxy};
 use crate::support::{Running, Store, child_of, wait_for};
 
@@ -11,7 +15,7 @@ use crate::support::{Running, Store, child_of, wait_for};
 const PROMPTLY: Duration = Duration::from_millis(1500);
 
 /// Waits until the store has got another renewal of `k`.
-fn await_renewal(store: &Store) {
+pub(super) fn await_renewal(store: &Store) {
     let renewed_at = || {
         let holder = &store.status("k")["holders"][0];
         humantime::parse_rfc3339(holder["until"].as_str().unwrap_or_else(|| panic!("no lease: {holder}")))
@@ -43,6 +47,36 @@ fn a_job_survives_round_trips_of_two_seconds(store: &Store) {
     proxy.delay_each_round_trip(Duration::from_secs(2));
     await_renewal(store);
     await_renewal(store);
+    job.finish().is(0, "", "");
+}
+
+#[test(all(postgres, mysql), calm)]
+fn a_job_survives_if_each_renewal_waits_long_for_its_connection(store: &Store) {
+    // Two such waits are longer than the 7.9 s between a renewal and the stop.
+    const LOGIN: Duration = Duration::from_millis(4300);
+    let mut parts = store.url().split(['/', '@']);
+    let host = parts.find_map(|part| part.strip_suffix(&format!(":{PORT}"))).expect("it has a host");
+    let is_queueing = Arc::new(AtomicBool::new(false));
+    let queues = Arc::clone(&is_queueing);
+    let relay = Relay::before(host, PORT, Connections::default(), move |Pair { client, server }| {
+        // No connection lasts until the next renewal.
+        client.set_read_timeout(Some(Duration::from_millis(400))).expect("it is TCP");
+        let mut is_waiting = queues.load(Ordering::Relaxed);
+        pump((&client, &server), move |_| {
+            if std::mem::take(&mut is_waiting) {
+                std::thread::sleep(LOGIN);
+            }
+            Verdict::Forward
+        });
+        pump((&server, &client), |_| Verdict::Forward);
+    });
+    let far = Store::new().at_url(&store.url().replace(host, relay.host()));
+    let job = far.holding("k", &["--ttl", "12"], "echo ready; cat");
+    is_queueing.store(true, Ordering::Relaxed);
+    for _ in 0..4 {
+        await_renewal(store);
+    }
+    is_queueing.store(false, Ordering::Relaxed);
     job.finish().is(0, "", "");
 }
 

@@ -9,6 +9,7 @@ use super::network::Network;
 use super::{Bug, checks};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
+use crate::os::send_time;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{
@@ -133,6 +134,7 @@ impl Server for MemoryBackend {
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
         self.network.pass(connection.opened, until)?;
+        send_time::note();
         let (asked, sent) = (key.clone(), BootInstant::now());
         let (stored, now) = self.network.request(until, move |tables| {
             (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())

@@ -75,6 +75,9 @@ impl Network {
         let opened = BootInstant::now();
         self.connections.fetch_add(1, Ordering::Relaxed);
         self.pass(opened, until)?;
+        if let Weather::Queue(delay) = self.weather() {
+            sleep(delay.min(until.left()));
+        }
         let is_full = self.weather() == Weather::Full;
         self.request(until, move |_| if is_full { Err(RequestError::Server(Refusal::Full)) } else { Ok(opened) })?
     }

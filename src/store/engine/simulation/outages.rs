@@ -272,6 +272,30 @@ fn one_of_many_holders_with_a_short_lease_adds_no_connection_to_a_server_that_ge
 }
 
 #[test]
+fn one_fast_answer_does_not_let_one_of_many_holders_probe_early() {
+    with_each_ttl([6, 8], |mut cell| {
+        cell.network.set_weather(Weather::Queue(cell.ttl / 25), NEVER);
+        cell.renew_in_crowd(2).expect("the store is fast enough");
+        cell.network.set_weather(Weather::Calm, NEVER);
+        cell.renew_in_crowd(1).expect("the store is healthy");
+        let (due, before) = (cell.renewals.due(), cell.network.connections());
+        cell.network.set_weather(Weather::Queue(cell.stop_at().since(due).saturating_sub(cell.ttl / 30)), NEVER);
+        cell.renew_in_crowd(1).is_ok() && cell.network.connections() == before + 1
+    });
+}
+
+#[test]
+fn the_wait_for_a_connection_is_not_taken_from_the_renewed_lease() {
+    with_each_ttl([6, 30], |mut cell| {
+        // Two waits of over half of the time until the stop would not fit into it.
+        [35, 45, 52].into_iter().all(|percent| {
+            cell.network.set_weather(Weather::Queue(cell.ttl.saturating_sub(cell.kill_after) / 100 * percent), NEVER);
+            cell.renew_in_crowd(5).is_ok()
+        })
+    });
+}
+
+#[test]
 fn one_of_many_holders_on_a_fast_server_goes_on_if_a_new_server_answers_shortly_before_the_stop() {
     in_each_cell(|mut cell| {
         cell.renew_in_crowd(3).expect("the store is healthy");

@@ -12,6 +12,8 @@ pub(super) enum Weather {
     Calm,
     /// Each write takes this long.
     Slow(Duration),
+    /// Each new connection waits this long for its turn.
+    Queue(Duration),
     /// It refuses each request, perhaps with this `Retry-After`.
     Throttled(Option<Duration>),
     /// It refuses new connections.
