@@ -175,8 +175,11 @@ impl Heartbeat {
     /// this returns at once, so that the next renewal shows whether the lease still exists.
     fn sleep(&self, next: BootInstant, latency: Duration, refusals: &mut WatchRefusals) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left().min(next.left()));
-        // A shorter wait is not worth a connection. On a slow store, it would time out and cost the one for renewals.
-        if next.left() < latency.saturating_mul(4).max(WATCH_DELAY / 10) || refusals.skips_watch() {
+        // A shorter wait is not worth a connection. On a slow store, it would time out and cost the one for renewals. But one
+        // of many holders waits in order to close that one, or the slow ones would fill the server.
+        let is_in_crowd = self.store.connections().has_many_holders();
+        let least = if is_in_crowd { Duration::ZERO } else { latency.saturating_mul(4) };
+        if next.left() < least.max(WATCH_DELAY / 10) || refusals.skips_watch() {
             return thread::sleep(next.left());
         }
         let watched_since = BootInstant::now();

@@ -3,9 +3,11 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use super::slow::await_renewal;
 use crate::support::address::PORT;
 use crate::support::postgres::{self, Pooler, has_pooler, has_postgres};
 use crate::support::relay::{Connections, Relay, Verdict, pump};
+use crate::support::slow::SlowProxy;
 use crate::support::{Running, Store, has, mysql, nats, redis, wait_for};
 
 /// Checks each kind of wait while the clients in `crowd` leave no room in `store`, and after they have left.
@@ -88,6 +90,27 @@ fn idle_sessions_of_a_pooler_of_postgres_keep_no_waiter_out() {
     let store = Store::new().at_url(&pooler.url());
     let holder = store.hold("k");
     store.run(&["run", "-w", "1s", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    holder.finish().is(0, "", "");
+}
+
+#[test(all(postgres), calm)]
+fn one_of_many_holders_disconnects_after_a_slow_renewal_too() {
+    if !has_postgres() {
+        return;
+    }
+    let store = Store::on_own_postgres(postgres::Server::start(&["max_connections=20"]));
+    let like_dlock = format!("{}?application_name=dlock", store.postgres().url());
+    let crowd: Vec<_> = (0..10).map(|_| session(&like_dlock).expect("there is room")).collect();
+    let is_disconnected = || {
+        store.postgres().ask("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'dlock'")
+            == crowd.len().to_string()
+    };
+    let proxy = SlowProxy::before(&store);
+    let holder = proxy.store.holding("k", &["--ttl", "12"], "echo ready; cat");
+    wait_for("the holder to disconnect", is_disconnected);
+    proxy.delay(Duration::from_millis(1500));
+    await_renewal(&store);
+    wait_for("the holder to disconnect again", is_disconnected);
     holder.finish().is(0, "", "");
 }
 

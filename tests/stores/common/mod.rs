@@ -3,6 +3,7 @@
 #[cfg(all(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
 mod certificates;
 #[cfg(all(feature = "mysql", feature = "nats", feature = "postgres", feature = "redis"))]
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "s3"))]
 mod crowded;
 pub(crate) mod doctor;
 #[cfg(feature = "remote")]
