@@ -14,15 +14,6 @@ use crate::model::{Key, LevelId, Renewed};
 use crate::os::send_time;
 use crate::store::{Store, StoreError};
 
-/// How many times its latency a store with many holders counts for the delay of a renewal, and for that of a probe.
-///
-/// A slow answer of such a store shows a queue of new connections. The queue grows quickly, and each probe makes it longer.
-const RELIEF_IN_CROWD: u32 = 4;
-const PATIENCE_IN_CROWD: u32 = 16;
-
-/// The longest delay of a probe in a crowd. After it, a lost connection is more likely than a queue.
-const MAX_PATIENCE: Duration = Duration::from_secs(4);
-
 /// Why a lease was not renewed.
 #[derive(Debug)]
 pub(crate) enum Loss {
@@ -45,8 +36,6 @@ pub(crate) struct Renewals {
     durations: [Duration; 2],
     /// How long the attempt took that was answered last.
     answered_after: Duration,
-    /// Whether the store had many holders at the last renewal.
-    is_in_crowd: bool,
 }
 
 impl Renewals {
@@ -59,15 +48,7 @@ impl Renewals {
         granted: BootInstant,
     ) -> Self {
         let took = granted.since(deadline.moment().before(ttl));
-        Self {
-            ttl,
-            interval,
-            kill_after,
-            deadline,
-            durations: [Duration::ZERO, took],
-            answered_after: Duration::ZERO,
-            is_in_crowd: false,
-        }
+        Self { ttl, interval, kill_after, deadline, durations: [Duration::ZERO, took], answered_after: Duration::ZERO }
     }
 
     fn last_renewal(&self) -> BootInstant {
@@ -79,24 +60,16 @@ impl Renewals {
         self.durations[1]
     }
 
-    /// Returns the longer time of the last two requests. The other one may have needed no new connection.
-    fn worst_latency(&self) -> Duration {
-        self.durations[0].max(self.durations[1])
-    }
-
     /// Returns when the next renewal is due.
     ///
     /// It is later on a slow store. So many holders ask an overloaded store less often, and those that began together spread
     /// out. The delay leaves at least half of the time for attempts, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
-        let least = if self.is_in_crowd {
-            self.worst_latency().saturating_mul(RELIEF_IN_CROWD)
-        } else {
-            // One slow answer is no sign of an overload.
-            self.durations[0].min(self.durations[1])
-        };
-        let spare = (self.interval * 2).saturating_sub(self.worst_latency().saturating_mul(3) / 2);
-        let relief = least.saturating_add(jitter(least)).min(self.interval / 2).min(spare);
+        let [before, latest] = self.durations;
+        // One slow answer is no sign of an overload. But the next answer may be as slow, so it needs that time.
+        let shorter = before.min(latest);
+        let spare = (self.interval * 2).saturating_sub(before.max(latest).saturating_mul(3) / 2);
+        let relief = shorter.saturating_add(jitter(shorter)).min(self.interval / 2).min(spare);
         self.last_renewal().after(self.interval + relief)
     }
 
@@ -125,9 +98,7 @@ impl Renewals {
             let (renewed, sent) = send_time::of(|| store.renew(&own_key, level, ttl, within));
             Ok((renewed?, Deadline::of_lease(sent, ttl)))
         };
-        self.is_in_crowd = store.connections().has_many_holders();
-        let patience = if self.is_in_crowd { self.worst_latency() * PATIENCE_IN_CROWD } else { Duration::ZERO };
-        let limits = RequestLimits::of_renewal(ttl, patience.min(MAX_PATIENCE).max(self.answered_after));
+        let limits = RequestLimits::of_renewal(ttl, self.answered_after);
         match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
             Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];

@@ -261,30 +261,6 @@ fn a_holder_backs_off_from_a_full_server_and_goes_on_if_it_has_room_shortly_befo
 }
 
 #[test]
-fn one_of_many_holders_with_a_short_lease_adds_no_connection_to_a_server_that_gets_slower() {
-    with_each_ttl([6, 8], |mut cell| {
-        cell.network.set_weather(Weather::Slow(cell.ttl / 25), NEVER);
-        cell.renew_in_crowd(3).expect("the store is fast enough");
-        let (due, before) = (cell.renewals.due(), cell.network.connections());
-        cell.network.set_weather(Weather::Slow(cell.stop_at().since(due).saturating_sub(cell.ttl / 30)), NEVER);
-        cell.renew_in_crowd(1).is_ok() && cell.network.connections() == before + 1
-    });
-}
-
-#[test]
-fn one_fast_answer_does_not_let_one_of_many_holders_probe_early() {
-    with_each_ttl([6, 8], |mut cell| {
-        cell.network.set_weather(Weather::Queue(cell.ttl / 25), NEVER);
-        cell.renew_in_crowd(2).expect("the store is fast enough");
-        cell.network.set_weather(Weather::Calm, NEVER);
-        cell.renew_in_crowd(1).expect("the store is healthy");
-        let (due, before) = (cell.renewals.due(), cell.network.connections());
-        cell.network.set_weather(Weather::Queue(cell.stop_at().since(due).saturating_sub(cell.ttl / 30)), NEVER);
-        cell.renew_in_crowd(1).is_ok() && cell.network.connections() == before + 1
-    });
-}
-
-#[test]
 fn the_wait_for_a_connection_is_not_taken_from_the_renewed_lease() {
     with_each_ttl([6, 30], |mut cell| {
         // Two waits of over half of the time until the stop would not fit into it.
@@ -306,7 +282,7 @@ fn one_of_many_holders_on_a_fast_server_goes_on_if_a_new_server_answers_shortly_
 
 #[test]
 fn one_of_many_holders_on_a_distant_server_survives_a_lost_connection() {
-    with_each_ttl([30, 60], |mut cell| {
+    with_each_ttl([6, 30], |mut cell| {
         cell.network.set_weather(Weather::Slow(cell.ttl.saturating_sub(cell.kill_after) / 25), NEVER);
         cell.renew_in_crowd(3).expect("the store is fast enough");
         // The next renewal begins in the first half of the time until the stop.
