@@ -30,6 +30,8 @@ struct Delay {
     was_met: bool,
     /// The time before which connections were opened that pass nothing on.
     forgotten_at: Option<Instant>,
+    /// The time after which such connections were opened.
+    ignores_from: Option<Instant>,
 }
 
 /// A running proxy. It stops on drop.
@@ -98,6 +100,11 @@ impl SlowProxy {
         lock(&self.delay).forgotten_at = Some(Instant::now());
     }
 
+    /// Lets only the open connections answer, as a server does that has a long queue of logins.
+    pub(crate) fn ignore_new_connections(&self) {
+        lock(&self.delay).ignores_from = Some(Instant::now());
+    }
+
     /// Returns whether a request on a plain connection has met the present delay.
     pub(crate) fn has_delayed(&self) -> bool {
         lock(&self.delay).was_met
@@ -127,8 +134,8 @@ fn forward(Pair { client, server }: &Pair, delay: &Arc<Mutex<Delay>>, port: u16)
         if is_bypass {
             return Verdict::Forward;
         }
-        let Delay { span, is_for_each_round_trip, forgotten_at, .. } = *lock(&delay);
-        if span == SILENCE || forgotten_at.is_some_and(|at| opened < at) {
+        let Delay { span, is_for_each_round_trip, forgotten_at, ignores_from, .. } = *lock(&delay);
+        if span == SILENCE || forgotten_at.is_some_and(|at| opened < at) || ignores_from.is_some_and(|at| at < opened) {
             return Verdict::Discard;
         }
         if is_for_each_round_trip || last.is_none_or(|last| last.elapsed() > IDLE) {

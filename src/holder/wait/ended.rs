@@ -8,9 +8,11 @@ use super::limit::LEAVE_TIME;
 use super::{Answer, End, TakenKey, Wait, WaitLimit};
 use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
+use crate::holder::request::Request;
 use crate::holder::{RELEASE_TIMEOUT, RequestLimits, release_until, timed_out};
 use crate::model::{Key, LevelId, Released, WAITER_TTL};
 use crate::os::mutex::lock;
+use crate::os::time_limit;
 use crate::store::{ErrorKind, Store, StoreError};
 
 /// The timeout of the release when a signal or an error has ended the wait.
@@ -79,7 +81,7 @@ impl<F> Ended<F> {
                 let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
                 let last_look = lock(&self.wait).last_look.take();
                 if last_look.is_none() && limit.needs_fresh_answer(taken_at, began) {
-                    check_alive(&*store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
+                    check_alive(&store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
                 }
                 let Some((key, released)) = left else { return Ok(Answer::Busy(taken)) };
                 let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
@@ -105,18 +107,14 @@ impl<F> Ended<F> {
 
 /// Fails if the store has fallen silent during a wait. A waiter in a queue learns that from its `release`, and others from a read.
 fn check_alive(
-    store: &dyn Store,
+    store: &Arc<dyn Store>,
     release: Option<&Result<Released, StoreError>>,
     taken: &[TakenKey],
     limit: &WaitLimit,
 ) -> Result<(), StoreError> {
     let error = match (release, taken.first()) {
         (Some(release), _) => release.clone().err(),
-        (None, Some(taken)) => {
-            // There is time for only one request, and a firewall may have forgotten the idle connections.
-            store.connections().doubt(false);
-            limit.in_spare_time(|| store.inspect_head(&taken.key)).err()
-        }
+        (None, Some(taken)) => read_head(store, &taken.key, RELEASE_TIMEOUT.min(limit.spare_time())).err(),
         (None, None) => None,
     };
     match error {
@@ -126,6 +124,20 @@ fn check_alive(
         // Any other error is an answer. For example, the waiters themselves may have filled the server.
         _ => Ok(()),
     }
+}
+
+/// Reads a key within `timeout`. A probe follows soon, because a firewall may have forgotten the idle connections.
+fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
+    let limits = RequestLimits {
+        overdue: timeout / 4,
+        slow: timeout,
+        failover_window: Duration::ZERO,
+        crowded: Duration::ZERO,
+        ..RequestLimits::brief(WAITER_TTL, timeout, timeout)
+    };
+    let (key, end) = (key.clone(), BootInstant::now().after(timeout));
+    let attempt = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
+    Request { store, limits, deadline: &|| end, renews: None }.send(attempt).map(drop)
 }
 
 /// Reads these keys. Returns `None` unless the store answers that each of them has a holder.
