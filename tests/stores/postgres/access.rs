@@ -112,6 +112,18 @@ fn dlock_supports_all_authentication_methods_of_the_server() {
     finish(from_variable.env("DLOCK_STORE", &url).env("PGPASSWORD", SECRET)).is(0, "in\n", "");
 }
 
+#[test(all(postgres))]
+fn a_password_with_too_many_iterations_is_refused_with_the_remedy() {
+    if !has_postgres() || !has("openssl") {
+        return;
+    }
+    let server = strict();
+    let key = format!("{}=", "A".repeat(43));
+    server.ask(&format!("ALTER ROLE bob PASSWORD 'SCRAM-SHA-256$100001:c2FsdA==${key}:{key}'"));
+    let store = Store::new().at_url(&format!("postgres://bob:{ENCODED}@{}:6390/postgres", server.host));
+    store.run(&["status"]).says(77, &["100001 iterations", "'scram_iterations' of at most 100000"]);
+}
+
 #[test(all(postgres), calm)]
 fn a_pooler_in_session_mode_delivers_notifications() {
     if !has_postgres() || !has_pooler() {

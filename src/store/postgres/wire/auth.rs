@@ -31,6 +31,9 @@ use crate::store::net::tls::{self, TlsConfig};
 use crate::store::postgres::address::{Address, Target};
 use crate::store::postgres::error::{RequestError, ServerError, SqlError, Stage};
 
+/// The most iterations of SCRAM that a server may demand. The default is 4,096, and no time limit ends the computation.
+const MAX_ITERATIONS: u32 = 100_000;
+
 impl Connection {
     /// Connects to the first server that accepts the login and can grant locks.
     ///
@@ -372,7 +375,14 @@ impl Login<'_> {
         let Message::AuthenticationSaslContinue(challenge) = self.receive()? else {
             return Err(RequestError::Protocol);
         };
-        let response = exchange.respond(&password, challenge.data()).ok_or_else(wrong_proof)?;
+        let challenge = exchange.parse(challenge.data()).ok_or_else(wrong_proof)?;
+        if challenge.iterations.get() > MAX_ITERATIONS {
+            return Err(RequestError::Login(format!(
+                "it wants {} iterations for the password; set the password again with 'scram_iterations' of at most {MAX_ITERATIONS}",
+                challenge.iterations
+            )));
+        }
+        let response = exchange.respond(challenge, &password);
         self.send(|bytes| frontend::sasl_response(response.message.as_bytes(), bytes))?;
         match self.receive()? {
             Message::AuthenticationSaslFinal(proof) if response.is_confirmed_by(proof.data()) => Ok(()),

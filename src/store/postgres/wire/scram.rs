@@ -13,9 +13,6 @@ use ring::{digest, hmac, pbkdf2};
 use crate::secret::Secret;
 use crate::store::lock;
 
-/// The most iterations that a server may demand. PostgreSQL's default is 4,096, and no time limit ends the computation.
-const MAX_ITERATIONS: u32 = 100_000;
-
 /// The hash of the last login, and what it was made of.
 static LAST_HASH: Mutex<Option<(Recipe, hmac::Key)>> = Mutex::new(None);
 
@@ -58,6 +55,14 @@ pub(super) struct Response {
     transcript: String,
 }
 
+/// What a server demands of a login.
+pub(super) struct Challenge<'a> {
+    text: &'a str,
+    nonce: &'a str,
+    salt: Vec<u8>,
+    pub(super) iterations: NonZeroU32,
+}
+
 /// The inputs of a password's hash.
 #[derive(PartialEq, Eq)]
 struct Recipe {
@@ -79,29 +84,34 @@ impl Exchange {
         format!("{}n=,r={}", self.binding.header(), self.nonce)
     }
 
-    /// Answers the server's `challenge`. Returns `None` if it is malformed, or belongs to another login.
-    pub(super) fn respond(&self, password: &Secret<Vec<u8>>, challenge: &[u8]) -> Option<Response> {
-        let challenge = str::from_utf8(challenge).ok()?;
-        let [nonce, salt, iterations] = challenge.split(',').collect::<Vec<_>>()[..] else { return None };
-        let nonce = nonce.strip_prefix("r=")?;
-        let salt = STANDARD.decode(salt.strip_prefix("s=")?).ok()?;
-        let iterations: NonZeroU32 = iterations.strip_prefix("i=")?.parse().ok()?;
-        if !nonce.starts_with(&self.nonce) || iterations.get() > MAX_ITERATIONS {
-            return None;
-        }
+    /// Parses the server's first message. Returns `None` if it is malformed, or belongs to another login.
+    pub(super) fn parse<'a>(&self, message: &'a [u8]) -> Option<Challenge<'a>> {
+        let text = str::from_utf8(message).ok()?;
+        let [nonce, salt, iterations] = text.split(',').collect::<Vec<_>>()[..] else { return None };
+        Some(Challenge {
+            text,
+            nonce: nonce.strip_prefix("r=").filter(|nonce| nonce.starts_with(&self.nonce))?,
+            salt: STANDARD.decode(salt.strip_prefix("s=")?).ok()?,
+            iterations: iterations.strip_prefix("i=")?.parse().ok()?,
+        })
+    }
+
+    /// Returns the answer that proves the `password`.
+    pub(super) fn respond(&self, challenge: Challenge<'_>, password: &Secret<Vec<u8>>) -> Response {
+        let Challenge { text, nonce, salt, iterations } = challenge;
         let hash = Recipe { password: password.clone(), salt, iterations }.cached_hash();
 
         let without_proof = format!("c={},r={nonce}", self.binding.encode());
-        let transcript = format!("n=,r={},{challenge},{without_proof}", self.nonce);
+        let transcript = format!("n=,r={},{text},{without_proof}", self.nonce);
         let client_key = hmac::sign(&hash, b"Client Key");
         let stored_key = key(digest::digest(&digest::SHA256, client_key.as_ref()));
         let signature = hmac::sign(&stored_key, transcript.as_bytes());
         let proof: Vec<u8> = client_key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
-        Some(Response {
+        Response {
             message: format!("{without_proof},p={}", STANDARD.encode(proof)),
             server_key: key(hmac::sign(&hash, b"Server Key")),
             transcript,
-        })
+        }
     }
 }
 
@@ -177,8 +187,8 @@ mod tests {
                 assert_eq!(exchange.first_message(), first);
 
                 let challenge = format!("r={nonce}more,{recipe}");
-                let response =
-                    exchange.respond(&Secret::new(password.into()), challenge.as_bytes()).expect("it is valid");
+                let parsed = exchange.parse(challenge.as_bytes()).expect("it is valid");
+                let response = exchange.respond(parsed, &Secret::new(password.into()));
                 other.update(challenge.as_bytes()).expect("it is valid");
                 assert_eq!(response.message.as_bytes(), other.message());
 
@@ -192,18 +202,17 @@ mod tests {
     #[test]
     fn a_server_without_a_valid_challenge_and_proof_is_refused() {
         let exchange = Exchange { binding: ChannelBinding::Unsupported, nonce: "mine".into() };
-        let respond = |challenge: &str| exchange.respond(&Secret::new(b"pencil".into()), challenge.as_bytes());
         for challenge in [
             "",
             "r=other,s=c2FsdA==,i=64",
             "r=mine1,s=!,i=64",
             "r=mine1,s=c2FsdA==,i=0",
-            "r=mine1,s=c2FsdA==,i=100001",
             "m=extension,r=mine1,s=c2FsdA==,i=64",
         ] {
-            assert!(respond(challenge).is_none(), "{challenge}");
+            assert!(exchange.parse(challenge.as_bytes()).is_none(), "{challenge}");
         }
-        let response = respond("r=mine1,s=c2FsdA==,i=64").expect("it is valid");
+        let challenge = exchange.parse(b"r=mine1,s=c2FsdA==,i=64").expect("it is valid");
+        let response = exchange.respond(challenge, &Secret::new(b"pencil".into()));
         for last in ["", "v=", "e=invalid-proof", &format!("v={}", STANDARD.encode([0; 32]))] {
             assert!(!response.is_confirmed_by(last.as_bytes()), "{last}");
         }
