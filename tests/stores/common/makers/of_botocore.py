@@ -185,6 +185,8 @@ class Tool:
         if case.chance(0.02):
             env |= {"AWS_PROFILE": "ci", "AWS_DEFAULT_PROFILE": "default"}
             case.is_odd, case.warning = True, None
+            # If dlock can do without the files, it warns and takes no region from them.
+            env["AWS_DEFAULT_REGION"] = region
         # Without a region, a role of another partition would be asked for at the wrong STS.
         if case.chance(0.3) or region in PARTITIONS:
             env[case.pick("AWS_REGION", "AWS_DEFAULT_REGION")] = region
