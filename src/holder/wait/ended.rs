@@ -128,13 +128,7 @@ fn check_alive(
 
 /// Reads a key within `timeout`. A probe follows soon, because a firewall may have forgotten the idle connections.
 fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
-    let limits = RequestLimits {
-        overdue: timeout / 4,
-        slow: timeout,
-        failover_window: Duration::ZERO,
-        crowded: Duration::ZERO,
-        ..RequestLimits::brief(WAITER_TTL, timeout, timeout)
-    };
+    let limits = RequestLimits { overdue: timeout / 4, slow: timeout, ..last_limits(timeout) };
     let (key, end) = (key.clone(), BootInstant::now().after(timeout));
     let attempt = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
     Request { store, limits, deadline: &|| end, renews: None }.send(attempt).map(drop)
@@ -151,12 +145,17 @@ fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Durat
     let limits = RequestLimits {
         overdue: LEAVE_TIME,
         slow: LEAVE_TIME,
-        // Hundreds of waiters may leave at once, so they open no connections for a last chance.
-        failover_window: Duration::ZERO,
         crowded: timeout.min(LEAVE_TIME),
         // A waiter that stays in the queue delays the others. A caller in a hurry cannot help that.
         contended: if timeout >= RELEASE_TIMEOUT { WAITER_TTL } else { timeout },
-        ..RequestLimits::brief(WAITER_TTL, timeout, timeout)
+        ..last_limits(timeout)
     };
     release_until(store, key, level, None, limits)
+}
+
+/// Returns the limits of a request after a wait. Hundreds of waiters may leave at once, so they open no connections for a last
+/// chance.
+fn last_limits(timeout: Duration) -> RequestLimits {
+    let brief = RequestLimits::brief(WAITER_TTL, timeout, timeout);
+    RequestLimits { failover_window: Duration::ZERO, crowded: Duration::ZERO, ..brief }
 }
