@@ -340,28 +340,25 @@ fn a_store_that_falls_silent_early_in_a_wait_is_not_busy(store: &Store) {
     }
 }
 
-#[test(all(redis, postgres, mysql, nats, etcd), calm)]
-fn a_key_stays_busy_if_only_the_open_connections_of_a_wait_answer(store: &Store) {
+/// Checks that `dlock wait` calls a key busy, although this `fault` occurs shortly before `-w` is over.
+fn assert_key_stays_busy(store: &Store, fault: impl FnOnce(&SlowProxy)) {
     let proxy = SlowProxy::before(store);
     assert!(proxy.store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
     let mut waiter = Running::start(&mut proxy.store.dlock(&["wait", "-v", "-w", "7s", "k"]));
     waiter.await_message("held by");
-    // The watch opens its connections first.
+    // The fault has to come so late that the watch has its connections, and does not notice it.
     std::thread::sleep(Duration::from_secs(5));
-    proxy.ignore_new_connections();
+    fault(&proxy);
     let done = waiter.finish();
     assert_eq!(done.status.code(), Some(75), "{done:#?}");
 }
 
 #[test(all(redis, postgres, mysql, nats, etcd), calm)]
+fn a_key_stays_busy_if_only_the_open_connections_of_a_wait_answer(store: &Store) {
+    assert_key_stays_busy(store, SlowProxy::ignore_new_connections);
+}
+
+#[test(all(redis, postgres, mysql, nats, etcd), calm)]
 fn a_key_stays_busy_if_a_firewall_forgets_the_connections_of_a_wait(store: &Store) {
-    let proxy = SlowProxy::before(store);
-    assert!(proxy.store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
-    let mut waiter = Running::start(&mut proxy.store.dlock(&["wait", "-v", "-w", "7s", "k"]));
-    waiter.await_message("held by");
-    // The fault has to come so late that the watch does not notice it.
-    std::thread::sleep(Duration::from_secs(5));
-    proxy.forget_connections();
-    let done = waiter.finish();
-    assert_eq!(done.status.code(), Some(75), "{done:#?}");
+    assert_key_stays_busy(store, SlowProxy::forget_connections);
 }
