@@ -105,7 +105,7 @@ impl<F> Ended<F> {
     }
 }
 
-/// Fails if the store has fallen silent during a wait. A waiter in a queue learns that from its `release`, and others from a read.
+/// Fails unless the store still serves this client. A waiter in a queue learns that from its `release`, and others from a read.
 fn check_alive(
     store: &Arc<dyn Store>,
     release: Option<&Result<Released, StoreError>>,
@@ -117,19 +117,16 @@ fn check_alive(
         (None, Some(taken)) => read_head(store, &taken.key, RELEASE_TIMEOUT.min(limit.spare_time())).err(),
         (None, None) => None,
     };
-    match error {
-        Some(error) if error.kind() == ErrorKind::Unreachable => {
-            Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default()))
-        }
-        // Any other error is an answer. For example, the waiters themselves may have filled the server.
-        _ => Ok(()),
-    }
+    // A lost race shows a store at work. A refusal for lack of room does not: it may come from a proxy without a server.
+    let doubt = error.filter(|error| error.kind() != ErrorKind::Contended);
+    doubt.map_or(Ok(()), |error| Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default())))
 }
 
 /// Reads a key within `timeout`. A probe follows soon, because a firewall may have forgotten the idle connections.
 fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
     let limits = RequestLimits { overdue: timeout / 4, slow: timeout, ..last_limits(timeout) };
     let (key, end) = (key.clone(), BootInstant::now().after(timeout));
+    // A read takes no timeout, and each attempt may last until the end.
     let attempt = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
     Request { store, limits, deadline: &|| end, renews: None }.send(attempt).map(drop)
 }
@@ -156,6 +153,5 @@ fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Durat
 /// Returns the limits of a request after a wait. Hundreds of waiters may leave at once, so they open no connections for a last
 /// chance.
 fn last_limits(timeout: Duration) -> RequestLimits {
-    let brief = RequestLimits::brief(WAITER_TTL, timeout, timeout);
-    RequestLimits { failover_window: Duration::ZERO, crowded: Duration::ZERO, ..brief }
+    RequestLimits { failover_window: Duration::ZERO, ..RequestLimits::brief(WAITER_TTL, timeout, timeout) }
 }

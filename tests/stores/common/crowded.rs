@@ -1,12 +1,14 @@
 //! A store that answers, but has no room for another client: a run waits for as long as `-w` allows, and no longer.
 
 use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::slow::await_renewal;
 use crate::support::address::PORT;
 use crate::support::postgres::{self, Pooler, has_pooler, has_postgres};
-use crate::support::relay::{Connections, Relay, Verdict, pump};
+use crate::support::relay::{Connections, Relay, Verdict, end, pump};
 use crate::support::slow::SlowProxy;
 use crate::support::{Running, Store, has, mysql, nats, redis, wait_for};
 
@@ -163,7 +165,7 @@ fn ends_in_doubt(store: &Store, fail: impl FnOnce(), cause: &str) {
     let kinds: [&[&str]; 3] =
         [&["run", "-E", "0", "a", "--", "true"], &["run", "-E", "0", "a", "--or", "b", "--", "true"], &["wait", "a"]];
     let mut waiters =
-        kinds.map(|args| Running::start(&mut store.dlock(&[&args[..1], &["-v", "-w", "6s"], &args[1..]].concat())));
+        kinds.map(|args| Running::start(&mut store.dlock(&[&args[..1], &["-v", "-w", "8s"], &args[1..]].concat())));
     for waiter in &mut waiters {
         waiter.await_message("held by");
     }
@@ -174,15 +176,45 @@ fn ends_in_doubt(store: &Store, fail: impl FnOnce(), cause: &str) {
     }
 }
 
-#[test(ci(redis), calm)]
-fn a_dead_redis_behind_a_proxy_that_passes_tls_on_is_not_busy() {
-    let Some(mut server) = redis_with_tls(&[]) else { return };
+/// Starts a proxy that passes TLS on, and returns it with its store. It closes new connections once its health check `has_failed`.
+fn tls_proxy(server: &redis::Server, has_failed: Arc<AtomicBool>) -> (Relay, Store) {
     let (host, port) = (server.host.clone(), redis::tls::PORT + 1);
-    let _proxy = Relay::at((host.clone(), port), (host, redis::tls::PORT), Connections::default(), |pair| {
+    let proxy = Relay::at((host.clone(), port), (host, redis::tls::PORT), Connections::default(), move |pair| {
+        if has_failed.load(Ordering::Relaxed) {
+            return end([pair.client, pair.server]);
+        }
         pump((&pair.client, &pair.server), |_| Verdict::Forward);
         pump((&pair.server, &pair.client), |_| Verdict::Forward);
     });
-    ends_in_doubt(&over_tls(&server, port), || server.kill(), "TLS handshake");
+    (proxy, over_tls(server, port))
+}
+
+#[test(ci(redis), calm)]
+fn a_dead_redis_behind_a_proxy_that_passes_tls_on_is_not_busy() {
+    let Some(mut server) = redis_with_tls(&[]) else { return };
+    let (_proxy, store) = tls_proxy(&server, Arc::default());
+    ends_in_doubt(&store, || server.kill(), "TLS handshake");
+}
+
+#[test(ci(redis), calm)]
+fn a_frozen_redis_behind_a_proxy_with_a_health_check_is_not_busy() {
+    let Some(server) = redis_with_tls(&[]) else { return };
+    let has_failed = Arc::<AtomicBool>::default();
+    let (_proxy, store) = tls_proxy(&server, Arc::clone(&has_failed));
+    let fail = || {
+        server.freeze();
+        has_failed.store(true, Ordering::Relaxed);
+    };
+    ends_in_doubt(&store, fail, "redis at");
+}
+
+#[test(all(postgres), calm)]
+fn a_frozen_postgres_behind_a_pooler_of_sessions_is_not_busy() {
+    if has_postgres() && has_pooler() {
+        let server = postgres::Server::start(&[]);
+        let pooler = Pooler::before(&server, &["pool_mode = session"]);
+        ends_in_doubt(&Store::new().at_url(&pooler.url()), || server.freeze(), "postgres at");
+    }
 }
 
 #[test(all(postgres), calm)]
