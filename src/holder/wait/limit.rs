@@ -25,7 +25,7 @@ pub(crate) struct WaitLimit {
     pub(super) has_waited: bool,
     /// Whether it has done so without finding a key busy.
     pub(super) is_only_crowded: bool,
-    /// The longest time that an attempt has taken, if the store is slow.
+    /// The longest time that the store has taken for an answer, if it is slow.
     pub(super) slow_answer: Option<Duration>,
     /// When a run that has given up has to be done with the store.
     leave_by: Option<BootInstant>,
@@ -66,7 +66,7 @@ impl WaitLimit {
         self.until.filter(|_| self.has_waited)
     }
 
-    pub(super) fn note_attempt(&mut self, took: Duration) {
+    pub(super) fn note_answer(&mut self, took: Duration) {
         if took > GRACE {
             self.slow_answer = self.slow_answer.max(Some(took));
         }

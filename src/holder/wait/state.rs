@@ -241,8 +241,8 @@ impl State {
     /// Returns the step after the `last` one.
     fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
         let was_watching = matches!(last, Step::Watch(_));
-        if matches!(last, Step::Attempt(_)) {
-            self.limit.note_attempt(now.since(self.step_began));
+        if matches!(last, Step::Attempt(_)) && !matches!(news, News::Failed(_)) {
+            self.limit.note_answer(now.since(self.step_began));
         }
         match news {
             News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
@@ -446,4 +446,23 @@ impl State {
 /// Returns whether an attempt that `took` this long has used up its time.
 fn has_timed_out(step: Step, took: Duration) -> bool {
     matches!(step, Step::Attempt(timeout) if took > timeout * 9 / 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::holder::Timeouts;
+
+    #[test]
+    fn an_attempt_without_an_answer_does_not_excuse_the_store_as_slow() {
+        let at = |millis| BootInstant::since_boot(Duration::from_millis(millis));
+        let timeouts = Timeouts { wait: Some(Duration::from_secs(10)), store: Duration::from_secs(10) };
+        let (mut state, _) = State::start(WaitLimit::new(timeouts, at(0)), at(0), false, Duration::ZERO);
+        let silence = News::Failed(StoreError::new(ErrorKind::Unreachable, "it did not answer in time"));
+        for (millis, news) in [(10, News::Taken), (5100, News::Woken), (10_100, silence)] {
+            state.next(at(millis), news, false, Duration::ZERO);
+        }
+        assert!(matches!(state.end(at(10_100)), Some(End::GaveUp)));
+        assert!(state.limit.needs_fresh_answer(at(10), at(10_100)));
+    }
 }
