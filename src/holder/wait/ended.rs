@@ -105,7 +105,7 @@ impl<F> Ended<F> {
     }
 }
 
-/// Fails unless the store still serves this client. A waiter in a queue learns that from its `release`, and others from a read.
+/// Fails unless the store itself still answers. A waiter in a queue learns that from its `release`, and others from a read.
 fn check_alive(
     store: &Arc<dyn Store>,
     release: Option<&Result<Released, StoreError>>,
@@ -117,8 +117,8 @@ fn check_alive(
         (None, Some(taken)) => read_head(store, &taken.key, RELEASE_TIMEOUT.min(limit.spare_time())).err(),
         (None, None) => None,
     };
-    // A lost race shows a store at work. A refusal for lack of room does not: it may come from a proxy without a server.
-    let doubt = error.filter(|error| error.kind() != ErrorKind::Contended);
+    // A lost race or a locked table shows a store at work. A refusal for lack of room may come from a proxy without a server.
+    let doubt = error.filter(|error| error.kind() != ErrorKind::Contended && !error.is_blocked());
     doubt.map_or(Ok(()), |error| Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default())))
 }
 

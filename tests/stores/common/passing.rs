@@ -118,6 +118,21 @@ fn a_locked_table_of_mysql_is_crowded() {
 }
 
 #[test(all(mysql), calm)]
+fn a_key_stays_busy_if_a_dump_locks_the_table_at_the_end_of_a_wait() {
+    if mysql::has_mysql() {
+        let store = Store::on_own_mysql(mysql::Server::start(&[]));
+        assert!(store.run(&["acquire", "k", "--ttl", "5m"]).status.success());
+        let mut waiter = Running::start(&mut store.dlock(&["run", "-v", "-w", "7s", "k", "--", "true"]));
+        waiter.await_message("held by");
+        let mut dump = Running::start(store.mysql_client().args(["-e", "LOCK TABLES dlock READ; SELECT 1; \\! cat"]));
+        dump.read_line().expect("the table is locked");
+        let done = waiter.finish();
+        assert_eq!(done.status.code(), Some(75), "{done:#?}");
+        dump.finish();
+    }
+}
+
+#[test(all(mysql), calm)]
 fn a_holder_on_mysql_does_not_need_the_table_of_the_waiters() {
     if mysql::has_mysql() {
         let store = Store::on_own_mysql(mysql::Server::start(&[]));
