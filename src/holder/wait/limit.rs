@@ -66,7 +66,7 @@ impl WaitLimit {
         self.until.filter(|_| self.has_waited)
     }
 
-    pub(super) fn note_answer(&mut self, took: Duration) {
+    pub(super) fn note_latency(&mut self, took: Duration) {
         if took > GRACE {
             self.slow_answer = self.slow_answer.max(Some(took));
         }

@@ -242,7 +242,7 @@ impl State {
     fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
         let was_watching = matches!(last, Step::Watch(_));
         if matches!(last, Step::Attempt(_)) && !matches!(news, News::Failed(_)) {
-            self.limit.note_answer(now.since(self.step_began));
+            self.limit.note_latency(now.since(self.step_began));
         }
         match news {
             News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
