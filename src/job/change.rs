@@ -18,8 +18,14 @@ fn is_moved(run: Occurrence, later: Neighbours) -> bool {
     let is_nearest = distance * 2 <= time.since(later.previous);
     // Otherwise the run of a Sunday would count for Monday in `MON-FRI`.
     let is_near = distance * 2 < next.since(time);
-    // A time that its own schedule has, too, or a later one, needs a run of its own.
-    is_nearest && is_near && time < run.next
+    is_nearest && is_near && is_in_first_half(run, time)
+}
+
+/// Returns whether a `later` time is nearer to a `run` than to the next time of the run's own schedule.
+///
+/// Otherwise the run of a monthly job would count for the end of the year, if it becomes a yearly job in December.
+fn is_in_first_half(run: Occurrence, later: Timestamp) -> bool {
+    later.since(run.time) * 2 < run.next.since(run.time)
 }
 
 /// Returns whether a `run` covers or counts for a `time` of any schedule. The `starts` may know the neighbours of that time.
@@ -29,7 +35,7 @@ pub(super) fn covers(run: Occurrence, time: Timestamp, starts: Option<&Starts>) 
     }
     match starts.and_then(Starts::neighbours) {
         Some(later) if later.occurrence.time == time => is_moved(run, later),
-        _ => time < run.next && time.since(run.time) <= MAX_SHIFT,
+        _ => is_in_first_half(run, time) && time.since(run.time) <= MAX_SHIFT,
     }
 }
 
@@ -104,6 +110,10 @@ mod tests {
             ("0 3 * * SUN", "07T03:00", "0 3 * * MON-FRI", "07T03:00"),
             ("0 3 * * SUN", "07T03:00", "0 3 * * MON", "08T03:00"),
             ("0 3 * * TUE", "02T03:00", "0 3 * * MON,FRI", "02T03:00"),
+            ("0 3 1 * *", "01T03:00", "0 3 31 3 *", "01T03:00"),
+            ("0 3 1 * *", "01T03:00", "0 3 10 3 *", "10T03:00"),
+            ("0 3 * * SUN", "07T03:00", "0 3 13 * *", "07T03:00"),
+            ("0 3 * * *", "09T03:00", "0 2 10 * *", "09T03:00"),
         ] {
             let run = calendar(old).occurrence_at(at(time)).expect("it occurs");
             assert_eq!((run.time, calendar(new).counts_for(run)), (at(time), at(counted)), "'{old}' to '{new}'");

@@ -92,7 +92,10 @@ fn needed_times(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
 fn has_success(month: &Month, log: &Log, time: Timestamp) -> bool {
     let stands_for = |own: &Times, other: &Times, success: Timestamp| {
         let is_between = |between: &Timestamp| success.min(time) <= *between && *between <= success.max(time);
-        own.times.iter().filter(|own| is_between(own)).eq([&time])
+        // A run stands for no time that is nearer to the next one of its own schedule.
+        let next = other.calendar.next_after(success).unwrap_or(success);
+        time.since(success) * 2 < next.since(success)
+            && own.times.iter().filter(|own| is_between(own)).eq([&time])
             && other.times.iter().filter(|other| is_between(other)).eq([&success])
     };
     let Month { old, new, .. } = month;

@@ -81,3 +81,17 @@ fn a_monthly_time_that_is_moved_into_the_past_is_missed() {
     job.at("15T12:00", &line(10)).says(75, &["the next attempt is for 2025-04-10T03:00"]);
     assert_eq!(job.at("15T12:05", "overdue k").status.code(), Some(1));
 }
+
+#[test]
+fn a_rarer_schedule_gets_its_first_time_if_that_is_half_an_old_interval_away() {
+    for (old, last, new, next) in [
+        ("0_3_1_*_*", "01T03:00", "0_3_31_3_*", "31T03:00"),
+        ("0_3_*_*_SUN", "02T03:00", "0_3_6_*_*", "06T03:00"),
+        ("0_3_*_*_*", "09T03:00", "0_15_9_*_*", "09T15:00"),
+    ] {
+        for code in [0, 1] {
+            let job = Job::new();
+            assert!(job.starts(last, old, code) && job.starts(next, new, 0), "{old} with {code}");
+        }
+    }
+}
