@@ -15,7 +15,7 @@ use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::{GRACE, JobState};
 use crate::model::{Record, Timestamp, matches};
-use crate::output::{self, Column, Stream, Table, Terminal};
+use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 use crate::store::OpenMode;
 
 /// The columns of the table, which has a row for each job.
@@ -27,6 +27,18 @@ const COLUMNS: [Column; 7] = [
     Column::fixed("LAST RUN"),
     Column::elastic("WHO"),
     Column::elastic("SCHEDULE"),
+];
+
+/// The steps that fit the table to a narrow terminal. The job and its result stay.
+const NARROWING: [Narrowing; 8] = [
+    Narrowing::Cut("WHO", 12),
+    Narrowing::Cut("RESULT", 24),
+    Narrowing::Drop("SCHEDULE"),
+    Narrowing::Drop("LAST RUN"),
+    Narrowing::Drop("ATTEMPTS"),
+    Narrowing::Drop("WHO"),
+    Narrowing::Cut("RESULT", 12),
+    Narrowing::Drop("DUE"),
 ];
 
 /// Lists the overdue jobs. Returns code 1 if there is one or if a name matches no job, and 0 only if all records could be read.
@@ -98,7 +110,7 @@ fn job_json(job: &Record, now: Timestamp) -> Value {
 }
 
 fn table(jobs: &[&Record], now: Timestamp) -> Table {
-    let mut table = Table::new(&COLUMNS);
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for record in jobs {
         let job = JobState::of(record, now);
         let attempt = LastAttempt::of(job).filter(|_| job.is_tried());

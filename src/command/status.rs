@@ -25,7 +25,7 @@ use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Holder, Key, OwnerInfo, Record, Timestamp};
-use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live, truncate};
+use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live};
 use crate::store::{ErrorKind, OpenMode};
 use crate::sys;
 
@@ -57,7 +57,7 @@ const NARROWING: [Narrowing; 11] = [
     Narrowing::Drop("FOR"),
 ];
 
-/// The most columns of a key in the state of a holder.
+/// The most columns of a key in the state of a holder, at a terminal.
 const KEY_WIDTH: usize = 30;
 
 /// How often `--watch` redraws the table, because it shows ages.
@@ -259,7 +259,7 @@ impl WatchView {
         let Some(terminal) = Terminal::of(Stream::Stdout) else { return };
         let records = self.visible_records();
         let now = time.after(BootInstant::now().since(read_at));
-        let mut lines = table(&records, &self.waiting, now).lines(Some(terminal));
+        let mut lines = table(&records, &self.waiting, now, Some(terminal)).lines(Some(terminal));
         if let Some(jobs) = job_state::table(&records, now) {
             lines.push(Line::from(""));
             lines.extend(jobs.lines(Some(terminal)));
@@ -301,11 +301,12 @@ fn json_text<'a>(store: &str, keys: &[Value], records: impl IntoIterator<Item = 
 /// Returns the table of the keys, and below it that of their jobs with a schedule.
 fn text(records: &[Record], waiting: &WaitingHolders, now: Timestamp, terminal: Option<Terminal>) -> String {
     let jobs = job_state::table(records, now).map(|jobs| format!("\n{}", jobs.render(terminal)));
-    table(records, waiting, now).render(terminal) + &jobs.unwrap_or_default()
+    table(records, waiting, now, terminal).render(terminal) + &jobs.unwrap_or_default()
 }
 
-fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp) -> Table {
-    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING);
+fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp, terminal: Option<Terminal>) -> Table {
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
+    let awaited = awaited_keys(records, waiting, terminal);
     let is_paused = |record: &Record| record.holders.iter().any(|hold| hold.pause.is_some());
     for Record { key, holders, queue, fence, .. } in records {
         if holders.is_empty() {
@@ -326,7 +327,7 @@ fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp) -> Table 
                 continue;
             }
             let fence = fence.filter(|_| hold.pause.is_none());
-            let wait = waiting.awaited_by(hold).map(|key| format!(", waits for {}", truncate(key.as_str(), KEY_WIDTH)));
+            let wait = waiting.awaited_by(hold).map(|key| format!(", waits for {}", awaited[key.as_str()]));
             let state = state(hold) + &wait.unwrap_or_default();
             table.push(row(key.as_str(), state, Some(Client { age, info: &hold.info }), [left, lease, fence]));
         }
@@ -342,6 +343,21 @@ fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp) -> Table 
         }
     }
     table
+}
+
+/// Returns how the table shows each key that a holder waits for.
+fn awaited_keys<'a>(
+    records: &'a [Record],
+    waiting: &'a WaitingHolders,
+    terminal: Option<Terminal>,
+) -> BTreeMap<&'a str, String> {
+    let holders = records.iter().flat_map(|record| &record.holders);
+    let awaited = holders.filter_map(|hold| waiting.awaited_by(hold));
+    // A cut key must not look like that of another row either.
+    let keys: Vec<&str> = awaited.chain(records.iter().map(|record| &record.key)).map(Key::as_str).collect();
+    let short = terminal.and_then(|_| output::shorten_keys(&keys, KEY_WIDTH, output::ELLIPSIS));
+    let shown = short.unwrap_or_else(|| keys.iter().map(|key| (*key).to_owned()).collect());
+    keys.into_iter().zip(shown).collect()
 }
 
 /// The holder or the waiter of a row.

@@ -3,6 +3,7 @@
 //!
 //! Messages go to stderr, as `dlock: …` or as JSON. Only requested output goes to stdout.
 
+mod keys;
 pub mod live;
 mod redact;
 mod table;
@@ -21,11 +22,13 @@ use crate::codes::MessageCode;
 
 pub use log::Level;
 
+pub(crate) use self::keys::{ShownKey, fit_keys, shorten_keys};
 pub(crate) use self::redact::hide_command;
 pub use self::redact::{hide_arguments, redact, secrets};
 pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};
 pub use self::terminal::{Stream, Terminal};
+pub(crate) use self::text::{ELLIPSIS, cut_in_the_middle, is_misleading};
 pub use self::text::{escape, escape_json, truncate, width, wrap};
 #[doc(hidden)]
 pub use crate::compat::aliases::output::*;

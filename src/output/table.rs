@@ -1,7 +1,8 @@
 //! Formats tables with aligned columns that fit the width of a terminal.
 
+use super::keys::{ShownKey, fit_keys};
 use super::terminal::Terminal;
-use super::text::{escape, truncate, width};
+use super::text::{ELLIPSIS, escape, truncate, width};
 
 /// The number of spaces between two columns.
 const GAP: usize = 2;
@@ -51,6 +52,8 @@ pub struct Table {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
     narrowing: &'static [Narrowing],
+    /// Whether the first column has keys.
+    has_keys: bool,
 }
 
 impl Column {
@@ -91,13 +94,19 @@ impl Table {
     /// Creates a table without rows.
     #[must_use]
     pub fn new(columns: &'static [Column]) -> Self {
-        Self { columns, rows: Vec::new(), narrowing: &[] }
+        Self { columns, rows: Vec::new(), narrowing: &[], has_keys: false }
     }
 
     /// Sets the steps that fit the table to a narrow terminal, beginning with the one that loses least.
     #[must_use]
     pub(crate) fn narrowed_by(self, narrowing: &'static [Narrowing]) -> Self {
         Self { narrowing, ..self }
+    }
+
+    /// Marks the first column as one of keys. It is the last one to be cut, and no two of its keys look alike.
+    #[must_use]
+    pub(crate) fn with_keys(self) -> Self {
+        Self { has_keys: true, ..self }
     }
 
     /// Adds a row with one cell for each column.
@@ -118,8 +127,21 @@ impl Table {
     pub fn lines(&self, screen: Option<Terminal>) -> Vec<Line> {
         let widths = self.widths(screen.map(|screen| screen.room()));
         let header = Line { text: align(self.columns.iter().map(|column| column.title), &widths), bold: true };
-        let row = |row: &Vec<String>| Line::from(align(row.iter().map(String::as_str), &widths));
-        std::iter::once(header).chain(self.rows.iter().map(row)).collect()
+        let mut keys =
+            screen.filter(|_| self.has_keys).map(|screen| self.keys(&widths, screen.room(), ELLIPSIS).into_iter());
+        let mut lines = vec![header];
+        for row in &self.rows {
+            let key = keys.as_mut().and_then(Iterator::next);
+            let cells = key.iter().map(|key| &key.cell).chain(row.iter().skip(key.iter().len()));
+            let text = align(cells.map(String::as_str), &widths);
+            lines.extend(key.into_iter().flat_map(|key| key.above).chain([text]).map(Line::from));
+        }
+        lines
+    }
+
+    /// Returns the key of each row, for columns of these `widths` on lines of `line_width`.
+    pub(crate) fn keys(&self, widths: &[usize], line_width: usize, mark: char) -> Vec<ShownKey> {
+        fit_keys(&self.cells(0).collect::<Vec<_>>(), widths[0].min(line_width), line_width, mark)
     }
 
     /// Returns the widths of the columns within `max_width`. A column that is omitted has the width 0, or none.
@@ -170,13 +192,16 @@ impl Table {
         widths
     }
 
-    /// Makes the widest elastic columns narrower until all fit into `max_width`. Returns `None` if that is impossible.
+    /// Makes the widest elastic columns narrower, keys last, until all fit into `max_width`. Returns `None` if that is impossible.
     fn shrink(&self, natural: &[usize], max_width: usize) -> Option<Vec<usize>> {
         let mut widths = natural.to_vec();
         while total_width(&widths) > max_width {
-            let elastic = widths.iter_mut().zip(self.columns).filter(|(_, column)| column.fit == Fit::Elastic);
-            let widest = elastic.map(|(width, _)| width).filter(|width| **width > MIN_ELASTIC_WIDTH).max()?;
-            *widest -= 1;
+            let may_shrink =
+                |column: &usize| self.columns[*column].fit == Fit::Elastic && widths[*column] > MIN_ELASTIC_WIDTH;
+            let is_key = |column: usize| self.has_keys && column == 0;
+            let widest =
+                (0..widths.len()).filter(may_shrink).max_by_key(|column| (!is_key(*column), widths[*column]))?;
+            widths[widest] -= 1;
         }
         Some(widths)
     }

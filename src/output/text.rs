@@ -8,14 +8,14 @@ use unicode_width::UnicodeWidthChar as _;
 const EMOJI_FORM: char = '\u{fe0f}';
 
 /// The mark at the end of text that was cut.
-const ELLIPSIS: char = '…';
+pub(crate) const ELLIPSIS: char = '…';
 
 /// Returns whether a character could make text on a terminal look like something else.
 ///
 /// These are control characters, line breaks and invisible characters. Invisible are those with the Unicode property
 /// `Default_Ignorable_Code_Point`: bidi controls and marks, fillers, zero-width spaces and tag characters. Joiners
 /// (U+200C, U+200D) and variation selectors are allowed, because Persian, Indic scripts and emoji need them.
-fn is_misleading(c: char) -> bool {
+pub(crate) fn is_misleading(c: char) -> bool {
     c.is_control()
         || matches!(c,
             '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180e}'
@@ -70,24 +70,33 @@ pub fn width(text: &str) -> usize {
     text.chars().map(columns).sum()
 }
 
-/// Cuts `text` to at most `room` columns.
-#[must_use]
-pub fn truncate(text: &str, room: usize) -> String {
+/// Cuts `text` to `room` columns. It keeps at most `start` columns of its start, then comes the `mark`, and then its end.
+pub(crate) fn cut_in_the_middle(text: &str, room: usize, start: usize, mark: char) -> String {
     if width(text) <= room {
         return text.to_owned();
     }
-    // Not even the mark fits.
-    if room == 0 {
-        return String::new();
-    }
-    let mut used = columns(ELLIPSIS);
-    let fits = |c: &char| {
-        used += columns(*c);
+    let Some(room) = room.checked_sub(1) else { return String::new() };
+    let start = first_columns(text.chars(), start.min(room));
+    let end: String = first_columns(text.chars().rev(), room - width(&start)).chars().rev().collect();
+    format!("{start}{mark}{end}")
+}
+
+fn first_columns(characters: impl Iterator<Item = char>, room: usize) -> String {
+    let mut used = 0;
+    let fits = |character: &char| {
+        used += columns(*character);
         used <= room
     };
-    let mut cut: String = text.chars().take_while(fits).collect();
-    cut.push(ELLIPSIS);
-    cut
+    characters.take_while(fits).collect()
+}
+
+/// Cuts `text` to at most `room` columns.
+#[must_use]
+pub fn truncate(text: &str, room: usize) -> String {
+    if width(text) <= room || room == 0 {
+        return first_columns(text.chars(), room);
+    }
+    format!("{}{ELLIPSIS}", first_columns(text.chars(), room - 1))
 }
 
 /// Wraps `text` at spaces into lines of at most `room` columns. A longer word gets a line of its own.

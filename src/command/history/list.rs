@@ -46,8 +46,8 @@ const NARROWING_OF_ALL: [Narrowing; 10] = [
     Narrowing::Cut("WHO", 12),
     Narrowing::Cut("HOW", 16),
     Narrowing::Drop("WAITED"),
-    Narrowing::Cut("KEY", 20),
     Narrowing::Drop("HELD"),
+    Narrowing::Drop("WHO"),
 ];
 
 /// The cells of a row without its key, and the time by which it is ordered.
@@ -78,7 +78,7 @@ pub(super) fn table_of_all(pasts: &[Past], now: Timestamp) -> Table {
         all.extend(rows(past, now).into_iter().map(|row| (&past.record.key, row)));
     }
     all.sort_by_key(|(_, row)| row.at);
-    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING_OF_ALL);
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING_OF_ALL).with_keys();
     for (key, row) in all {
         table.push([key.to_string()].into_iter().chain(row.into_cells()));
     }

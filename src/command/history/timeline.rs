@@ -10,14 +10,17 @@ use crate::command::view::messages;
 use crate::command::view::picture::Style;
 use crate::job::{JobState, Missed};
 use crate::model::Timestamp;
-use crate::output::{self, Terminal, width};
+use crate::output::{self, ShownKey, Terminal, width};
 
 /// The blanks between the key, the columns and the summary.
 const GAP: &str = "  ";
 
+/// The width that long keys leave to the columns and the summary.
+const LEAST_REST: usize = 30;
+
 /// Returns the timeline of these keys. The end of `time` is the present of the store.
 pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Terminal>) -> String {
-    let style = Style::of(terminal);
+    let style = Style::of(terminal).with_keys(pasts.iter().map(|past| &past.record.key));
     let now = time.end;
     let keys: Vec<String> = pasts.iter().map(|past| output::escape(past.record.key.as_str())).collect();
     let missed: Vec<Option<Missed>> = pasts.iter().map(|past| Missed::of(JobState::of(past.record, now))).collect();
@@ -29,7 +32,10 @@ pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Term
         summary::facts(&pasts[row], first_miss, &earlier[row], &time)
     };
     let facts: Vec<Vec<String>> = rows.map(facts_of).collect();
-    let key_width = keys.iter().map(|key| width(key)).max().unwrap_or(0).min(style.width * 3 / 10);
+    let widest_key = style.width.saturating_sub(LEAST_REST).max(style.width * 3 / 10);
+    let key_width = keys.iter().map(|key| width(key)).max().unwrap_or(0).min(widest_key);
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    let keys = output::fit_keys(&keys, key_width, style.width, style.cut_mark());
     let room = style.width.saturating_sub(key_width + 2 * GAP.len());
     // The axis has only round units, so the summaries get what it leaves over.
     let longest = facts.iter().map(|facts| width(&facts.join(", "))).max().unwrap_or(0);
@@ -38,10 +44,10 @@ pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Term
 
     let mut lines = vec![format!("{:key_width$}{GAP}{}", "", axis.labels(room + GAP.len()))];
     let mut used = BTreeSet::new();
-    for (row, past) in pasts.iter().enumerate() {
+    for (row, (past, ShownKey { above, cell: key })) in pasts.iter().zip(keys).enumerate() {
         let columns = activity::columns(past, missed[row].as_ref(), &earlier[row], &axis, now);
         used.extend(columns.iter().copied());
-        let key = style.cut_in_the_middle(&keys[row], key_width);
+        lines.extend(above);
         let blanks = " ".repeat(key_width.saturating_sub(width(&key)));
         lines.push(format!(
             "{key}{blanks}{GAP}{}{GAP}{}",

@@ -23,15 +23,14 @@ const STATE: usize = 1;
 const DAYS: usize = 5;
 
 /// The steps that fit the table to its width. The job and its state stay.
-const NARROWING: [Narrowing; 9] = [
+const NARROWING: [Narrowing; 8] = [
     Narrowing::Drop("SCHEDULE"),
     Narrowing::Cut("HOST", 8),
-    Narrowing::Cut("JOB", 24),
     Narrowing::Drop("TOOK"),
-    Narrowing::Cut("JOB", 16),
     Narrowing::Drop("HOST"),
     Narrowing::Drop("NEXT"),
     Narrowing::Drop("14 DAYS"),
+    Narrowing::Drop("35 DAYS"),
     Narrowing::Drop("LAST RUN"),
 ];
 
@@ -52,8 +51,9 @@ const fn columns(days: &'static str) -> [Column; 8] {
 pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> String {
     let style = Style::of(terminal).with_gaps();
     let (columns, days) = if style.width < WIDE { (&TWO_WEEKS, 14) } else { (&FIVE_WEEKS, Unit::Day.kept()) };
+    let style = style.with_keys(jobs.iter().map(|job| job.key));
     let today = messages::local_time(now);
-    let mut table = Table::new(columns).narrowed_by(&NARROWING);
+    let mut table = Table::new(columns).narrowed_by(&NARROWING).with_keys();
     for job in jobs {
         let run = job.run.as_ref();
         let cells = [
@@ -72,8 +72,11 @@ pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> 
     let titles = columns.map(|column| column.title.to_owned());
     let mut lines = vec![style.bold(&line(&style, &titles, &widths, |_, title| title))];
     let mut used = BTreeSet::new();
-    for (job, cells) in jobs.iter().zip(table.rows()) {
-        lines.push(line(&style, cells, &widths, |column, text| match column {
+    let keys = table.keys(&widths, style.width, style.cut_mark());
+    for ((job, key), cells) in jobs.iter().zip(keys).zip(table.rows()) {
+        lines.extend(key.above);
+        let cells = [&[key.cell], &cells[1..]].concat();
+        lines.push(line(&style, &cells, &widths, |column, text| match column {
             STATE => style.tint(&text, colour_of(job.standing)),
             DAYS => {
                 let activities = last_days(job, days, now);

@@ -3,7 +3,7 @@
 use super::messages;
 use crate::job::{Attempt, JobState};
 use crate::model::{CommandExit, Event, EventKind, OwnerInfo, Record, Timestamp};
-use crate::output::{Column, Table};
+use crate::output::{Column, Narrowing, Table};
 
 /// The columns of the table of `dlock status`, which has a row for each job.
 const COLUMNS: [Column; 5] = [
@@ -12,6 +12,15 @@ const COLUMNS: [Column; 5] = [
     Column::fixed("NEXT"),
     Column::elastic("SCHEDULE"),
     Column::elastic("ZONE"),
+];
+
+/// The steps that fit that table to a narrow terminal.
+const NARROWING: [Narrowing; 5] = [
+    Narrowing::Cut("SCHEDULE", 16),
+    Narrowing::Cut("ZONE", 8),
+    Narrowing::Drop("ZONE"),
+    Narrowing::Drop("SCHEDULE"),
+    Narrowing::Drop("LAST SUCCESS"),
 ];
 
 /// How to make up for a missed time. Only the line of the job has all its keys and limits.
@@ -78,7 +87,7 @@ pub(in crate::command) fn table(records: &[Record], now: Timestamp) -> Option<Ta
         let success = cell(job.success().map(|success| success.end.at));
         let next = cell(job.due());
         let row = [record.key.to_string(), success, next, schedule.expression.clone(), schedule.zone.clone()];
-        table.get_or_insert_with(|| Table::new(&COLUMNS)).push(row);
+        table.get_or_insert_with(|| Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys()).push(row);
     }
     table
 }

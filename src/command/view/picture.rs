@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 
-use crate::model::Counts;
+use crate::model::{Counts, Key};
 use crate::output::{self, Terminal, width};
 
 /// The width of a picture in a file or a mail.
@@ -75,8 +75,11 @@ const SYMBOLS: [Symbol; 12] = [
 ];
 
 /// What the reader's screen can show.
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(in crate::command) struct Style {
     pub(in crate::command) width: usize,
+    /// Whether the picture goes to a pipe or a file.
+    is_plain: bool,
     has_unicode: bool,
     has_colours: bool,
     /// Whether successes stay apart from their neighbours, so that the reader can count them.
@@ -86,12 +89,27 @@ pub(in crate::command) struct Style {
 impl Style {
     pub(in crate::command) fn of(terminal: Option<Terminal>) -> Self {
         let Some(terminal) = terminal else {
-            return Self { width: PLAIN_WIDTH, has_unicode: false, has_colours: false, has_gaps: false };
+            return Self {
+                width: PLAIN_WIDTH,
+                is_plain: true,
+                has_unicode: false,
+                has_colours: false,
+                has_gaps: false,
+            };
         };
         let locale =
             ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| env::var(name).ok().filter(|it| !it.is_empty()));
         let has_unicode = locale.unwrap_or_default().to_lowercase().replace('-', "").contains("utf8");
-        Self { width: terminal.room(), has_unicode, has_colours: terminal.colours, has_gaps: false }
+        Self { width: terminal.room(), is_plain: false, has_unicode, has_colours: terminal.colours, has_gaps: false }
+    }
+
+    /// Widens a picture in a pipe, where no key is cut, by what its longest key has beyond half a line.
+    pub(in crate::command) fn with_keys<'a>(self, keys: impl Iterator<Item = &'a Key>) -> Self {
+        if !self.is_plain {
+            return self;
+        }
+        let longest = keys.map(|key| width(&output::escape(key.as_str()))).max().unwrap_or(0);
+        Self { width: PLAIN_WIDTH + longest.saturating_sub(PLAIN_WIDTH / 2), ..self }
     }
 
     pub(in crate::command) const fn with_gaps(self) -> Self {
@@ -158,16 +176,12 @@ impl Style {
         text
     }
 
-    /// Cuts a text to `room` columns. Keys and hosts often differ only at their ends.
+    /// Cuts a text to `room` columns. Hosts often differ only at their ends.
     pub(in crate::command) fn cut_in_the_middle(&self, text: &str, room: usize) -> String {
-        if width(text) <= room {
-            return text.to_owned();
-        }
-        let Some(room) = room.checked_sub(1) else { return String::new() };
-        let boundaries = || text.char_indices().map(|(index, _)| index);
-        let start = boundaries().map(|index| &text[..index]).take_while(|start| width(start) <= room / 2).last();
-        let start = start.unwrap_or_default();
-        let end = boundaries().map(|index| &text[index..]).find(|end| width(start) + width(end) <= room);
-        format!("{start}{}{}", if self.has_unicode { '…' } else { '~' }, end.unwrap_or_default())
+        output::cut_in_the_middle(text, room, room.saturating_sub(1) / 2, self.cut_mark())
+    }
+
+    pub(in crate::command) const fn cut_mark(&self) -> char {
+        if self.has_unicode { output::ELLIPSIS } else { '~' }
     }
 }

@@ -4,7 +4,7 @@ use super::{run_job, yearly};
 use crate::project::manual::{blocks_in, page};
 use crate::support::night::{Night, end};
 use crate::support::schema::assert_schema;
-use crate::support::{Store, host_name};
+use crate::support::{Running, Store, host_name, wait_for};
 
 #[test(quick(file, redis), ci(each_kind, quorum), all(every_store))]
 fn jobs_in_trouble_come_first_and_are_those_of_the_alarm(store: &Store) {
@@ -73,7 +73,29 @@ fn the_table_fits_each_terminal_and_keeps_keys_and_hosts_as_text() {
         let coloured = night.at_terminal("jobs", columns, &[("LC_ALL", "C")]).screen();
         assert!(coloured.lines().eq(plain.lines()), "{coloured}\n{plain}");
     }
-    assert!(night.run("admin", "jobs").stdout.lines().all(|line| line.is_ascii() && line.len() <= 80));
+    let piped = night.run("admin", "jobs").stdout;
+    assert!(piped.is_ascii() && piped.contains(&format!("{key}  overdue  01:00 exit 1")), "{piped}");
+}
+
+#[test]
+fn no_table_makes_two_keys_look_alike_and_none_cuts_a_key_in_a_pipe() {
+    let night = Night::new();
+    let keys = ["eu1", "us1"].map(|region| format!("backup/of/the/main/database/{region}/with/all/tables/each/night"));
+    for key in &keys {
+        night.at("03-02 01:00").run("web1", &format!("run {key} --schedule @daily -c false")).is(1, "", "");
+    }
+    let _holder = night.at("03-02 03:00").start("web1", &keys[1]);
+    let _waiter = Running::start(&mut night.dlock("web2", &format!("run a --also {} -c true", keys[1])));
+    wait_for("the wait", || night.run("admin", "status a").stdout.contains(&format!("waits for {}", keys[1])));
+    for line in ["jobs", "overdue", "status --all backup/*", "history backup/*", "history --timeline backup/*"] {
+        let piped = night.run("admin", line).stdout;
+        assert!(keys.iter().all(|key| piped.contains(key)), "{piped}");
+        for columns in [20, 40, 60, 100] {
+            let shown = night.at_terminal(line, columns, &[("NO_COLOR", "1")]).shown.replace("\r\n", "");
+            assert!(shown.contains("/eu1") && shown.contains("/us1"), "{line} at {columns}: {shown}");
+            assert!(columns < 100 || keys.iter().all(|key| shown.contains(key)), "{line}: {shown}");
+        }
+    }
 }
 
 #[test(quick(file, redis))]
