@@ -450,13 +450,17 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__history)
-            opts="-S -q -v -h --json --since --timeline --daily --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --json --since --timeline --daily --grace --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --since)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --grace)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -572,13 +576,17 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__metrics)
-            opts="-S -q -v -h --prefix --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --prefix --grace --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --prefix)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --grace)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -256,6 +256,9 @@ pub(crate) struct History {
     /// List the last 35 days with their numbers of runs and their longest run
     #[arg(long, conflicts_with = "timeline")]
     pub(crate) daily: bool,
+    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) grace: Option<String>,
 }
 
 /// `dlock metrics`.
@@ -264,6 +267,9 @@ pub(crate) struct Metrics {
     /// Only locks whose names begin with PREFIX
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<String>,
+    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) grace: Option<String>,
 }
 
 /// `dlock doctor`.

@@ -48,6 +48,7 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
     }
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.requester.process = None;
+    options.details.is_resource = true;
     let enclosing = EnclosingLeases::read()?;
     let keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
         Some(Forked::Parent(status)) => return Ok(status),

@@ -10,7 +10,7 @@ use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::job::{GRACE, JobState};
+use crate::job::JobState;
 use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
 use crate::output::{self, Level};
 use crate::store::OpenMode;
@@ -46,7 +46,7 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
             let job = JobState::of(&record, store.now());
             if let Some(missed) = job.missed_window() {
                 warn_of_missed_window(&key, missed);
-            } else if job.is_overdue(GRACE) && io::stderr().is_terminal() {
+            } else if job.is_overdue() && io::stderr().is_terminal() {
                 log_warn!(Advice, "'{key}' is overdue; to run it again and keep its history, {CATCH_UP}");
             }
             has_warned = true;

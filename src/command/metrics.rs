@@ -6,11 +6,12 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::view::job_state;
 use super::view::key_filter::KeyFilter;
 use crate::cli::args;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
-use crate::job::{GRACE, JobState};
+use crate::job::JobState;
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
 use crate::store::OpenMode;
@@ -20,8 +21,8 @@ struct Family {
     name: &'static str,
     kind: Kind,
     help: &'static str,
-    /// Returns the value for a key at the time of the store, or `None` if it is unknown.
-    value: fn(&Record, Timestamp) -> Option<Value>,
+    /// Returns the value for a key, or `None` if it is unknown.
+    value: fn(JobState) -> Option<Value>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,37 +44,41 @@ const FAMILIES: [Family; 16] = [
         name: "dlock_held",
         kind: Kind::Gauge,
         help: "1 if the key is held, or if it stays taken for the rest of --min-hold; otherwise 0.",
-        value: |record, _| Some(number(usize::from(leases(record).next().is_some()))),
+        value: |JobState { record, .. }| Some(number(usize::from(leases(record).next().is_some()))),
     },
     Family {
         name: "dlock_holders",
         kind: Kind::Gauge,
         help: "The number of holders of the key.",
-        value: |record, _| Some(number(active_holders(record).count())),
+        value: |JobState { record, .. }| Some(number(active_holders(record).count())),
     },
     Family {
         name: "dlock_waiting",
         kind: Kind::Gauge,
         help: "The number of waiters for the key.",
-        value: |record, _| Some(number(record.queue.len())),
+        value: |JobState { record, .. }| Some(number(record.queue.len())),
     },
     Family {
         name: "dlock_held_seconds",
         kind: Kind::Seconds,
         help: "How long the longest current hold has lasted; 0 if the key has no holder.",
-        value: |record, now| Some(age_of_oldest(active_holders(record).map(|hold| hold.granted_at), now)),
+        value: |JobState { record, now, .. }| {
+            Some(age_of_oldest(active_holders(record).map(|hold| hold.granted_at), now))
+        },
     },
     Family {
         name: "dlock_oldest_wait_seconds",
         kind: Kind::Seconds,
         help: "How long the longest current wait has lasted; 0 if the key has no waiter.",
-        value: |record, now| Some(age_of_oldest(record.queue.iter().map(|waiter| waiter.asked_at), now)),
+        value: |JobState { record, now, .. }| {
+            Some(age_of_oldest(record.queue.iter().map(|waiter| waiter.asked_at), now))
+        },
     },
     Family {
         name: "dlock_ttl_left_seconds",
         kind: Kind::Seconds,
         help: "The time until the first lease ends unless it is renewed; missing if no lease has an end time.",
-        value: |record, now| {
+        value: |JobState { record, now, .. }| {
             let end = leases(record).filter_map(Holder::ends_at).min();
             end.map(|end| duration(end.since(now)))
         },
@@ -82,25 +87,25 @@ const FAMILIES: [Family; 16] = [
         name: "dlock_paused",
         kind: Kind::Gauge,
         help: "1 if the key is paused, otherwise 0.",
-        value: |record, _| Some(number(usize::from(record.pauses().next().is_some()))),
+        value: |JobState { record, .. }| Some(number(usize::from(record.pauses().next().is_some()))),
     },
     Family {
         name: "dlock_refusals",
         kind: Kind::Gauge,
         help: "How many runs did not get the key since its last grant.",
-        value: |record, _| Some(Value::Number(record.refusals())),
+        value: |JobState { record, .. }| Some(Value::Number(record.refusals())),
     },
     Family {
         name: "dlock_fence",
         kind: Kind::Gauge,
         help: "The fencing token of the key, which rises at each grant and at each end of a hold.",
-        value: |record, _| Some(Value::Number(record.fence.0)),
+        value: |JobState { record, .. }| Some(Value::Number(record.fence.0)),
     },
     Family {
         name: "dlock_last_grant_timestamp_seconds",
         kind: Kind::Seconds,
         help: "When the key was last granted, in Unix time; missing if the store has no record of it.",
-        value: |record, _| {
+        value: |JobState { record, .. }| {
             let granted = record
                 .known_events()
                 .into_iter()
@@ -114,7 +119,7 @@ const FAMILIES: [Family; 16] = [
         kind: Kind::Seconds,
         help: "When a command that held the key last exited with 0, in Unix time; missing if the store has no record \
                of it.",
-        value: |record, _| {
+        value: |JobState { record, .. }| {
             // A command that was asked to end and exited with 0 counts here, but not for `--once-per`.
             let exited =
                 |event: &&Event| event.ending.as_ref().is_some_and(|ending| ending.exit == Some(0) && !ending.also);
@@ -126,31 +131,31 @@ const FAMILIES: [Family; 16] = [
         name: "dlock_grants",
         kind: Kind::Counter,
         help: "How often the key was granted.",
-        value: |record, _| Some(Value::Number(record.counters.grants)),
+        value: |JobState { record, .. }| Some(Value::Number(record.counters.grants)),
     },
     Family {
         name: "dlock_expiries",
         kind: Kind::Counter,
         help: "How often a holder died or did not renew its lease.",
-        value: |record, _| Some(Value::Number(record.counters.expiries)),
+        value: |JobState { record, .. }| Some(Value::Number(record.counters.expiries)),
     },
     Family {
         name: "dlock_evictions",
         kind: Kind::Counter,
         help: "How often the key was taken from its holder at once.",
-        value: |record, _| Some(Value::Number(record.counters.evictions)),
+        value: |JobState { record, .. }| Some(Value::Number(record.counters.evictions)),
     },
     Family {
         name: "dlock_failures",
         kind: Kind::Counter,
         help: "How many runs have failed or lost their lease.",
-        value: |record, _| Some(Value::Number(record.tally().map_or(0, |tally| tally.failed))),
+        value: |JobState { record, .. }| Some(Value::Number(record.tally().map_or(0, |tally| tally.failed))),
     },
     Family {
         name: "dlock_last_duration_seconds",
         kind: Kind::Seconds,
         help: "How long the last finished run has held the key; missing if its lease has expired.",
-        value: |record, now| Some(duration(JobState::of(record, now).last_run()?.duration_of_run()?)),
+        value: |job| Some(duration(job.last_run()?.duration_of_run()?)),
     },
 ];
 
@@ -159,32 +164,26 @@ const JOB_FAMILIES: [Family; 4] = [
     Family {
         name: "dlock_overdue",
         kind: Kind::Gauge,
-        help: "1 if dlock overdue lists the job with its default grace of an hour, otherwise 0.",
-        value: |record, now| {
-            let job = JobState::of(record, now);
-            job.schedule().map(|_| number(job.is_overdue(GRACE).into()))
-        },
+        help: "1 if dlock overdue lists the job with the same --grace, otherwise 0.",
+        value: |job| job.schedule().map(|_| number(job.is_overdue().into())),
     },
     Family {
         name: "dlock_scheduled_success_timestamp_seconds",
         kind: Kind::Seconds,
         help: "When a scheduled run last succeeded, in Unix time; missing before its first success.",
-        value: |record, now| JobState::of(record, now).success().map(|success| timestamp(success.end.at)),
+        value: |job| job.success().map(|success| timestamp(success.end.at)),
     },
     Family {
         name: "dlock_next_scheduled_timestamp_seconds",
         kind: Kind::Seconds,
         help: "The oldest scheduled time without a success, in Unix time; in the past while the job is due.",
-        value: |record, now| JobState::of(record, now).due().map(timestamp),
+        value: |job| job.due().map(timestamp),
     },
     Family {
         name: "dlock_missed_times",
         kind: Kind::Counter,
         help: "How many scheduled times had no success before a run began for a later one.",
-        value: |record, now| {
-            let missed = JobState::of(record, now).starts().map_or(0, |starts| starts.missed);
-            record.schedule.as_ref().map(|_| Value::Number(missed))
-        },
+        value: |job| job.schedule().map(|_| Value::Number(job.starts().map_or(0, |starts| starts.missed))),
     },
 ];
 
@@ -192,16 +191,17 @@ const JOB_FAMILIES: [Family; 4] = [
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
 pub(super) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<ExitStatus, ExitError> {
+    let grace = job_state::grace(metrics.grace.as_deref())?;
     let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
     let store = super::open(settings, OpenMode::Look)?;
     let mut records = super::retry(settings, &*store, || filter.read(&*store)?.complete())?;
     records.retain(|record| record.key != Key::pauses());
-    super::print(&text(&records, store.now()))?;
+    super::print(&text(&records, store.now(), grace))?;
     Ok(ExitStatus::OK)
 }
 
 /// Returns the metrics in the `OpenMetrics` format.
-fn text(records: &[Record], now: Timestamp) -> String {
+fn text(records: &[Record], now: Timestamp, grace: Duration) -> String {
     let mut text = String::new();
     let has_jobs = records.iter().any(|record| record.schedule.is_some());
     for Family { name, kind, help, value } in FAMILIES.iter().chain(JOB_FAMILIES.iter().filter(|_| has_jobs)) {
@@ -215,7 +215,7 @@ fn text(records: &[Record], now: Timestamp) -> String {
         }
         let _ = writeln!(text, "# HELP {name} {help}");
         for record in records {
-            let value = match value(record, now) {
+            let value = match value(JobState::of(record, now).with_grace(grace)) {
                 Some(Value::Number(value)) => value.to_string(),
                 Some(Value::Micros(value)) => seconds(value),
                 None => continue,

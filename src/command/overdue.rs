@@ -10,10 +10,9 @@ use super::view::key_filter::KeyFilter;
 use super::view::{messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{log_error, log_warn};
-use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::job::{GRACE, JobState};
+use crate::job::JobState;
 use crate::model::{Record, Timestamp, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 use crate::store::OpenMode;
@@ -43,7 +42,7 @@ const NARROWING: [Narrowing; 8] = [
 
 /// Lists the overdue jobs. Returns code 1 if there is one or if a name matches no job, and 0 only if all records could be read.
 pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let grace = overdue.grace.as_ref().map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))?;
+    let grace = job_state::grace(overdue.grace.as_deref())?;
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
@@ -66,7 +65,8 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     for job in &jobs {
         messages::report_ignored_success(job, now);
     }
-    let late: Vec<&Record> = jobs.into_iter().filter(|job| JobState::of(job, now).is_overdue(grace)).collect();
+    let late: Vec<&Record> =
+        jobs.into_iter().filter(|job| JobState::of(job, now).with_grace(grace).is_overdue()).collect();
     if overdue.json {
         let jobs: Vec<Value> = late.iter().map(|job| job_json(job, now)).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
@@ -93,7 +93,7 @@ pub(super) fn overdue_line<'a>(
     terminal: Terminal,
 ) -> String {
     const HINT: &str = "; see 'dlock overdue'";
-    let is_overdue = |record: &&Record| JobState::of(record, now).is_overdue(GRACE);
+    let is_overdue = |record: &&Record| JobState::of(record, now).is_overdue();
     let mut late: Vec<&str> = records.filter(is_overdue).map(|job| job.key.as_str()).collect();
     late.sort_unstable();
     let jobs = match late[..] {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use std::{io, mem, thread};
 
 use super::renewals::{Loss, Renewals};
-use super::{MAX_BACKOFF, backoff};
+use super::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff, host_time};
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{log_info, log_warn};
 use crate::event::Event;
 use crate::event_loop::EventSender;
 use crate::joint_deadline::LeaseNumber;
-use crate::model::{Key, LeaseId, LevelId, LevelState, OwnerInfo};
+use crate::model::{JobNote, Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
 use crate::os::mutex::lock;
 use crate::store::{Store, WaitFor};
 use crate::sys;
@@ -121,14 +121,22 @@ impl Heartbeat {
     fn watch(&self) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left());
         let mut has_warned = false;
+        let mut mark_due = next_span(host_time().before(BootInstant::now().since(self.held_since)));
         loop {
-            let woken = self.store.await_change(&self.key, &WaitFor::Hold(self.level), None);
+            let woken =
+                self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(mark_due.since(host_time())));
             if self.state.is_ending.load(Ordering::Relaxed) {
                 return;
             }
             let record = woken.and_then(|()| self.store.inspect_head(&self.key));
             match record.map(|record| record.map_or(LevelState::Gone, |record| record.standing(self.level))) {
-                Ok(LevelState::Holding { revoked: false }) => {}
+                Ok(LevelState::Holding { revoked: false }) => {
+                    let now = host_time();
+                    if now >= mark_due {
+                        self.mark_alive(now);
+                    }
+                    mark_due = next_span(now);
+                }
                 Ok(LevelState::Holding { revoked: true }) => return self.send_revoked(),
                 Ok(_) => {
                     let store = self.store.describe();
@@ -144,6 +152,13 @@ impl Heartbeat {
                     backoff(MAX_BACKOFF);
                 }
             }
+        }
+    }
+
+    /// Notes that the holder is alive. That only dates its death in the history, so an error does not end the lease.
+    fn mark_alive(&self, now: Timestamp) {
+        if let Err(error) = self.store.note_job(&self.key, &JobNote::Mark(Mark::alive_at(now)), REQUEST_TIMEOUT) {
+            log_info!(NotNotified, "cannot note that the holder of '{}' is alive: {error}", self.key);
         }
     }
 

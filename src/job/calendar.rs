@@ -13,7 +13,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp as Instant};
 
 use super::{Expression, Zone};
-use crate::model::{Occurrence, Schedule, Timestamp};
+use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
@@ -31,8 +31,17 @@ impl Calendar {
 
     /// Returns the calendar of a stored schedule, or `None` if only a newer version understands its expression.
     pub(crate) fn of(stored: &Schedule) -> Option<Self> {
-        let zone = Zone::named_or_rule(&stored.zone).or_else(|| Zone::fixed(&stored.zone, stored.utc_offset))?;
-        Some(Self::new(Expression::parse(&stored.expression).ok()?, zone))
+        Self::parse(&stored.expression, &stored.zone, stored.utc_offset)
+    }
+
+    pub(super) fn of_earlier(stored: &EarlierSchedule) -> Option<Self> {
+        Self::parse(&stored.expression, &stored.zone, stored.utc_offset)
+    }
+
+    /// Parses a stored expression and zone. The offset stands in for a zone that this host does not know.
+    fn parse(expression: &str, zone: &str, utc_offset: i32) -> Option<Self> {
+        let zone = Zone::named_or_rule(zone).or_else(|| Zone::fixed(zone, utc_offset))?;
+        Some(Self::new(Expression::parse(expression).ok()?, zone))
     }
 
     /// Returns this calendar with another expression or zone, as far as they are given.
@@ -294,7 +303,7 @@ mod tests {
         let is_equal = |own: [&str; 2], [expression, zone]: [&str; 2], utc_offset| {
             let (expression, zone, host) = (expression.into(), zone.into(), String::new());
             let (limits, unknown) = Default::default();
-            let stored = Schedule { expression, zone, utc_offset, due: at, at, host, limits, unknown };
+            let stored = Schedule { expression, zone, utc_offset, due: at, at, host, earlier: None, limits, unknown };
             calendar(own[0], own[1]).equals(&stored)
         };
         assert!(is_equal(["@daily", "UTC"], ["0 0 * * *", "Etc/UTC"], 0));

@@ -13,6 +13,7 @@ mod decision;
 mod expression;
 mod missed;
 mod month;
+mod open_times;
 mod period;
 pub(crate) mod programs;
 mod registration;

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 
 use super::{JobState, Missed};
-use crate::model::{Counts, Failure, Period, Tally, Timestamp};
+use crate::model::{Counts, Failure, Period, Tally, Timestamp, Unit};
 
 /// The month of a key. It reads the events and the calendar only if it needs them.
 pub(crate) struct Month<'a> {
@@ -50,15 +50,27 @@ impl<'a> Month<'a> {
         let span = period.span();
         let stored = self.job.starts().and_then(|starts| starts.missed_times.as_ref());
         let mut missed = stored.map_or(0, |stored| stored.get(period));
-        if self.job.due().is_some_and(|due| due < span.end && due <= self.job.now) {
+        let has_changed = self.job.schedule().is_some_and(|schedule| schedule.earlier.is_some());
+        if self.job.due().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
             let start = stored.map_or(span.start, |stored| stored.until.max(span.start));
             let open = self.missed_since_success.get_or_init(|| Missed::since_last_success(self.job));
             missed = missed.saturating_add(count(open, start..span.end));
         }
         if self.counted(period).is_partial {
-            missed = missed.max(count(self.missed_in_events.get_or_init(|| Missed::of(self.job)), span));
+            let in_events = || Some(Missed::since_last_success(self.job)?.with_gaps(self.job, |_| true));
+            missed = missed.max(count(self.missed_in_events.get_or_init(in_events), span));
         }
         missed
+    }
+
+    /// Returns the missed times that are known exactly, or `None` if the key has no schedule. [`Self::missed`] counts them, too.
+    pub(crate) fn exactly_missed(&self) -> Option<Missed> {
+        let first_hour = Unit::Hour.last(Unit::Hour.kept(), self.job.now).next()?;
+        let is_counted = |time| {
+            let unit = if time < first_hour.start() { Unit::Day } else { Unit::Hour };
+            self.missed(unit.period_at(time), 1) > 0
+        };
+        Some(Missed::since_last_success(self.job)?.with_gaps(self.job, is_counted))
     }
 
     /// Returns about when the first lease that was counted has begun. A fence is a time of the store.

@@ -1,7 +1,7 @@
 //! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
 
-use super::{Check, JobState, Timetable};
-use crate::model::{Occurrence, Schedule, Timestamp};
+use super::{Calendar, Check, JobState, Timetable};
+use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 
 /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
 ///
@@ -26,16 +26,39 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
         due,
         at: job.now,
         host: check.line.info.host.clone(),
+        earlier: earlier(job, timetable, due, first_possible(timetable, latest, present).min(present)),
         limits: *limits,
         unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
     }
+}
+
+/// Returns the schedule under which the job has become `due`, if that is another one. The new one counts from `until` on.
+///
+/// After a further change before the next success, the first schedule stays.
+fn earlier(job: JobState, timetable: &Timetable, due: Timestamp, until: Timestamp) -> Option<Box<EarlierSchedule>> {
+    // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
+    let first = job.due().filter(|first| due <= job.now && (*first == due || *first < due && due < until))?;
+    let stored = job.schedule()?;
+    let known = stored.earlier.as_ref().filter(|earlier| earlier.has_open_time(due));
+    if known.is_some() || timetable.calendar.equals(stored) {
+        return known.cloned();
+    }
+    let Schedule { expression, zone, utc_offset, .. } = stored.clone();
+    let last = Calendar::of(stored)?.occurrence_at(job.now)?;
+    Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
+        .filter(|earlier| earlier.has_open_time(due))
+}
+
+/// Returns the first time for which a run can still start.
+fn first_possible(timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
+    if timetable.limits.is_closed(latest.time, present) { latest.next } else { latest.time }
 }
 
 /// Returns the oldest time without a success.
 ///
 /// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
 fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
-    let Timetable { calendar, limits } = timetable;
+    let calendar = &timetable.calendar;
     let known = known_due(job, latest, present);
     let after_success = job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence)));
     let not_before = after_success.unwrap_or_default();
@@ -46,7 +69,7 @@ fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timest
     {
         return failed;
     }
-    let first_possible = if limits.is_closed(latest.time, present) { latest.next } else { latest.time };
+    let first_possible = first_possible(timetable, latest, present);
     known.map_or(first_possible, |known| known.min(first_possible)).max(not_before)
 }
 

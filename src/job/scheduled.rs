@@ -1,15 +1,15 @@
 //! The rule of `--schedule`: whether a run starts the command for the latest scheduled time.
 
-use std::iter;
 use std::time::Duration;
 
 use super::change::covers;
+use super::open_times::OpenTimes;
 use super::turn::Turn;
 use super::{
     Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
     missed, registration, warnings,
 };
-use crate::model::{Fence, Holder, Occurrence, Starts, Timestamp};
+use crate::model::{EarlierSchedule, Fence, Holder, Occurrence, Starts, Timestamp};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
 pub(crate) const MAX_PASSED_OVER: usize = 10_000;
@@ -41,7 +41,13 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     };
     let mut next_run = None;
     if let (Some(occurrence), Some(schedule)) = (own, &schedule) {
-        let run = ScheduledRun { check: Check { memory, ..check }, timetable, occurrence, due: schedule.due };
+        let run = ScheduledRun {
+            check: Check { memory, ..check },
+            timetable,
+            occurrence,
+            due: schedule.due,
+            earlier: schedule.earlier.clone(),
+        };
         decision.verdict = run.verdict(&mut decision.writes);
         decision.replacement = run.replacement();
         next_run = Some(run.next_run(&decision.verdict));
@@ -88,7 +94,7 @@ fn remember(check: Check, timetable: &Timetable) -> Memory {
     let stored_limits = job.schedule().map_or(timetable.limits, |stored| stored.limits);
     Memory {
         limits: check.memory.limits.or(Some(stored_limits)),
-        lost_time: if job.is_beyond_limits() { job.due() } else { check.memory.lost_time },
+        lost_time: job.due().filter(|due| job.is_beyond_limits(*due)).or(check.memory.lost_time),
     }
 }
 
@@ -99,6 +105,7 @@ struct ScheduledRun<'a> {
     occurrence: Occurrence,
     /// The oldest time without a success.
     due: Timestamp,
+    earlier: Option<Box<EarlierSchedule>>,
 }
 
 impl<'a> ScheduledRun<'a> {
@@ -241,9 +248,9 @@ impl<'a> ScheduledRun<'a> {
     fn before_first_start(&self) -> Start {
         let calendar = &self.timetable.calendar;
         let job = self.check.job();
-        let oldest = calendar.counts_for(Occurrence { time: self.due, next: self.after_due() });
-        let times = iter::successors(Some(oldest), |time| calendar.next_after(*time));
-        let passed_over = times.take_while(|time| *time < self.occurrence.time).take(MAX_PASSED_OVER).count() as u64;
+        let open = OpenTimes::new(job, calendar.clone(), self.due, self.earlier.as_deref());
+        let end = open.end_before(self.occurrence.time);
+        let passed_over = open.times_in(open.first..end).take(MAX_PASSED_OVER).count() as u64;
         let counted = job.open_starts().map_or(0, |starts| starts.passed_over);
         let missed_before = job.starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
@@ -255,19 +262,11 @@ impl<'a> ScheduledRun<'a> {
             programs: None,
             passed_over,
             missed: missed_before.saturating_add(passed_over.saturating_sub(counted)),
-            missed_times: missed::count(job, calendar, oldest..self.occurrence.time),
+            missed_times: missed::count(job, &open, end),
             was_overdue: false,
             unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
         };
-        Start { starts, passes_over: (passed_over > 0).then_some(oldest), deadline: None }
-    }
-
-    /// Returns the next time after the oldest one without a success, in the schedule of that time, as far as the starts tell.
-    fn after_due(&self) -> Timestamp {
-        let starts = self.check.job().open_starts();
-        let known = starts.and_then(Starts::neighbours).map(|neighbours| neighbours.occurrence);
-        let mut times = known.into_iter().flat_map(|occurrence| [occurrence.time, occurrence.next]);
-        times.find(|time| *time > self.due).unwrap_or(self.occurrence.next)
+        Start { starts, passes_over: (passed_over > 0).then_some(open.first), deadline: None }
     }
 
     fn replacement(&self) -> Replacement {

@@ -1,7 +1,5 @@
 //! Sums up a job in one word, and tells its next time, for the table of all jobs.
 
-use std::time::Duration;
-
 use super::{Calendar, JobState};
 use crate::model::{Event, Holder, RunResult, Timestamp};
 
@@ -11,6 +9,8 @@ pub(crate) enum Standing {
     Overdue,
     /// Its last run has failed or was lost.
     Failed,
+    /// It has no schedule, and its last run did not get its keys.
+    Skipped,
     Paused,
     /// Its time has come, and it still has its grace.
     Due,
@@ -22,8 +22,8 @@ pub(crate) enum Standing {
 
 impl<'a> JobState<'a> {
     /// Returns how the job stands after its [`Self::last_run`].
-    pub(crate) fn standing(self, last_run: Option<&Event>, grace: Duration) -> Standing {
-        if self.is_overdue(grace) {
+    pub(crate) fn standing(self, last_run: Option<&Event>) -> Standing {
+        if self.is_overdue() {
             Standing::Overdue
         } else if self.present_run().is_some() {
             Standing::Running
@@ -31,6 +31,8 @@ impl<'a> JobState<'a> {
             Standing::Failed
         } else if self.record.pauses().next().is_some() {
             Standing::Paused
+        } else if self.last_skip(last_run).is_some() {
+            Standing::Skipped
         } else if self.due().is_some_and(|due| due <= self.now) {
             Standing::Due
         } else if last_run.is_none() {
@@ -45,7 +47,7 @@ impl<'a> JobState<'a> {
         if self.schedule().is_some() {
             return self.running_attempt();
         }
-        self.record.holders.iter().find(|holder| !holder.is_cooling())
+        self.record.holders.iter().find(|holder| !holder.is_cooling() && holder.info.is_of_run())
     }
 
     /// Returns the first scheduled time that is still to come and has no success.

@@ -18,9 +18,11 @@ pub(super) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 /// The job of a key at one moment.
 #[derive(Clone, Copy)]
 pub(crate) struct JobState<'a> {
-    pub(super) record: &'a Record,
+    pub(crate) record: &'a Record,
     /// The time of the store.
-    pub(super) now: Timestamp,
+    pub(crate) now: Timestamp,
+    /// How long after its scheduled time the job may take to succeed.
+    grace: Duration,
 }
 
 /// A success of a scheduled run.
@@ -45,7 +47,11 @@ pub(crate) enum Attempt<'a> {
 impl<'a> JobState<'a> {
     /// Returns the state at the store's time `now`.
     pub(crate) const fn of(record: &'a Record, now: Timestamp) -> Self {
-        Self { record, now }
+        Self { record, now, grace: GRACE }
+    }
+
+    pub(crate) const fn with_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
     }
 
     pub(crate) fn schedule(self) -> Option<&'a Schedule> {
@@ -113,31 +119,33 @@ impl<'a> JobState<'a> {
         (is_valid || schedule.due <= self.now).then_some(schedule.due)
     }
 
-    /// Returns whether the key has a schedule whose oldest time without a success has passed by more than `grace`.
+    /// Returns whether the key has a schedule whose oldest time without a success is missed.
     ///
-    /// A time that can get no success any more needs no grace. A job is also overdue if that time is unknown, so that a wrong
-    /// clock cannot silence the alarm.
-    pub(crate) fn is_overdue(self, grace: Duration) -> bool {
-        let Some(due) = self.due() else { return self.schedule().is_some() };
-        if self.open_starts().is_some_and(|starts| starts.was_overdue) {
+    /// A job is also overdue if that time is unknown, so that a wrong clock cannot silence the alarm.
+    pub(crate) fn is_overdue(self) -> bool {
+        self.due().map_or_else(|| self.schedule().is_some(), |due| self.has_missed(due))
+    }
+
+    /// Returns whether a scheduled time without a success has passed by more than the grace.
+    ///
+    /// A time that can get no success any more needs no grace.
+    pub(super) fn has_missed(self, time: Timestamp) -> bool {
+        if self.open_starts().is_some_and(|starts| starts.was_overdue) && self.due() == Some(time) {
             return true;
         }
-        let is_late = self.now.since(due) > grace;
+        let is_late = self.now.since(time) > self.grace;
         match self.running_attempt() {
             Some(holder) => is_late && !self.is_timely_first_attempt(holder),
-            None => is_late || self.is_beyond_limits(),
+            None => is_late || self.is_beyond_limits(time),
         }
     }
 
-    /// Returns whether the limits of the schedule allow no further start for the oldest time without a success.
-    pub(super) fn is_beyond_limits(self) -> bool {
-        let (Some(schedule), Some(due)) = (self.schedule(), self.due()) else { return false };
-        if due > self.now {
-            return false;
-        }
-        let starts = self.open_starts().filter(|starts| due <= starts.time);
+    /// Returns whether the limits of the schedule allow no further start for a time without a success.
+    pub(super) fn is_beyond_limits(self, time: Timestamp) -> bool {
+        let Some(schedule) = self.schedule().filter(|_| time <= self.now) else { return false };
+        let starts = self.open_starts().filter(|starts| time <= starts.time);
         let count = starts.map_or(0, |starts| starts.count);
-        schedule.limits.are_used_up(count) || schedule.limits.is_closed(due, self.now)
+        schedule.limits.are_used_up(count) || schedule.limits.is_closed(time, self.now)
     }
 
     /// Returns whether a holder is the first attempt since the job was due, and is within its `--max-run`.
@@ -190,7 +198,7 @@ impl<'a> JobState<'a> {
         if self.schedule().is_some() {
             return self.record.attempt.as_deref().cloned();
         }
-        let is_run = |end: &Event| end.info.program.is_some() && !matches!(end.result(), None | Some(RunResult::Held));
+        let is_run = |end: &Event| end.info.is_of_run() && !matches!(end.result(), None | Some(RunResult::Held));
         let Some(last) = self.record.events.newest_first().find(is_run) else {
             return self.last_run_before_events();
         };
@@ -205,10 +213,27 @@ impl<'a> JobState<'a> {
     fn last_run_before_events(self) -> Option<Event> {
         let record = self.record;
         let failure = record.tally().and_then(|tally| Some(tally.failures.last()?.to_event()));
-        // A lost lease may be that of a script, which is no job.
+        // Version 0.5.0 also counts the lost lease of a script, which is no job.
         let is_run = |end: &Event| end.ending.is_some() || record.last_success().is_some();
         let failure = failure.filter(|end| is_run(end) && Some(end.at) > record.secondary_success);
         failure.into_iter().chain(record.last_success().cloned()).max_by_key(|end| end.at)
+    }
+
+    /// Returns the last run of a job without a schedule, if it did not get its keys. `last_run` is [`Self::last_run`].
+    pub(crate) fn last_skip(self, last_run: Option<&Event>) -> Option<&'a RefusedRun> {
+        // A run that the last one has kept out may note that just after its end, or during its `--min-hold`.
+        let is_later = |run: &&RefusedRun| {
+            last_run
+                .is_none_or(|end| run.at > end.at && !run.by.as_ref().is_some_and(|by| by.is_same_process(&end.info)))
+        };
+        self.skips().filter(|_| self.schedule().is_none()).filter(is_later).last()
+    }
+
+    /// Returns the last runs of the job that were kept from their work, oldest first.
+    pub(crate) fn skips(self) -> impl Iterator<Item = &'a RefusedRun> {
+        // A newer build does the work of a superseded one.
+        let is_skip = |run: &&RefusedRun| run.is_setback() && run.skip_reason() != SkipReason::Superseded;
+        self.record.refused_runs().iter().filter(is_skip).filter(|run| run.info.is_of_run())
     }
 
     /// Returns whether a host has tried to run the job since it was due.

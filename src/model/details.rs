@@ -18,6 +18,10 @@ pub(crate) struct Details {
     pub(crate) terms: Terms,
     /// Whether the request is that of a scheduled run for the key of its job.
     pub(crate) is_scheduled: bool,
+    /// Whether the key is only a resource for the request: a script acquires it, or a run needs it for `--also`.
+    pub(crate) is_resource: bool,
+    /// The further key that a run did not get, in its trace at its own key.
+    pub(crate) busy_key: Option<Key>,
     /// The key of the job, in the request of a scheduled run for a further key of `--also`.
     pub(crate) job_of: Option<Key>,
     /// The main key and the number of a build, in its request for a further key of `--also`.
@@ -73,6 +77,8 @@ impl OwnerInfo {
         Details {
             terms: read(fields, "terms").unwrap_or_default(),
             is_scheduled: fields.contains_key("scheduled"),
+            is_resource: fields.contains_key("resource"),
+            busy_key: read(fields, "busy_key"),
             job_of: read(fields, "job_of"),
             build_of: read(fields, "build_of"),
             next_key: read(fields, "next_key"),
@@ -88,6 +94,8 @@ impl OwnerInfo {
         let fields = &mut self.unknown;
         write(fields, "terms", &old.terms, &new.terms);
         write(fields, "scheduled", &old.is_scheduled, &new.is_scheduled);
+        write(fields, "resource", &old.is_resource, &new.is_resource);
+        write(fields, "busy_key", &old.busy_key, &new.busy_key);
         write(fields, "job_of", &old.job_of, &new.job_of);
         write(fields, "build_of", &old.build_of, &new.build_of);
         write(fields, "next_key", &old.next_key, &new.next_key);

@@ -8,7 +8,7 @@ use super::record::Record;
 use super::unknown::Unknown;
 use super::{Clock, Fence, LevelId, LevelState, Neighbours, Periods, Timestamp};
 
-/// The maximum number of marks in a record. A job needs five, and one for each of its schedules and failed hosts.
+/// The maximum number of marks in a record. Most are for warnings, and for the turns of failed hosts.
 const MAX_MARKS: usize = 16;
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.
@@ -64,7 +64,7 @@ pub struct Mark {
 pub enum JobNote {
     /// Replaces the starts, if this level holds the key and was not asked to release it.
     Start { level: LevelId, starts: Starts },
-    /// Raises a mark of a key with a schedule or a success. Of several runs with the same mark, only one has an effect.
+    /// Raises a mark, also of a key that was never held. Of several runs with the same mark, only one has an effect.
     Mark(Mark),
 }
 
@@ -89,7 +89,7 @@ impl Record {
                 }
                 holds
             }
-            JobNote::Mark(mark) => (self.schedule.is_some() || self.last_success().is_some()) && self.raise(mark),
+            JobNote::Mark(mark) => self.raise(mark),
         };
         if has_effect {
             // A repeated start is written again, too: it only counts after a write that the store has confirmed.
@@ -108,6 +108,11 @@ impl Record {
         self.marks.push(mark.clone());
         self.marks.drain(..self.marks.len().saturating_sub(MAX_MARKS));
         true
+    }
+
+    /// Returns whether the records differ in more than their expiry times and their marks, which no output shows.
+    pub(crate) fn looks_other_than(&self, other: &Self) -> bool {
+        Self { marks: other.marks.clone(), last_ticket: other.last_ticket, ..self.clone() }.differs_from(other)
     }
 
     /// Returns whether the mark of this name has at least this rank.

@@ -361,15 +361,20 @@ impl Record {
         while index < self.holders.len() {
             let holder = &mut self.holders[index];
             let was_cooling = holder.is_cooling();
-            let level_ends = holder.levels.iter().map(|level| level.until.unwrap_or(now)).max();
+            let last_until = holder.levels.iter().filter_map(|level| level.until).max();
+            let is_timed = holder.levels.iter().all(|level| level.until.is_some());
             self.fence.0 += u64::from(holder.retain_levels(|level| is_alive(level.until, level.ticket, Role::Holding)));
             if !holder.is_cooling() {
                 index += 1;
                 continue;
             }
             let is_cooling = holder.hold_until.is_some_and(|until| now < until) && !holder.revoked;
-            let (kind, end) =
-                if was_cooling { (EventKind::Cooled, holder.hold_until) } else { (EventKind::Expired, level_ends) };
+            let holder = &self.holders[index];
+            let (kind, end) = match (was_cooling, is_timed) {
+                (true, _) => (EventKind::Cooled, holder.hold_until),
+                (false, true) => (EventKind::Expired, last_until),
+                (false, false) => (EventKind::Expired, last_until.max(Some(self.latest_death()))),
+            };
             // The lease may have ended long before this operation notices it.
             let end = end.unwrap_or(now).min(now);
             let event = holder.event(kind, end, end.since(holder.granted_at), None);

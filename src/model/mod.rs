@@ -3,6 +3,7 @@
 //! This module does no I/O. The caller passes the time as a [`Clock`], so every store that keeps a [`Record`] uses the
 //! same rules. The tests compare stores that implement the rules themselves, such as Redis, with this module.
 
+mod death;
 mod decision;
 mod details;
 mod event_log;
@@ -16,6 +17,7 @@ mod lock;
 mod long_queue;
 mod mode;
 mod obstacle;
+mod outcome;
 mod owner;
 mod participants;
 mod pause;
@@ -35,6 +37,7 @@ mod timestamp;
 mod unknown;
 mod unlock;
 
+pub(crate) use self::death::next_span;
 pub(crate) use self::decision::Decision;
 pub(crate) use self::details::{Details, ExitDetails, KeeperProcesses};
 pub(crate) use self::event_log::EventBatch;
@@ -51,6 +54,7 @@ pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::WAITER_START;
 pub use self::mode::Mode;
 pub(crate) use self::obstacle::{BuildState, Obstacle};
+pub(crate) use self::outcome::RunResult;
 pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
@@ -63,9 +67,9 @@ pub use self::request::{
     Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{Limits, Neighbours, Occurrence};
+pub(crate) use self::schedule::{EarlierSchedule, Limits, Neighbours, Occurrence};
 pub(crate) use self::skip_reason::SkipReason;
-pub(crate) use self::tally::{Counts, Failure, RunResult, Tally};
+pub(crate) use self::tally::{Counts, Failure, Tally};
 pub(crate) use self::terms::{Request, Terms};
 pub use self::timestamp::Timestamp;
 #[doc(hidden)]

@@ -40,6 +40,11 @@ impl OwnerInfo {
     pub fn with_note(&self) -> String {
         self.note.as_ref().map_or_else(|| self.to_string(), |note| format!("{self} '{note}'"))
     }
+
+    /// Returns whether both describe one process. Containers repeat host names and process ids, so the programs count, too.
+    pub(crate) fn is_same_process(&self, other: &Self) -> bool {
+        self.host == other.host && self.pid == other.pid && self.program == other.program
+    }
 }
 
 impl fmt::Display for OwnerInfo {

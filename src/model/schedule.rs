@@ -24,10 +24,33 @@ pub struct Schedule {
     pub(crate) at: Timestamp,
     /// The host that stored it.
     pub(crate) host: String,
+    /// The schedule under which the job has become due, if that is not this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) earlier: Option<Box<EarlierSchedule>>,
     #[serde(flatten)]
     pub(crate) limits: Limits,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+/// A schedule that was replaced while its job was due. It tells which times the job has missed before the change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlierSchedule {
+    pub(crate) expression: String,
+    pub(crate) zone: String,
+    pub(crate) utc_offset: i32,
+    /// Its oldest time without a success, and its last time before the change.
+    pub(crate) first: Timestamp,
+    pub(crate) last: Occurrence,
+    /// The time from which on the times of the next schedule count.
+    pub(crate) until: Timestamp,
+}
+
+impl EarlierSchedule {
+    /// Returns whether it has a time without a success, for a job that is `due` at this time.
+    pub(crate) fn has_open_time(&self, due: Timestamp) -> bool {
+        due <= self.last.time
+    }
 }
 
 /// The limits for the starts of a job's command, for each scheduled time.

@@ -11,24 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::periods::{Period, Periods, UNKNOWN, Unit};
 use super::unknown::Unknown;
-use super::{CommandExit, Event, EventKind, Fence, Forgotten, OwnerInfo, Record, Timestamp};
+use super::{CommandExit, Event, EventKind, Fence, Forgotten, OwnerInfo, Record, RunResult, Timestamp};
 
 /// The number of failures that are kept.
 const MAX_FAILURES: usize = 3;
-
-/// The exit code that a holder reports if it has stopped its command because the lease was lost or unlocked.
-const EXIT_OF_LOSS: i32 = 76;
-
-/// How the use of a lease has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RunResult {
-    Ok,
-    Failed,
-    /// The lease has expired, or was taken from its holder.
-    Lost,
-    /// The lease had no command of its own: it belonged to a script, or was a further key of `--also`.
-    Held,
-}
 
 /// The leases that have ended in a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,21 +59,6 @@ pub(crate) struct Tally {
     pub(crate) failures: Vec<Failure>,
     #[serde(flatten)]
     unknown: Unknown,
-}
-
-impl Event {
-    /// Returns how a lease was used, or `None` if this is not its end or its holder has started nothing.
-    pub(crate) fn result(&self) -> Option<RunResult> {
-        if matches!(self.kind, EventKind::Expired | EventKind::Evicted) {
-            return Some(RunResult::Lost);
-        }
-        Some(match self.ending.as_ref()? {
-            CommandExit { also: true, .. } | CommandExit { exit: None, signal: None, .. } => RunResult::Held,
-            CommandExit { exit: Some(EXIT_OF_LOSS), .. } => RunResult::Lost,
-            ending if ending.is_success() => RunResult::Ok,
-            _ => RunResult::Failed,
-        })
-    }
 }
 
 impl Failure {

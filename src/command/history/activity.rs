@@ -8,9 +8,8 @@ use super::axis::Axis;
 use super::earlier::{Earlier, Slice};
 use super::holds::HoldHistory;
 use crate::command::view::picture::Activity;
-use crate::exit::Code;
 use crate::job::Missed;
-use crate::model::{CommandExit, EventKind, Timestamp};
+use crate::model::{EventKind, RunResult, Timestamp};
 
 /// The shortest wait that counts. Each request takes some time.
 const MIN_WAIT: Duration = Duration::from_secs(1);
@@ -24,22 +23,17 @@ impl Activity {
         let Some(end) = hold.end() else {
             return match hold.hold {
                 Some(holder) if !holder.is_cooling() => Self::Running,
-                _ if hold.was_revoked() => Self::Stopped,
+                _ if hold.was_revoked() => Self::Lost,
                 _ => Self::Held,
             };
         };
-        let is_stop = |code: i32| [Code::Lost, Code::MaxRun].iter().any(|stop| code == i32::from(stop.number()));
-        match (&end.kind, &end.ending) {
-            (EventKind::Expired | EventKind::Evicted, _) | (_, Some(CommandExit { stopped: true, .. })) => {
-                Self::Stopped
-            }
-            _ if hold.was_revoked() => Self::Stopped,
-            (_, Some(CommandExit { exit: Some(0), .. })) => Self::Succeeded,
-            (_, Some(CommandExit { exit: Some(code), .. })) if is_stop(*code) => Self::Stopped,
+        match end.result() {
+            Some(RunResult::Ok) => Self::Succeeded,
+            Some(RunResult::Failed) => Self::Failed,
+            Some(RunResult::Lost) => Self::Lost,
             // The run gave the key back without starting its command.
-            (EventKind::Released, None) => Self::Idle,
-            (_, None | Some(CommandExit { exit: None, signal: None, .. })) => Self::Held,
-            (_, Some(_)) => Self::Failed,
+            None if end.kind == EventKind::Released => Self::Idle,
+            Some(RunResult::Held) | None => Self::Held,
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::command::view::json::{SCHEMA, time};
 use crate::command::view::picture::{Activity, Style};
 use crate::command::view::{job_state, messages};
 use crate::job::{JobState, Month};
-use crate::model::{Counts, Failure, Key, Period, Record, Timestamp, Unit};
+use crate::model::{Counts, Failure, Key, Period, Timestamp, Unit};
 use crate::output::{self, width};
 
 const TITLES: [&str; 6] = ["DAY (UTC)", "OK", "FAILED", "LOST", "MISSED", "LONGEST"];
@@ -32,9 +32,10 @@ pub(super) struct Daily<'a> {
 }
 
 impl<'a> Daily<'a> {
-    /// Returns the days from that of `start` to that of `now`.
-    pub(super) fn of(record: &'a Record, start: Timestamp, now: Timestamp) -> Self {
-        let month = Month::of(JobState::of(record, now));
+    /// Returns the days from that of `start` to today.
+    pub(super) fn of(job: JobState<'a>, start: Timestamp) -> Self {
+        let JobState { record, now, .. } = job;
+        let month = Month::of(job);
         let start = Unit::Day.period_at(start).start();
         let day = |period: Period| Day {
             date: time(period.start())[.."2027-01-31".len()].to_owned(),
@@ -80,9 +81,9 @@ impl<'a> Daily<'a> {
         if !self.failures.is_empty() {
             lines.extend([String::new(), style.bold("LAST FAILURES")]);
         }
-        for Failure { at, host, exit, signal, .. } in &self.failures {
-            let how = job_state::failure_words(*exit, *signal).unwrap_or_else(|| "lost".into());
-            lines.push(format!("{}  {how} on {}", messages::local_time(*at), output::escape(host)));
+        for end in self.failures.iter().map(Failure::to_event) {
+            let how = end.ending.as_ref().and_then(job_state::exit_words).unwrap_or_else(|| "lost".into());
+            lines.push(format!("{}  {how} on {}", messages::local_time(end.at), output::escape(&end.info.host)));
         }
         lines.iter().map(|line| line.trim_end().to_owned() + "\n").collect()
     }
@@ -106,9 +107,7 @@ impl<'a> Daily<'a> {
             let length = day.counts.longest_ms.saturating_mul(room as u64).div_ceil(longest);
             let bar = style.paint(&vec![Activity::Succeeded; length.try_into().unwrap_or(room)]);
             lines.push(match Activity::of_period(day.counts, day.missed) {
-                worst @ (Activity::Missed | Activity::Failed | Activity::Stopped) => {
-                    style.tint(&align(row), worst) + &bar
-                }
+                worst @ (Activity::Missed | Activity::Failed | Activity::Lost) => style.tint(&align(row), worst) + &bar,
                 _ => align(row) + &bar,
             });
         }

@@ -1,4 +1,4 @@
-//! The time before the oldest event of a key, of which the store has only the numbers for each hour or day.
+//! The past of a key that its events do not tell. The store has only its numbers for each hour or day.
 
 use std::ops::Range;
 
@@ -18,8 +18,9 @@ pub(super) struct Earlier(pub(super) Vec<Slice>);
 
 impl Earlier {
     /// Returns what the month of a key adds to its events, and to the missed times that are known `exactly`.
-    pub(super) fn of(record: &Record, exactly: Option<&Missed>, now: Timestamp) -> Self {
-        let month = Month::of(JobState::of(record, now));
+    pub(super) fn of(job: JobState, exactly: Option<&Missed>) -> Self {
+        let JobState { record, now, .. } = job;
+        let month = Month::of(job);
         let mut slices = hours_and_days(record, &month, exactly, now);
         let counted_since = month.counts_since().unwrap_or(now);
         let first_day = slices[0].span.start;
@@ -28,7 +29,10 @@ impl Earlier {
         }
         let oldest_event = record.events.iter().map(|event| event.at).min().unwrap_or(now);
         for Slice { span, counts, missed } in &mut slices {
-            span.end = span.end.min(oldest_event.moved(1));
+            // The events do not tell the missed times of an earlier schedule.
+            if *missed == 0 {
+                span.end = span.end.min(oldest_event.moved(1));
+            }
             // The store knows nothing of the time before the first run. But that may have had a clock that was ahead.
             if !counts.is_partial && *missed == 0 && (counts.is_empty() || counted_since < span.end) {
                 span.start = span.start.max(counted_since.moved(1));

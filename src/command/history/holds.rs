@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::{CommandExit, Event, EventKind, Fence, Holder, OwnerInfo, Record, Timestamp};
+use crate::command::view::job_state::exit_words;
+use crate::model::{Event, EventKind, Fence, Holder, OwnerInfo, Record, RunResult, Timestamp};
 
 /// Groups the events and the current holders of a record by hold, oldest first.
 ///
@@ -130,12 +131,9 @@ impl<'a> HoldHistory<'a> {
             // The lease of a script is taken at once even without `--force`.
             (EventKind::Evicted, ..) => format!("unlocked at once by {}", by(end)),
             (EventKind::Resumed, ..) => format!("paused, resumed by {}", by(end)),
-            (_, _, Some(stop)) => stop,
-            (EventKind::Released, Some(CommandExit { exit: Some(code), .. }), _) => format!("exit {code}"),
-            (EventKind::Released, Some(CommandExit { signal: Some(number), .. }), _) => {
-                format!("signal {number}")
-            }
-            (kind, ..) => kind.name().into(),
+            // The command may have succeeded before its holder learned of the unlock.
+            (_, _, Some(stop)) if end.result() != Some(RunResult::Ok) => stop,
+            (kind, ending, _) => ending.as_ref().and_then(exit_words).unwrap_or_else(|| kind.name().into()),
         };
         if cooling { format!("{outcome}, cooling") } else { outcome }
     }

@@ -18,13 +18,14 @@ use self::daily::Daily;
 use self::holds::{HoldHistory, holds};
 use super::view::json::SCHEMA;
 use super::view::key_filter::KeyFilter;
-use super::view::messages;
 use super::view::picture::Style;
+use super::view::{job_state, messages};
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::JobState;
 use crate::model::{Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
 use crate::output::{self, Stream, Terminal};
 use crate::store::{OpenMode, Store};
@@ -35,6 +36,7 @@ const TIMELINE_SPAN: Duration = Duration::from_secs(24 * 3600);
 /// What has happened to a key in the time that the user has asked for.
 struct Past<'a> {
     record: &'a Record,
+    job: JobState<'a>,
     /// The holds that reach into that time, by their fences and leases.
     holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
     refused: Vec<&'a RefusedRun>,
@@ -43,11 +45,12 @@ struct Past<'a> {
 }
 
 impl<'a> Past<'a> {
-    fn of(record: &'a Record, start: Timestamp, now: Timestamp) -> Self {
+    fn of(job: JobState<'a>, start: Timestamp) -> Self {
+        let JobState { record, now, .. } = job;
         let mut holds = holds(record);
         holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
         let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
-        Self { record, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
+        Self { record, job, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
     }
 
     fn is_empty(&self) -> bool {
@@ -62,6 +65,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
         Some(text) => Some(config::parse_duration("--since", text)?),
         None => history.timeline.then_some(TIMELINE_SPAN),
     };
+    let grace = job_state::grace(history.grace.as_deref())?;
     let store = super::open(settings, OpenMode::Look)?;
     let mut found = super::retry(settings, &*store, || filter(&names).read(&*store))?;
     found.records.retain(|record| is_key(record, &names));
@@ -72,7 +76,8 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     }
     let start = span.map_or(Timestamp::default(), |span| now.before(span));
     let is_single = matches!((&names[..], &found.records[..]), ([name], [record]) if record.key == *name);
-    let mut pasts: Vec<Past> = found.records.iter().map(|record| Past::of(record, start, now)).collect();
+    let mut pasts: Vec<Past> =
+        found.records.iter().map(|record| Past::of(JobState::of(record, now).with_grace(grace), start)).collect();
     // A job that did not run is what a timeline has to show.
     let is_job = |past: &Past| (history.timeline || history.daily) && past.record.schedule.is_some();
     pasts.retain(|past| !past.is_empty() || names.contains(&past.record.key) || is_job(past));
@@ -80,7 +85,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     if history.json {
         let object = |past: &Past| {
             if history.daily {
-                Daily::of(past.record, start, now).json(store.identity())
+                Daily::of(past.job, start).json(store.identity())
             } else {
                 list::json(past, store.identity())
             }
@@ -90,7 +95,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
         let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if history.daily {
-        let all = pasts.iter().map(|past| Daily::of(past.record, start, now)).filter(|days| !days.is_empty());
+        let all = pasts.iter().map(|past| Daily::of(past.job, start)).filter(|days| !days.is_empty());
         let tables: Vec<String> = all.map(|days| days.text(&Style::of(terminal), is_single)).collect();
         if tables.is_empty() {
             report_nothing(&names, is_single, span, &*store);

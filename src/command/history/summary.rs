@@ -9,7 +9,6 @@ use super::earlier::Earlier;
 use super::holds::HoldHistory;
 use crate::command::view::messages;
 use crate::command::view::picture::Activity;
-use crate::job::{GRACE, JobState};
 use crate::model::Timestamp;
 
 /// The distance up to which the time of day is enough.
@@ -22,8 +21,8 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
     let now = span.end;
     let record = past.record;
     let mut facts = Vec::new();
-    let job = JobState::of(record, now);
-    let is_overdue = job.is_overdue(GRACE);
+    let job = past.job;
+    let is_overdue = job.is_overdue();
     if is_overdue {
         facts.push(job.due().map_or_else(|| "overdue".into(), |due| format!("overdue since {}", time(due, now))));
     }
@@ -57,7 +56,7 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
     }
     let earlier = earlier.total_since(span.start);
     for (activity, earlier, word) in
-        [(Activity::Failed, earlier.failed, "failed"), (Activity::Stopped, earlier.lost, "stopped")]
+        [(Activity::Failed, earlier.failed, "failed"), (Activity::Lost, earlier.lost, "lost")]
     {
         let count = earlier.saturating_add(runs.iter().filter(|run| Activity::of(run) == activity).count() as u64);
         if count > 0 {
@@ -81,7 +80,6 @@ fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
         Activity::Succeeded if is_overdue => "last ok",
         Activity::Succeeded => "ok",
         Activity::Running => "running",
-        Activity::Stopped if short == "exit 0" => "stopped",
         _ => short,
     };
     Some(format!("{how} on {}", run.info()?.host))

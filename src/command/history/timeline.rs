@@ -8,7 +8,7 @@ use super::earlier::Earlier;
 use super::{Past, activity, summary};
 use crate::command::view::messages;
 use crate::command::view::picture::Style;
-use crate::job::{JobState, Missed};
+use crate::job::{Missed, Month};
 use crate::model::Timestamp;
 use crate::output::{self, ShownKey, Terminal, width};
 
@@ -23,10 +23,9 @@ pub(super) fn draw(pasts: &[Past], time: Range<Timestamp>, terminal: Option<Term
     let style = Style::of(terminal).with_keys(pasts.iter().map(|past| &past.record.key));
     let now = time.end;
     let keys: Vec<String> = pasts.iter().map(|past| output::escape(past.record.key.as_str())).collect();
-    let missed: Vec<Option<Missed>> = pasts.iter().map(|past| Missed::of(JobState::of(past.record, now))).collect();
+    let missed: Vec<Option<Missed>> = pasts.iter().map(|past| Month::of(past.job).exactly_missed()).collect();
     let rows = 0..pasts.len();
-    let earlier: Vec<Earlier> =
-        rows.clone().map(|row| Earlier::of(pasts[row].record, missed[row].as_ref(), now)).collect();
+    let earlier: Vec<Earlier> = rows.clone().map(|row| Earlier::of(pasts[row].job, missed[row].as_ref())).collect();
     let facts_of = |row: usize| {
         let first_miss = missed[row].as_ref().and_then(|missed| missed.first_from(time.start));
         summary::facts(&pasts[row], first_miss, &earlier[row], &time)

@@ -8,18 +8,17 @@ use serde_json::{Value, json};
 
 use super::view::json::{SCHEMA, millis, time};
 use super::view::key_filter::KeyFilter;
-use super::view::{messages, paused_keys};
+use super::view::{job_state, messages, paused_keys};
 use crate::cli::args;
 use crate::codes::log_warn;
-use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
-use crate::job::{GRACE, JobState, Standing};
+use crate::job::{JobState, Standing};
 use crate::model::{Event, Key, Record, Timestamp, matches};
 use crate::output::{self, Stream, Terminal};
 use crate::store::OpenMode;
 
-/// A key with a schedule or a finished run.
+/// A key with a schedule, or with a run that has finished or was skipped.
 struct Job<'a> {
     key: &'a Key,
     state: JobState<'a>,
@@ -38,7 +37,7 @@ struct Run {
 
 /// Lists the jobs. Their states do not change the exit code.
 pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let grace = args.grace.as_ref().map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))?;
+    let grace = job_state::grace(args.grace.as_deref())?;
     let patterns = paused_keys::patterns(&args.keys)?;
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(if patterns.is_empty() { vec!["*".into()] } else { patterns.clone() });
@@ -64,12 +63,12 @@ pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus,
 
 impl<'a> Job<'a> {
     fn of(record: &'a Record, now: Timestamp, grace: Duration) -> Option<Self> {
-        let state = JobState::of(record, now);
+        let state = JobState::of(record, now).with_grace(grace);
         let last_run = state.last_run();
-        if state.schedule().is_none() && last_run.is_none() {
+        if state.schedule().is_none() && last_run.is_none() && state.last_skip(None).is_none() {
             return None;
         }
-        let standing = state.standing(last_run.as_ref(), grace);
+        let standing = state.standing(last_run.as_ref());
         let run = match state.present_run() {
             Some(holder) => {
                 let began = holder.granted_at;
@@ -89,6 +88,7 @@ impl<'a> Job<'a> {
         match self.standing {
             Standing::Overdue => "overdue",
             Standing::Failed => "failed",
+            Standing::Skipped => "skipped",
             Standing::Paused => "paused",
             Standing::Due => "due",
             Standing::Running => "running",

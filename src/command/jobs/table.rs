@@ -7,7 +7,7 @@ use super::{Job, Run};
 use crate::command::view::picture::{Activity, Style};
 use crate::command::view::{job_state, messages};
 use crate::job::{Month, Standing};
-use crate::model::{EventKind, RunResult, Timestamp, Unit};
+use crate::model::{EventKind, Period, RunResult, Timestamp, Unit};
 use crate::output::{Column, Narrowing, Table, Terminal, width};
 
 /// The width from which on the table shows all days that the store has.
@@ -113,8 +113,13 @@ fn line(
 
 fn last_days(job: &Job, count: usize, now: Timestamp) -> Vec<Activity> {
     let month = Month::of(job.state);
-    let mut days: Vec<_> =
-        Unit::Day.last(count, now).map(|day| Activity::of_period(month.counts(day), month.missed(day, 1))).collect();
+    let activity = |day: Period| match Activity::of_period(month.counts(day), month.missed(day, 1)) {
+        Activity::Idle | Activity::Held if job.state.skips().any(|run| day.span().contains(&run.at)) => {
+            Activity::Refused
+        }
+        activity => activity,
+    };
+    let mut days: Vec<_> = Unit::Day.last(count, now).map(activity).collect();
     if let Some(today) = days.last_mut().filter(|_| job.state.present_run().is_some()) {
         *today = Activity::Running.max(*today);
     }
@@ -126,6 +131,7 @@ const fn colour_of(standing: Standing) -> Activity {
     match standing {
         Standing::Overdue | Standing::Failed => Activity::Failed,
         Standing::Paused => Activity::Paused,
+        Standing::Skipped => Activity::Refused,
         Standing::Due => Activity::Waiting,
         Standing::Running => Activity::Running,
         Standing::New => Activity::Idle,

@@ -53,11 +53,13 @@ impl Skip {
         Self::new(options, reason, holder.map(|holder| &holder.info), MessageCode::Busy, message)
     }
 
-    /// Leaves the same trace at the key of `options`, too.
-    pub(in crate::command) fn with_trace_at(mut self, options: &RequestOptions) -> Self {
-        let by = self.traces.first().and_then(|trace| trace.run.by.as_ref());
-        self.traces.push(Trace::new(options, &self.reason, by));
-        self
+    /// Repeats a trace at a further key at the `main` key of the run, where users and the alarm look for it.
+    pub(in crate::command) fn trace_at(&mut self, main: &RequestOptions) {
+        let Some(further) = self.traces.first().filter(|trace| trace.key != main.key) else { return };
+        let mut options = main.clone();
+        options.details.busy_key = Some(further.key.clone());
+        let trace = Trace::new(&options, &self.reason, further.run.by.as_ref());
+        self.traces.insert(0, Trace { end: further.end, ..trace });
     }
 
     pub(in crate::command) fn without_trace(self) -> Self {

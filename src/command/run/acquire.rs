@@ -8,7 +8,7 @@ use super::{Plan, Run, Stop, Supervision, advice};
 use crate::command::lease::{acquire, replace};
 use crate::command::retry;
 use crate::holder::wait::{self, Answer};
-use crate::job::{GRACE, JobState, Replacement, Stage};
+use crate::job::{JobState, Replacement, Stage};
 use crate::store::Store;
 
 impl Run<'_> {
@@ -51,8 +51,7 @@ impl Run<'_> {
         };
         self.plan.find_job(record.as_ref())?;
         let request = &self.plan.options.request;
-        self.report.is_overdue =
-            record.as_ref().is_some_and(|record| JobState::of(record, store.now()).is_overdue(GRACE));
+        self.report.is_overdue = record.as_ref().is_some_and(|record| JobState::of(record, store.now()).is_overdue());
         let Some(job) = &mut self.plan.job else {
             if self.report.is_overdue {
                 advice::warn_of_plain_run(&request.key);
@@ -101,11 +100,6 @@ impl Run<'_> {
             }
         }
         self.report.set_holders(&taken.holders, taken.now);
-        let skip = acquire::skip_busy(&options, &self.plan.settings, store, &taken);
-        if options.key != main.key && main.details.is_scheduled {
-            // The alarm looks for the last attempt at the key of the job.
-            return skip.with_trace_at(main).into();
-        }
-        skip.into()
+        acquire::skip_busy(&options, &self.plan.settings, store, &taken).into()
     }
 }

@@ -1,7 +1,7 @@
 //! Carries out what [`crate::job`] decides for a run with `--once-per` or `--schedule`: it reads, writes and prints.
 
 use std::io::{self, IsTerminal};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::job_messages::JobMessages;
 use super::{RunReport, Stop, confirm};
@@ -10,11 +10,11 @@ use crate::codes::log_info;
 use crate::command::lease::skip::{Skip, Trace};
 use crate::config::{RequestOptions, RunOptions};
 use crate::exit::ExitError;
-use crate::holder::{self, Lease, REQUEST_TIMEOUT};
+use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
 use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, programs,
 };
-use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts, Timestamp};
+use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
 use crate::store::{Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
@@ -51,10 +51,6 @@ enum Checked {
     Due,
     Skipped(Box<Skip>),
     WrongClock(ExitError),
-}
-
-pub(super) fn host_time() -> Timestamp {
-    Timestamp::default().after(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 impl Job {

@@ -84,8 +84,11 @@ pub(super) struct Run<'a> {
 impl Run<'_> {
     /// Takes a step before the command runs. If the run ends there, this announces a skip and releases the keys.
     pub(super) fn step(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Stop>) -> Result<(), Stop> {
-        let result = step(self);
-        if let Err(Stop::Skip(skip)) = &result {
+        let mut result = step(self);
+        if let Err(Stop::Skip(skip)) = &mut result {
+            if !self.plan.options.also.is_empty() {
+                skip.trace_at(&self.plan.options.request);
+            }
             skip.announce(&*self.store);
             if self.plan.pool.is_some() && self.leases.is_empty() {
                 // The threads that have watched the keys may keep the store from being dropped.

@@ -1,11 +1,11 @@
 //! Lets a run with `--cron` end quietly if the store is down while its job could not start anyway.
 
-use super::job::host_time;
 use super::{Plan, Stop};
 use crate::codes::MessageCode;
 use crate::command::lease::skip::Skip;
 use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
+use crate::holder::host_time;
 use crate::job::Line;
 use crate::model::{SkipReason, Timestamp};
 

@@ -30,6 +30,7 @@ impl Requests<'_> {
         }
         if self.plan.also.contains(key) {
             // The run is no attempt of this key's job, and its build number does not count here: others may use the key, too.
+            details.is_resource = true;
             if details.is_scheduled {
                 details.is_scheduled = false;
                 details.job_of = Some(main.clone());

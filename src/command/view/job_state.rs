@@ -1,7 +1,11 @@
 //! Describes jobs with a schedule, for `dlock status` and `dlock overdue`.
 
+use std::time::Duration;
+
 use super::messages;
-use crate::job::{Attempt, JobState};
+use crate::config;
+use crate::exit::ExitError;
+use crate::job::{Attempt, GRACE, JobState};
 use crate::model::{CommandExit, Event, EventKind, OwnerInfo, Record, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
@@ -25,6 +29,11 @@ const NARROWING: [Narrowing; 5] = [
 
 /// How to make up for a missed time. Only the line of the job has all its keys and limits.
 pub(in crate::command) const CATCH_UP: &str = "add '--catch-up' to the job's own line";
+
+/// Parses the value of `--grace`.
+pub(in crate::command) fn grace(text: Option<&str>) -> Result<Duration, ExitError> {
+    text.map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))
+}
 
 /// The last attempt of a job.
 pub(in crate::command) struct LastAttempt<'a> {
@@ -53,9 +62,9 @@ impl<'a> LastAttempt<'a> {
     pub(super) fn ended(end: &'a Event) -> Self {
         let (result, words) = match (&end.kind, &end.ending) {
             (EventKind::Expired, _) => ("expired", "expired: its dlock died or lost the store".into()),
-            (EventKind::Released, Some(ending)) if ending.is_success() => ("succeeded", "exit 0".into()),
             (EventKind::Released, Some(ending)) => {
-                ("failed", failure_words(ending.exit, ending.signal).unwrap_or_else(|| "killed".into()))
+                let result = if ending.is_success() { "succeeded" } else { "failed" };
+                (result, exit_words(ending).unwrap_or_else(|| "killed".into()))
             }
             _ => ("unlocked", "unlocked".into()),
         };
@@ -68,12 +77,12 @@ pub(in crate::command) fn ending_words(end: &Event) -> String {
     LastAttempt::ended(end).words
 }
 
-/// Returns how a command has failed, or `None` if it has neither an exit code nor a signal.
-pub(in crate::command) fn failure_words(exit: Option<i32>, signal: Option<i32>) -> Option<String> {
-    match exit {
-        Some(0) => Some("stopped by a signal".into()),
+/// Returns how a command has ended, or `None` if it has neither an exit code nor a signal.
+pub(in crate::command) fn exit_words(ending: &CommandExit) -> Option<String> {
+    match ending.exit {
+        Some(0) if ending.stopped => Some("stopped by a signal".into()),
         Some(code) => Some(format!("exit {code}")),
-        None => signal.map(|number| format!("signal {number}")),
+        None => ending.signal.map(|number| format!("signal {number}")),
     }
 }
 

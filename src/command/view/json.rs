@@ -100,7 +100,7 @@ pub(in crate::command) fn waiter_json(waiter: &Waiter, now: Timestamp) -> Value 
     object
 }
 
-/// Returns an event. All kinds of events have the same fields.
+/// Returns an event. All kinds of events have the same fields, except for `stopped`.
 pub(in crate::command) fn event_json(event: &Event) -> Value {
     let span = millis(Duration::from_micros(event.micros));
     let (waited, held) = match event.kind {
@@ -121,6 +121,9 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
         "signal": ending.signal,
         "by": event.by.as_ref().map(operator),
     });
+    if ending.stopped {
+        object["stopped"] = true.into();
+    }
     add(&mut object, &info(&event.info));
     object
 }

@@ -213,7 +213,8 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         // Only a newer version of dlock may store these.
         other @ (SkipReason::Timeout | SkipReason::Other(_)) => other.name().into(),
     };
-    format!("skipped: {why}")
+    let further = run.info.details().busy_key.map(|key| format!(", at the key '{key}'"));
+    format!("skipped: {why}{}", further.unwrap_or_default())
 }
 
 /// Reports a success that does not count, because its scheduled time is far ahead of the store's time `now`.

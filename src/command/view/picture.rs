@@ -21,12 +21,12 @@ pub(in crate::command) enum Activity {
     Waiting,
     Paused,
     Refused,
-    /// A hold without an exit code, such as that of a script.
+    /// A hold of a resource: that of a script, or of a further key.
     Held,
     Succeeded,
     Running,
-    /// A run that lost its lease or was stopped.
-    Stopped,
+    /// A run that lost its lease or was unlocked.
+    Lost,
     Failed,
     /// A scheduled time without a success. That is worse than a failure, which a retry may have mended.
     Missed,
@@ -38,7 +38,7 @@ impl Activity {
         match counts {
             _ if missed > 0 => Self::Missed,
             Counts { failed: 1.., .. } => Self::Failed,
-            Counts { lost: 1.., .. } => Self::Stopped,
+            Counts { lost: 1.., .. } => Self::Lost,
             Counts { is_partial: true, .. } => Self::Unknown,
             Counts { ok: 1.., .. } => Self::Succeeded,
             Counts { held: 1.., .. } => Self::Held,
@@ -62,10 +62,10 @@ struct Symbol {
 const SYMBOLS: [Symbol; 12] = [
     Symbol { activity: Activity::Succeeded, ascii: '#', unicode: '█', colour: "32",   meaning: "ok" },
     Symbol { activity: Activity::Failed,    ascii: 'x', unicode: 'x', colour: "1;31", meaning: "failed" },
-    Symbol { activity: Activity::Stopped,   ascii: '/', unicode: '/', colour: "1;35", meaning: "lost or stopped" },
+    Symbol { activity: Activity::Lost,      ascii: '/', unicode: '/', colour: "1;35", meaning: "lost or unlocked" },
     Symbol { activity: Activity::Missed,    ascii: '!', unicode: '!', colour: "1;31", meaning: "scheduled, no success" },
     Symbol { activity: Activity::Running,   ascii: '>', unicode: '>', colour: "1;36", meaning: "running" },
-    Symbol { activity: Activity::Held,      ascii: '+', unicode: '▒', colour: "32",   meaning: "held, no exit code" },
+    Symbol { activity: Activity::Held,      ascii: '+', unicode: '▒', colour: "32",   meaning: "held as a resource" },
     Symbol { activity: Activity::Waiting,   ascii: '-', unicode: '─', colour: "33",   meaning: "waiting" },
     Symbol { activity: Activity::Refused,   ascii: 'o', unicode: 'o', colour: "33",   meaning: "skipped" },
     Symbol { activity: Activity::Paused,    ascii: '=', unicode: '=', colour: "34",   meaning: "paused" },

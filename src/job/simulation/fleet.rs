@@ -5,7 +5,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::month::{Dice, HOUR, MINUTE, Month};
-use crate::job::{Cause, Check, Clocks, GRACE, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
+use crate::job::{Cause, Check, Clocks, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, JobNote, Key, LeaseId, Mode,
     Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
@@ -21,6 +21,10 @@ pub(super) struct Log {
     pub(super) alarms: Vec<(Timestamp, Timestamp)>,
     /// The first moments at which a run with the old and with the new schedule has reached the store.
     pub(super) known_since: [Option<Timestamp>; 2],
+    /// The first moment at which a run with the new schedule has followed the last one with the old schedule.
+    pub(super) changed_at: Option<Timestamp>,
+    /// The record as a user has seen it at some moments.
+    pub(super) looks: Vec<(Timestamp, Record)>,
     /// The first moment at which a run has not done what its dry run said.
     pub(super) surprise: Option<Timestamp>,
 }
@@ -70,6 +74,8 @@ enum Event {
         exit: CommandExit,
     },
     Pause(Duration),
+    /// A user looks at the job.
+    Look,
 }
 
 /// How a check has ended.
@@ -103,6 +109,10 @@ impl<'a> Fleet<'a> {
         for pause in &month.pauses {
             fleet.plan(pause.start, Event::Pause(pause.end.since(pause.start)));
         }
+        let changed = month.transition().end;
+        for moment in [changed.after(fleet.dice.up_to(month.span.end.since(changed) / 4)), month.span.end] {
+            fleet.plan(moment, Event::Look);
+        }
         for host in 0..month.hosts.len() {
             fleet.plan_tick(host, now);
         }
@@ -113,6 +123,7 @@ impl<'a> Fleet<'a> {
                 Event::Tick(host) => fleet.tick(host, &lines[host]),
                 Event::End { attempt, lease, exit } => fleet.end(attempt, lease, exit),
                 Event::Pause(left) => fleet.pause(left),
+                Event::Look => fleet.log.looks.push((moment, fleet.record.clone())),
             }
         }
         fleet.advance(fleet.now.max(month.span.end).after(HOUR * 2));
@@ -145,7 +156,7 @@ impl<'a> Fleet<'a> {
         let empty = Record::new(self.record.key.clone());
         self.record = mem::replace(&mut self.record, empty).seen(&moment);
         let job = JobState::of(&self.record, moment);
-        if job.is_overdue(GRACE) {
+        if job.is_overdue() {
             self.log.alarms.push((moment, job.due().expect("no clock is far ahead")));
         }
     }
@@ -164,6 +175,7 @@ impl<'a> Fleet<'a> {
         let own_time = self.now.moved(host.ahead);
         let is_new = own_time >= host.change;
         self.log.known_since[usize::from(is_new)].get_or_insert(self.now);
+        self.log.changed_at = is_new.then(|| self.log.changed_at.unwrap_or(self.now));
         let line = &lines[usize::from(is_new)];
         let foreseen = self.dry_run(number, line);
         let attempts = self.log.attempts.len();

@@ -3,6 +3,7 @@
 mod fleet;
 mod month;
 mod properties;
+mod views;
 
 use std::ops::Range;
 use std::thread;

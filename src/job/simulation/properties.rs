@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::fleet::{Attempt, Log};
 use super::month::{HOUR, MINUTE, Month, Times};
+use super::views;
 use crate::model::Timestamp;
 
 /// Returns a scheduled time for which a promise is broken, if there is one.
@@ -12,7 +13,7 @@ type Property = fn(&Month, &Log) -> Option<Timestamp>;
 
 /// Checks all promises. The error describes the first one that the month has broken.
 pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
-    let properties: [(&str, Property); 9] = [
+    let properties: [(&str, Property); 10] = [
         ("has two successes", second_success),
         ("has too many starts", start_beyond_attempts),
         ("has a start outside its window", start_outside_window),
@@ -22,6 +23,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("has no success, although the job has only a hiccup or one broken host", lost_time),
         ("has an alarm, although the job has succeeded for its latest time", false_alarm),
         ("has a run that its dry run has not foreseen", |_, log| log.surprise),
+        ("is missed only in a view, or is missing there", views::wrong_day),
     ];
     for (fault, find) in properties {
         if let Some(time) = find(month, log) {
@@ -78,7 +80,7 @@ fn repeated_run(month: &Month, log: &Log) -> Option<Timestamp> {
 }
 
 /// Returns the times that need a success: those of both schedules, and those of one while all hosts have it.
-fn needed_times(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
+pub(super) fn needed_times(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
     let [old_since, new_since] = log.known_since.map(|since| since.unwrap_or(month.span.end));
     let transition = month.transition();
     // The alarm has its grace before the change.
@@ -89,7 +91,7 @@ fn needed_times(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
 }
 
 /// Returns whether a time has a success. One of the old schedule may stand for it, if the old schedule lacks that time.
-fn has_success(month: &Month, log: &Log, time: Timestamp) -> bool {
+pub(super) fn has_success(month: &Month, log: &Log, time: Timestamp) -> bool {
     let stands_for = |own: &Times, other: &Times, success: Timestamp| {
         let is_between = |between: &Timestamp| success.min(time) <= *between && *between <= success.max(time);
         // A run stands for no time that is nearer to the next one of its own schedule.

@@ -295,7 +295,7 @@ end
 
 local function later(span) return int(now + tonumber(span)) end
 
--- The tally, as in src/model/tally.rs and src/model/periods.rs ----------------------------------------------
+-- The tally, as in src/model/tally.rs, src/model/outcome.rs and src/model/periods.rs ------------------------
 
 -- The places of the numbers in a cell.
 local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
@@ -374,6 +374,7 @@ do
       local has_command = not done.also and (done.exit or done.signal)
       result = not has_command and HELD or done.exit == 76 and LOST or is_success(ending) and OK or FAILED
     end
+    if result and hold.info:find('"resource":', 1, true) then result = HELD end
     if not pcall(add_to_tally, hold, at, result, done) then set_field('tally', nil) end
   end
 end
@@ -1149,7 +1150,6 @@ do
   end
 
   function raise_mark(name, rank)
-    if not (fields.schedule or fields.success) then return {'no job'} end
     local kept = {}
     for _, mark in ipairs(cjson.decode(fields.marks or '[]')) do
       if mark.name ~= name then

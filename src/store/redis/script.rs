@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "b094278e5030cf28c5ad3039d6e7e38daf1863eb";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "1c976765647596ff1c0c129a895d194d000253c8";
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,13 @@
 //! The month of a key, in `dlock history --daily`, the timeline and the metrics.
 
+use std::fs;
+
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::night::{Night, end};
 use crate::support::schema::assert_schema;
-use crate::support::{Done, Store};
+use crate::support::{Done, Store, wait_for};
 
 /// Returns the numbers of the good, the failed and the lost runs, and of the missed times, in the JSON of `--daily`.
 #[track_caller]
@@ -119,4 +122,41 @@ fn a_day_with_a_failure_that_was_not_counted_is_not_drawn_as_ok() {
         assert_eq!(daily["days"][0]["partial"], true);
     }
     assert_eq!(totals(&store.run(&["history", "counted", "--daily", "--json"])), [17, 0, 0, 0]);
+}
+
+#[test(calm)]
+fn in_a_directory_a_run_that_is_killed_after_midnight_counts_for_the_new_day() {
+    let night = Night::new();
+    let run = night.at_second("03-02 23:59:57").start("web1", "k");
+    wait_for("a write of the holder on the new day", || {
+        let record = fs::read(night.store.key_file("k")).expect("a file");
+        String::from_utf8_lossy(&record).contains("\"alive\"")
+            || night.run("admin", "history k").stdout.contains("03-03 00:")
+    });
+    run.signal(Signal::SIGKILL);
+    run.finish();
+    night.at("03-05 08:00").run("web1", "run -q k -c true").is(0, "", "");
+    let report = assert_schema("history-daily", &night.run("admin", "history k --daily --json").stdout);
+    assert_eq!((&report["days"][0]["date"], &report["days"][0]["lost"]), (&json!("2026-03-03"), &json!(1)));
+}
+
+#[test]
+fn times_that_were_missed_before_a_change_stay_those_of_the_old_schedule() {
+    for (new, times) in [("*/10_*_*_*_*", 3), ("0_4_*_*_*", 2)] {
+        let night = Night::new();
+        let run =
+            |time: &str, schedule: &str| night.at(time).run("web1", &format!("run -q k --schedule {schedule} -c true"));
+        run("03-01 03:00", "0_3_*_*_*").is(0, "", "");
+        assert!(run("03-04 12:00", new).stderr.contains(&format!("has missed {times} scheduled times")));
+        let (columns, _) = night.line(" --since 4d");
+        assert_eq!(
+            columns.split(|symbol| symbol != '!').filter(|mark| !mark.is_empty()).count() as u64,
+            times,
+            "{columns}"
+        );
+        assert_eq!(totals(&night.run("admin", "history k --daily --json")), [2, 0, 0, times]);
+        assert!(
+            night.run("admin", "metrics").stdout.contains(&format!("dlock_missed_times_total{{key=\"k\"}} {times}\n"))
+        );
+    }
 }

@@ -190,11 +190,11 @@ fn keys_and_hosts_stay_text_at_any_width_and_for_any_time() {
 fn a_timeline_shows_how_runs_have_ended(store: &Store) {
     store.run(&["run", "a", "--", "true"]).is(0, "", "");
     store.run(&["run", "b", "--", "false"]).is(1, "", "");
-    assert_eq!(store.run(&["run", "c", "--max-run", "0.1", "--", "sleep", "100"]).status.code(), Some(124));
+    assert_eq!(store.run(&["run", "c", "--max-run", "0.1s", "--", "sleep", "100"]).status.code(), Some(124));
     let _holder = store.hold("d");
     let timeline = store.run(&["history", "--timeline"]).stdout;
     let lines: Vec<Vec<&str>> = timeline.lines().skip(1).take(4).map(|line| line.split("  ").collect()).collect();
-    for (line, (shape, words)) in lines.iter().zip([('#', "ok"), ('x', "exit 1"), ('/', "exit 124"), ('>', "running")])
+    for (line, (shape, words)) in lines.iter().zip([('#', "ok"), ('x', "exit 1"), ('x', "exit 124"), ('>', "running")])
     {
         assert!(line[1].trim_start_matches('?').starts_with(shape) && line[2].starts_with(words), "{timeline}");
     }

@@ -12,6 +12,7 @@ mod replace;
 mod simulation;
 mod table;
 mod turn;
+mod views;
 mod warnings;
 
 use std::fs;

@@ -6,7 +6,6 @@ mod program;
 use std::ffi::OsString;
 
 use self::keys::Outlook;
-use super::job::host_time;
 use super::job_messages::JobMessages;
 use super::{Plan, RunReport, report};
 use crate::cli::args;
@@ -14,6 +13,7 @@ use crate::command::lease::acquire;
 use crate::command::view::key_filter::KeyFilter;
 use crate::command::{open, print, report_error, retry};
 use crate::exit::{ExitError, ExitStatus};
+use crate::holder::host_time;
 use crate::job::{Check, Memory, Rule, Stage, Verdict};
 use crate::model::{Key, Record, Timestamp};
 use crate::output;

@@ -1,0 +1,73 @@
+//! The scheduled times since the last success of a job, also across a change of its schedule.
+//!
+//! A run counts the times that it passes over in this list, and all views find the missed times in it.
+
+use std::ops::Range;
+
+use super::{Calendar, JobState};
+use crate::model::{EarlierSchedule, Occurrence, Starts, Timestamp};
+
+/// The scheduled times from the oldest one without a success on.
+pub(super) struct OpenTimes {
+    /// The oldest time. It may be one of an earlier schedule.
+    pub(super) first: Timestamp,
+    /// The calendar of the times after `first`, up to `last_old`.
+    earlier: Option<Calendar>,
+    /// The last time that may be one of an earlier schedule, and the time to which the change has moved it.
+    last_old: Timestamp,
+    moved_to: Timestamp,
+    /// The calendar of the times from `new_since` on.
+    pub(super) calendar: Calendar,
+    new_since: Timestamp,
+}
+
+impl OpenTimes {
+    /// Returns the times of a job that has been `due` since before its `earlier` schedule was replaced, or after that.
+    pub(super) fn new(job: JobState, calendar: Calendar, due: Timestamp, earlier: Option<&EarlierSchedule>) -> Self {
+        let earlier = earlier.filter(|earlier| earlier.has_open_time(due));
+        let last_old = earlier.map_or_else(|| Occurrence { time: due, next: after(job, due) }, |earlier| earlier.last);
+        let moved_to = calendar.counts_for(last_old);
+        // An attempt that ran during the change may have succeeded since.
+        let after_success = job.success().map(|success| success.occurrence.next).unwrap_or_default();
+        Self {
+            first: earlier.map_or(due, |earlier| earlier.first.max(after_success).min(due)),
+            earlier: earlier.and_then(Calendar::of_earlier),
+            last_old: last_old.time,
+            moved_to,
+            calendar,
+            new_since: moved_to.moved(1).max(earlier.map(|earlier| earlier.until).unwrap_or_default()),
+        }
+    }
+
+    /// Returns the times according to the stored schedule, or `None` if there is none.
+    pub(super) fn stored(job: JobState) -> Option<Self> {
+        let schedule = job.schedule()?;
+        Some(Self::new(job, Calendar::of(schedule)?, job.due()?, schedule.earlier.as_deref()))
+    }
+
+    /// Returns the times in a span, oldest first.
+    pub(super) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
+        let old = span.start.max(self.first.moved(1))..span.end.min(self.last_old.moved(1));
+        let old = self.earlier.iter().flat_map(move |earlier| earlier.times_in(old.clone()));
+        let new = self.calendar.times_in(span.start.max(self.new_since)..span.end);
+        span.contains(&self.first).then_some(self.first).into_iter().chain(old).chain(new)
+    }
+
+    /// Returns the latest time that is not after `now`.
+    pub(super) fn latest(&self, now: Timestamp) -> Timestamp {
+        let new = self.calendar.occurrence_at(now).filter(|latest| latest.time >= self.new_since);
+        new.map_or(self.last_old, |latest| latest.time)
+    }
+
+    /// Returns the end of the times that a run for the scheduled `time` passes over. It does not pass over its own old time.
+    pub(super) fn end_before(&self, time: Timestamp) -> Timestamp {
+        if time <= self.moved_to { time.min(self.last_old) } else { time }
+    }
+}
+
+/// Returns the time after `due` in the schedule of that time, as far as the starts tell.
+fn after(job: JobState, due: Timestamp) -> Timestamp {
+    let known = job.open_starts().and_then(Starts::neighbours).map(|neighbours| neighbours.occurrence);
+    let mut times = known.into_iter().flat_map(|occurrence| [occurrence.time, occurrence.next]);
+    times.find(|time| *time > due).unwrap_or(Timestamp::from_micros(u64::MAX))
+}
