@@ -57,6 +57,12 @@ pub(crate) struct Global {
     /// Print messages as text or json [default: text]
     #[arg(long, global = true, value_name = "FORM", hide_possible_values = true)]
     pub(crate) log_format: Option<LogFormat>,
+    /// The verb, unless the line is a run without options.
+    #[arg(skip)]
+    pub(crate) verb: Option<String>,
+    /// The ids of the arguments that the line has.
+    #[arg(skip)]
+    pub(crate) given: Vec<String>,
 }
 
 /// The format of the messages.

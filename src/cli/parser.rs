@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Id};
 
 use super::args::{Cli, Global, LogFormat, Run, Subcommand};
 use super::{flock, help, shorthands, suggestions};
@@ -77,6 +78,11 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
 /// Converts the arguments that clap has found. The string of `-c` becomes the command.
 fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
+    if let Some((verb, matches)) = matches.subcommand() {
+        let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        cli.global.verb = Some(verb.to_owned());
+        cli.global.given = matches.ids().map(Id::as_str).filter(is_given).map(String::from).collect();
+    }
     if let Subcommand::Run(run) = &mut cli.verb {
         if let Some(command) = flock::shell_command(matches) {
             run.command = command;
@@ -104,6 +110,23 @@ fn parse_run(args: &[OsString]) -> Option<Cli> {
     args.split(|word| word == "--").next()?.iter().find(|word| *word == "run")?;
     let definition = Global::augment_args(Command::new("dlock")).subcommand(Run::augment_args(Command::new("run")));
     from_matches(&definition.try_get_matches_from(args).ok()?).ok()
+}
+
+/// Returns the long names of the options that the verb of a line has, but the line lacks.
+pub(crate) fn absent_options(global: &Global) -> Vec<String> {
+    let definition = Cli::command();
+    let own = definition
+        .find_subcommand(global.verb.as_deref().unwrap_or("run"))
+        .into_iter()
+        .flat_map(Command::get_arguments);
+    // A script may well keep the path of dlock in `DLOCK_COMMAND`.
+    let is_absent =
+        |option: &&Arg| option.get_id() != flock::SHELL_STRING && !global.given.iter().any(|id| option.get_id() == id);
+    let absent = definition.get_arguments().chain(own).filter(is_absent);
+    absent
+        .flat_map(|option| option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default()))
+        .map(String::from)
+        .collect()
 }
 
 /// Returns the format of the messages, as far as invalid arguments show it.

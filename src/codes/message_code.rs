@@ -63,6 +63,8 @@ stable_ids! {
     OddDirectory "odd-directory"
     SharedFileSystem "shared-file-system"
     OddKey "odd-key"
+    OddUrl "odd-url"
+    OddCommand "odd-command"
     UnreadableConfig "unreadable-config"
     HiddenStore "hidden-store"
     ReadableSecret "readable-secret"
@@ -81,6 +83,7 @@ stable_ids! {
     Forgotten "forgotten"
     JustFailed "just-failed"
     WindowClosed "window-closed"
+    UnknownJob "unknown-job"
     HistoryCut "history-cut"
     Advice "advice"
 }

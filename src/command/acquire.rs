@@ -13,8 +13,8 @@ use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
 use super::lease::{acquire, enclosing_run, obstacle, replace};
-use super::store_id;
 use super::view::json::{SCHEMA, millis, rfc3339};
+use super::{slips, store_id};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::config::settings::Settings;
@@ -31,7 +31,9 @@ use crate::store::{OpenMode, Store};
 use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
-pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<ExitStatus, ExitError> {
+pub(super) fn acquire(acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let settings = &Settings::from_args(global)?;
+    let unreported = slips::show(config::slips::of_line(global, settings), false);
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
@@ -62,6 +64,9 @@ pub(super) fn acquire(acquire: args::Acquire, settings: &Settings) -> Result<Exi
         ControlFlow::Continue(store) => store,
         ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
     };
+    if let ControlFlow::Break(signal) = slips::show_once(unreported, &options.key, &store, &mut limit, &mut events)? {
+        return Ok(end_by(signal, keeper, &options));
+    }
     acquire::check_mode(&options, &*store)?;
     if enclosing.lease(store.identity(), &options.key).is_some() {
         // The enclosing run holds the key until this process ends, so waiting would never succeed.

@@ -19,6 +19,7 @@ mod renew;
 mod resume;
 mod run;
 mod setup;
+mod slips;
 mod status;
 mod store_id;
 mod unlock;
@@ -103,26 +104,33 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
             output::live::draw(Stream::Stderr, &Vec::from_iter(text.map(|text| text.to_owned().into())));
         });
     }
+    let is_check = matches!(cli.verb, Subcommand::Doctor(_));
+    // These verbs acquire no key that could remember a warning.
+    let settings = || {
+        let settings = Settings::from_args(&cli.global)?;
+        slips::show(config::slips::of_line(&cli.global, &settings), is_check);
+        Ok::<_, ExitError>(settings)
+    };
     match cli.verb {
         Subcommand::Run(run) => run::run(run, &cli.global),
-        Subcommand::Status(status) => status::status(&status, &Settings::from_args(&cli.global)?),
-        Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &Settings::from_args(&cli.global)?),
-        Subcommand::Pause(pause) => pause::pause(pause, &Settings::from_args(&cli.global)?),
-        Subcommand::Resume(resume) => resume::resume(resume, &Settings::from_args(&cli.global)?),
-        Subcommand::Wait(wait) => wait::wait(&wait, &Settings::from_args(&cli.global)?),
-        Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &Settings::from_args(&cli.global)?),
-        Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &Settings::from_args(&cli.global)?),
-        Subcommand::Forget(forget) => forget::forget(&forget, &Settings::from_args(&cli.global)?),
-        Subcommand::Fence(fence) => fence::fence(&fence, &Settings::from_args(&cli.global)?),
-        Subcommand::Acquire(acquire) => acquire::acquire(acquire, &Settings::from_args(&cli.global)?),
-        Subcommand::Renew(renew) => renew::renew(&renew, &Settings::from_args(&cli.global)?),
-        Subcommand::Release(release) => release::release(&release, &Settings::from_args(&cli.global)?),
-        Subcommand::Check(check) => check::check(&check, &Settings::from_args(&cli.global)?),
+        Subcommand::Status(status) => status::status(&status, &settings()?),
+        Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &settings()?),
+        Subcommand::Pause(pause) => pause::pause(pause, &settings()?),
+        Subcommand::Resume(resume) => resume::resume(resume, &settings()?),
+        Subcommand::Wait(wait) => wait::wait(&wait, &settings()?),
+        Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &settings()?),
+        Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &settings()?),
+        Subcommand::Forget(forget) => forget::forget(&forget, &settings()?),
+        Subcommand::Fence(fence) => fence::fence(&fence, &settings()?),
+        Subcommand::Acquire(acquire) => acquire::acquire(acquire, &cli.global),
+        Subcommand::Renew(renew) => renew::renew(&renew, &settings()?),
+        Subcommand::Release(release) => release::release(&release, &settings()?),
+        Subcommand::Check(check) => check::check(&check, &settings()?),
         Subcommand::Guard(guard) => guard::guard(guard, &cli.global),
-        Subcommand::History(history) => history::history(&history, &Settings::from_args(&cli.global)?),
-        Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &Settings::from_args(&cli.global)?),
-        Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &Settings::from_args(&cli.global)?),
-        Subcommand::Setup(setup) => setup::setup(&setup, Settings::from_args(&cli.global)?),
+        Subcommand::History(history) => history::history(&history, &settings()?),
+        Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &settings()?),
+        Subcommand::Doctor(doctor) => doctor::doctor(&doctor, &settings()?),
+        Subcommand::Setup(setup) => setup::setup(&setup, settings()?),
         Subcommand::Keys(keys) => complete_keys::keys(&keys),
         Subcommand::Completions(completions) => {
             print(&generate::completions(completions.shell)).map(|()| ExitStatus::OK)

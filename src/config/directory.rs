@@ -67,7 +67,7 @@ fn trim(path: &[u8]) -> &[u8] {
 /// Returns why a path is probably not the one that the user means.
 ///
 /// The text continues a sentence that begins with "the directory".
-fn find_mistake(path: &str) -> Option<&'static str> {
+pub(super) fn find_mistake(path: &str) -> Option<&'static str> {
     let after_blank = |mark: char| path.split(mark).rev().skip(1).any(|before| before.ends_with(char::is_whitespace));
     if path.starts_with(['\'', '"']) || path.ends_with(['\'', '"']) {
         Some("has a quotation mark that no shell removed")

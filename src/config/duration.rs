@@ -75,6 +75,13 @@ fn ambiguity(text: &str, duration: Duration) -> Option<String> {
     grouped.then(|| format!("{shown}, and not {} seconds", text.replace('.', "")))
 }
 
+/// Returns whether a limit for a job is a plain number of seconds that is probably meant in minutes or hours.
+pub(super) fn lacks_unit(text: &str) -> bool {
+    let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    // An ambiguous number has its own warning.
+    duration.is_some_and(|duration| duration < Duration::from_secs(60) && ambiguity(text, duration).is_none())
+}
+
 /// Parses a duration that must be longer than zero.
 pub(super) fn positive(name: &str, text: &str) -> Result<Duration, String> {
     let duration = parse(name, text)?;

@@ -17,6 +17,7 @@ mod pipe;
 mod run_options;
 mod secret_file;
 pub(crate) mod settings;
+pub(crate) mod slips;
 mod spelling;
 mod store;
 mod store_id;

@@ -1,9 +1,9 @@
-//! Warns about misspelled `DLOCK_*` variables.
+//! Finds `DLOCK_*` variables that dlock does not read: misspelled ones, and those that are named after options.
 
 use std::env;
 use std::ffi::OsStr;
 
-use crate::cli::args;
+use crate::cli::{args, parser};
 use crate::codes::log_warn;
 use crate::sys;
 
@@ -54,6 +54,17 @@ const VARIABLES: [(&str, &[&str]); 9] = [
     ("DLOCK_FENCE", &[]),
 ];
 
+/// The other variables that dlock sets for a command.
+const FOR_COMMANDS: [&str; 7] = [
+    "DLOCK_HELD",
+    "DLOCK_HELD_BY",
+    "DLOCK_STORE_DEFAULT",
+    "DLOCK_RESOLVED",
+    "DLOCK_SLOT",
+    "DLOCK_SCHEDULED",
+    "DLOCK_ATTEMPT",
+];
+
 /// Warns about each variable whose name resembles that of a variable that dlock reads.
 pub(super) fn warn_about_misspellings(global: &args::Global) {
     // A script may store the value of a flag in such a variable. That is no mistake.
@@ -67,6 +78,35 @@ pub(super) fn warn_about_misspellings(global: &args::Global) {
             log_warn!(UnknownVariable, "the variable {name} is not read; did you mean {intended}?");
         }
     }
+}
+
+/// Returns a warning if variables are named after options that the line lacks.
+///
+/// A line that has the option may have taken its value from the variable.
+pub(super) fn named_after_options(global: &args::Global) -> Option<String> {
+    let is_own = |name: &str| FOR_COMMANDS.contains(&name) || VARIABLES.iter().any(|(known, _)| *known == name);
+    let names =
+        sys::variables().filter(|(_, value)| !value.is_empty()).filter_map(|(name, _)| name.to_str().map(String::from));
+    let mut names: Vec<String> =
+        names.filter(|name| name.starts_with("DLOCK_") && !is_own(name) && intended(name).is_none()).collect();
+    // To define the options takes time.
+    if names.is_empty() {
+        return None;
+    }
+    names.sort_unstable();
+    let absent = parser::absent_options(global);
+    let option_of = |name: &str| {
+        let word = name["DLOCK_".len()..].replace('_', "");
+        absent.iter().find(|option| option.replace('-', "").eq_ignore_ascii_case(&word))
+    };
+    let unread = names.iter().filter_map(|name| Some((name.as_str(), format!("'--{}'", option_of(name)?))));
+    let (names, options): (Vec<&str>, Vec<String>) = unread.unzip();
+    let variables = match names[..] {
+        [] => return None,
+        [name] => format!("variable {name} is"),
+        _ => format!("variables {} are", names.join(", ")),
+    };
+    Some(format!("the {variables} not read; add {} to the line", options.join(", ")))
 }
 
 /// Returns the variable that `name` may be a misspelling of.

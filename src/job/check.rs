@@ -31,8 +31,8 @@ pub(crate) struct Line {
     pub(crate) on_busy: OnBusy,
     /// Whether the run ignores the attempts, the window and the turn.
     pub(crate) is_catch_up: bool,
-    /// Whether stderr is a terminal.
-    pub(crate) has_terminal: bool,
+    /// Whether a user reads the messages at once: stderr is a terminal, or this is a dry run.
+    pub(crate) is_watched: bool,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,

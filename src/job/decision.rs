@@ -94,6 +94,8 @@ pub(crate) struct Writes {
     pub(crate) schedule: Option<Schedule>,
     /// The mark that keeps later runs from warning about the command of this one.
     pub(crate) excuse: Option<Mark>,
+    /// The mark of the first scheduled time since the last start whose window a run has missed.
+    pub(crate) late: Option<Mark>,
     /// The mark by which the host asks for its turn.
     pub(crate) ask: Option<Mark>,
     /// The mark by which the host gives another host its turn. If this run raises it, [`Cause::Turn`] replaces the verdict.
@@ -120,6 +122,8 @@ pub(crate) enum Problem<'a> {
     ClockOff,
     /// Another command has had the success that skips this one.
     OtherCommand(Success<'a>),
+    /// Runs come too late for this window, time after time.
+    WindowNotMet(Duration),
     /// The shell has emptied the file with the output of the success.
     EmptiedFile,
 }

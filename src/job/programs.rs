@@ -2,6 +2,8 @@
 
 use std::ffi::{OsStr, OsString};
 
+use crate::model::OwnerInfo;
+
 /// The programs that only run the script which follows them, without the numbers of their versions.
 const INTERPRETERS: [&str; 10] = ["sh", "bash", "dash", "ash", "zsh", "python", "perl", "ruby", "node", "php"];
 
@@ -12,6 +14,11 @@ const WRAPPERS: [&str; 10] = ["chronic", "env", "exec", "ionice", "nice", "nohup
 
 /// The words in a script that the shell handles itself.
 const NO_PROGRAMS: [&str; 9] = ["cd", "echo", "exit", "export", "false", "printf", "read", "set", "true"];
+
+/// Returns whether a run does no work. Users record a scheduled time as done with the program `true`.
+pub(crate) fn is_placeholder(run: &OwnerInfo) -> bool {
+    run.program.as_deref() == Some("true")
+}
 
 /// Returns a checksum of the programs that a command runs, or `None` if it has none.
 pub(crate) fn checksum(program: &OsStr, arguments: &[OsString]) -> Option<u16> {

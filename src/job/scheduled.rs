@@ -61,6 +61,9 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
         decision.warnings.extend(warnings::other_command(check, success));
         decision.warnings.extend(warnings::emptied_file(check, success.end));
     }
+    if let (Verdict::Skipped(Cause::Late(late)), Some(occurrence)) = (&decision.verdict, own) {
+        decision.warnings.extend(warnings::window_not_met(check, *late, occurrence, &mut decision.writes));
+    }
     if spares_stored_schedule(check, calendar, &decision.verdict) {
         return decision;
     }
@@ -84,7 +87,7 @@ fn spares_stored_schedule(check: Check, calendar: &Calendar, verdict: &Verdict) 
     let Some(stored) = check.job().schedule() else { return false };
     // A user tries the line of the crontab in a shell with another zone, and adds `--catch-up` next.
     let is_pasted =
-        check.line.has_terminal && stored.expression == calendar.expression() && stored.zone != calendar.zone();
+        check.line.is_watched && stored.expression == calendar.expression() && stored.zone != calendar.zone();
     check.line.is_catch_up || is_pasted && !matches!(verdict, Verdict::Start(_))
 }
 

@@ -1,11 +1,15 @@
 //! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is skipped.
 
+use super::programs::is_placeholder;
 use super::state::MAX_AHEAD;
-use super::{Calendar, Check, Clocks, Problem, Success, Warning};
+use super::{Calendar, Check, Clocks, Late, Problem, Success, Warning, Writes};
 use crate::model::{Event, Mark, Occurrence, Timestamp};
 
 /// The mark of the last success that has had its warning about another command.
 const OTHER_COMMAND: &str = "other program";
+
+/// The name of the mark in [`Writes::late`].
+const LATE: &str = "late";
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
 fn once<'a>(check: Check, problem: Problem<'a>, name: &str, rank: u64) -> Option<Warning<'a>> {
@@ -52,8 +56,7 @@ pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Optio
         _ if starts.is_none() && [program, own_program].contains(&Some("sh")) => false,
         _ => program != own_program,
     };
-    // Users record a time as done with this program.
-    if !is_other || check.line.is_catch_up || program == Some("true") {
+    if !is_other || check.line.is_catch_up || is_placeholder(&success.end.info) {
         return None;
     }
     once(check, Problem::OtherCommand(success), OTHER_COMMAND, success.end.fence.0)
@@ -62,6 +65,32 @@ pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Optio
 /// Returns the mark with which a holder prevents [`other_command`] for its own success. Version 0.4.0 heeds it, too.
 pub(super) fn excuse_other_command(check: Check) -> Option<Mark> {
     check.new_mark(OTHER_COMMAND, check.record.fence.0)
+}
+
+/// Returns a warning if runs have come too late for two scheduled times, and none has started since the first one.
+///
+/// A single time proves nothing: the line may be new, or the hosts may have been down.
+pub(super) fn window_not_met<'a>(
+    check: Check<'a>,
+    late: Late,
+    own: Occurrence,
+    writes: &mut Writes,
+) -> Option<Warning<'a>> {
+    let job = check.job();
+    let last_start = job.starts().map(|starts| starts.time).max(job.success().map(|success| success.occurrence.time));
+    if late.is_explained || last_start >= Some(own.time) {
+        return None;
+    }
+    let was_late_since = |time: Timestamp| check.new_mark(LATE, time.micros()).is_none();
+    if !was_late_since(last_start.unwrap_or_default().moved(1)) {
+        writes.late = check.new_mark(LATE, own.time.micros());
+        return None;
+    }
+    if was_late_since(own.time) {
+        return None;
+    }
+    let problem = Problem::WindowNotMet(late.window);
+    if check.line.is_watched { Some(always(problem)) } else { once(check, problem, "window not met", 1) }
 }
 
 /// Returns a warning if the shell has emptied the file with the output of the `success`.

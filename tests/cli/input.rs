@@ -354,7 +354,7 @@ fn every_documented_exit_code_occurs() {
             }
             "76" => run(&["k"], &["sh", "-c", &lost]),
             "78" => finish(store.dlock(&["run", "k", "--", "true"]).env("DLOCK_STORE", "gopher:x")),
-            "124" => run(&["--max-run", "0.1", "k"], &["sleep", "60"]),
+            "124" => run(&["--max-run", "0.1s", "k"], &["sleep", "60"]),
             "126" => run(&["k"], &["/etc/passwd"]),
             "127" => run(&["k"], &["/none"]),
             _ => panic!("no test has {code}: {when}"),

@@ -14,5 +14,6 @@ mod refusals;
 mod report;
 mod screen;
 mod secrets;
+mod slips;
 mod snapshots;
 mod status;

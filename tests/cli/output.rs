@@ -67,7 +67,7 @@ fn json_logs_have_one_object_per_line() {
         (75, "warn busy", &["run", "-w", "0.1", "held", "--", "true"]),
         (75, "warn fence-changed", &["run", "--if-fence", "7", "free", "--", "true"]),
         (76, "error lost", &["run", "k", "--", "sh", "-c", &lost]),
-        (124, "error max-run", &["run", "--max-run", "0.1", "k", "--", "sleep", "60"]),
+        (124, "error max-run", &["run", "--max-run", "0.1s", "k", "--", "sleep", "60"]),
         (127, "error not-found", &["run", "k", "--", "/none"]),
     ];
     for (code, kind, args) in cases {

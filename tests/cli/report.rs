@@ -188,7 +188,7 @@ fn an_unlocked_run_reports_who_unlocked_it(store: &Store) {
 
 #[test(quick(file, redis))]
 fn a_command_stopped_by_max_run_is_reported(store: &Store) {
-    let (done, report) = reported(store, &["k", "--max-run", "0.1", "--", "sleep", "60"]);
+    let (done, report) = reported(store, &["k", "--max-run", "0.1s", "--", "sleep", "60"]);
     assert_eq!((&report["outcome"], &report["exit"]), (&"max-run".into(), &124.into()));
     assert_eq!((&report["error"], &report["command_signal"]), (&message(&done).into(), &15.into()));
 }

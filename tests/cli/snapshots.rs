@@ -239,7 +239,7 @@ fn messages_about_the_end_of_a_run(store: &Store) {
     let said = [
         unlocked.finish().stderr,
         forced.finish().stderr,
-        say(&["run", "--max-run", "0.1", "k", "--", "sleep", "100"]),
+        say(&["run", "--max-run", "0.1s", "k", "--", "sleep", "100"]),
         say(&["run", "k", "--", "/none"]),
         say(&["run", "k", "--", "/"]),
         say(&["run", "k", "--", DLOCK.path(), "run", "--max-reentry", "0", "k", "--", "true"]),

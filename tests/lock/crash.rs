@@ -219,7 +219,7 @@ fn background_processes_survive_a_normal_exit_of_the_command(store: &Store) {
 
 #[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
-    let holder = store.holding_tree(&["--max-run", "0.3", "-k", "0.3"]);
+    let holder = store.holding_tree(&["--max-run", "0.3s", "-k", "0.3"]);
     let mut waiter = store.tree(&[]);
     waiter.await_start();
     holder.is_gone();
@@ -230,7 +230,7 @@ fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let start = Instant::now();
-    let stubborn = ["run", "--max-run", "0.1", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
+    let stubborn = ["run", "--max-run", "0.1s", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
     store.run(&stubborn).says(124, &["ran for 100ms"]);
     let elapsed = start.elapsed();
     assert!(elapsed >= Duration::from_millis(800), "{elapsed:?}");
@@ -238,7 +238,7 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
 
     let start = Instant::now();
     let tidy = "exec 2>&-; trap 'echo tidied up; exit 3' TERM; while :; do sleep 0.02; done";
-    let done = store.run(&["run", "--max-run", "0.1", "-k", "25", "--ttl", "90", "k", "--", "sh", "-c", tidy]);
+    let done = store.run(&["run", "--max-run", "0.1s", "-k", "25", "--ttl", "90", "k", "--", "sh", "-c", tidy]);
     assert_eq!(done.stdout, "tidied up\n");
     done.says(124, &["ran for 100ms"]);
     assert_within!(start, Duration::from_secs(20), "dlock waited although the command had ended");
@@ -248,7 +248,7 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
 fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
     let start = Instant::now();
     let script = "exec 2>&-; trap 'echo asked' TERM; echo ready; while :; do sleep 0.02; done";
-    let mut holder = store.holding("k", &["--max-run", "0.1", "-k", "29", "--ttl", "90"], script);
+    let mut holder = store.holding("k", &["--max-run", "0.1s", "-k", "29", "--ttl", "90"], script);
     holder.await_line("asked");
     for signal in [SIGINT, SIGTERM] {
         holder.signal(signal);
@@ -280,7 +280,7 @@ fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
 
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
-    let holder = store.holding_tree(&["--max-run", "1", "-k", "0.3"]);
+    let holder = store.holding_tree(&["--max-run", "1s", "-k", "0.3"]);
     let start = Instant::now();
     kill(Pid::from_raw(child_of(holder.dlock.pid().as_raw())), SIGSTOP).expect("the guardian lives");
     let mut waiter = store.tree(&[]);

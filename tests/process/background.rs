@@ -111,7 +111,7 @@ fn work_that_dlock_stops_is_no_success(store: &Store) {
         assert_eq!(reported(store), json!(["revoked", 76, null, 0]));
         assert!(is_due(store));
     }
-    let limited = ["run", "k", "--wait-for-background", "--max-run", "0.3", "--", "sh", "-c", "sleep 1000 &"];
+    let limited = ["run", "k", "--wait-for-background", "--max-run", "0.3s", "--", "sh", "-c", "sleep 1000 &"];
     store.run(&limited).says(124, &["ran for 300ms"]);
     assert!(is_due(store));
 }

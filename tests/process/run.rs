@@ -34,7 +34,7 @@ fn background_work_holds_the_key_if_asked(store: &Store) {
     run.signal(Signal::SIGTERM);
     run.finish().is(7, "asked\n", "");
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
-    let limited = ["run", "--wait-for-background", "--max-run", "0.3", "k", "--", "sh", "-c", "sleep 1000 & exit 7"];
+    let limited = ["run", "--wait-for-background", "--max-run", "0.3s", "k", "--", "sh", "-c", "sleep 1000 & exit 7"];
     store.run(&limited).says(124, &["'k': the command ran for 300ms"]);
 }
 
@@ -70,7 +70,7 @@ fn a_signal_after_the_end_of_the_command_does_not_change_the_exit_status(store: 
 #[test(quick(file, redis), ci(file, redis), calm)]
 fn a_blocked_stderr_does_not_keep_dlock_from_stopping_the_command(store: &Store) {
     let mut dlock =
-        store.dlock(&["run", "--max-run", "0.3", "-k", "0.2", "k", "--", "sh", "-c", "trap '' TERM; yes >&2"]);
+        store.dlock(&["run", "--max-run", "0.3s", "-k", "0.2", "k", "--", "sh", "-c", "trap '' TERM; yes >&2"]);
     let mut child = dlock.stderr(Stdio::piped()).spawn().expect("it starts");
     assert_eq!(child.wait().expect("it ends").code(), Some(124));
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");

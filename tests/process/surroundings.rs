@@ -100,7 +100,7 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
         return;
     }
     let store = crate::stores::file::users::shared();
-    let limited = ["run", "--max-run", "0.5", "-k", "0.5", "k", "--", "sudo", "sh", "-c"];
+    let limited = ["run", "--max-run", "0.5s", "-k", "0.5", "k", "--", "sudo", "sh", "-c"];
     let run = |script: &str| finish(&mut sudoer(&store, &[&limited[..], &[script]].concat()));
     let obedient = "trap 'echo asked; exit 3' TERM; while :; do sleep 0.05; done";
     run(obedient).is(124, "asked\n", "dlock: 'k': the command ran for 500ms; stopping it\n");

@@ -1,12 +1,13 @@
 //! The third step of a run: waits for all its keys, or for one of its pool, unless its job skips it.
 
+use std::mem;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::all_keys::{Acquisition, Busy};
 use super::{Plan, Run, Stop, Supervision, advice};
 use crate::command::lease::{acquire, replace};
-use crate::command::retry;
+use crate::command::{retry, slips};
 use crate::holder::wait::{self, Answer};
 use crate::job::{JobState, Replacement, Stage};
 use crate::store::Store;
@@ -14,6 +15,7 @@ use crate::store::Store;
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
+        self.report_slips()?;
         self.check_job_early()?;
         acquire::check_mode(&self.plan.options.request, &*self.store)?;
         if self.plan.options.request.details.terms.replace {
@@ -32,6 +34,15 @@ impl Run<'_> {
         }
         self.report.set_leases(&self.plan.options.request.key, &self.leases);
         Ok(())
+    }
+
+    fn report_slips(&mut self) -> Result<(), Stop> {
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        let slips = mem::take(&mut self.plan.slips);
+        match slips::show_once(slips, &self.plan.options.request.key, &self.store, limit, events)? {
+            ControlFlow::Continue(()) => Ok(()),
+            ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
+        }
     }
 
     /// Ends a run that its job leaves out anyway. This read is the first part of the wait.

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use super::{Plan, RunReport};
 use crate::codes::{MessageCode, log_warn};
 use crate::command::view::job_state::CATCH_UP;
+use crate::config::settings::Settings;
 use crate::model::{Key, Mode, SkipReason};
 use crate::output::{self, Level};
 use crate::store::Store;
@@ -66,4 +67,14 @@ pub(super) fn warn_of_plain_run(key: &Key) {
         Advice,
         "'{key}' is overdue, and this run does not count for its schedule; to make up for it, {CATCH_UP}"
     );
+}
+
+/// Warns, even with `-q`, of a run with `--catch-up` for a job that no crontab has stored. The shell may have another store.
+pub(super) fn warn_of_unknown_job(key: &Key, settings: &Settings) {
+    let message = format!(
+        "{} does not know the job '{key}'; if its crontab names another store, this run neither counts there nor keeps \
+         other runs out, so use that store",
+        settings.store.value.identity()
+    );
+    output::print_always(Level::Warn, MessageCode::UnknownJob, &message);
 }

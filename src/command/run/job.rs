@@ -26,6 +26,7 @@ pub(super) struct JobOptions {
     /// The option that makes the run a job.
     pub(super) name: &'static str,
     pub(super) is_catch_up: bool,
+    pub(super) is_dry_run: bool,
     pub(super) emptied_file: Option<EmptiedFile>,
     pub(super) done_code: Option<u8>,
 }
@@ -55,7 +56,7 @@ enum Checked {
 
 impl Job {
     pub(super) fn new(rule: Rule, plan: &RunOptions, options: JobOptions) -> Self {
-        let JobOptions { is_catch_up, emptied_file, done_code, .. } = options;
+        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, .. } = options;
         let on_busy = match plan.request.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
             _ if plan.request.details.terms.replace => OnBusy::Replace,
@@ -68,7 +69,7 @@ impl Job {
             info: plan.request.info(),
             on_busy,
             is_catch_up,
-            has_terminal: io::stderr().is_terminal(),
+            is_watched: is_dry_run || io::stderr().is_terminal(),
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,
@@ -151,7 +152,7 @@ impl Job {
                 messages.warn(warning.problem, check);
             }
         }
-        for mark in decision.writes.excuse.into_iter().chain(decision.writes.ask) {
+        for mark in [decision.writes.excuse, decision.writes.late, decision.writes.ask].into_iter().flatten() {
             self.raise(store, mark);
         }
         let passes = decision.writes.pass.is_some_and(|mark| self.raise(store, mark) == Some(true));

@@ -8,6 +8,11 @@ use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
 use crate::job::{Calendar, Cause, Check, Clocks, Late, MAX_PASSED_OVER, Problem, Rule, Start};
 use crate::model::{Key, Occurrence, SkipReason, Timestamp};
+use crate::output::{self, Level};
+
+/// The advice for jobs that share a key, as they have shared a lock file.
+const OWN_KEYS: &str =
+    "give each job a key of its own, and add a common '--also KEY' if they must not run at the same time";
 
 /// The messages about one job.
 pub(super) struct JobMessages<'a> {
@@ -103,13 +108,18 @@ impl JobMessages<'_> {
             Problem::OtherSchedule { stored, next_run } => log_error!(
                 OtherSchedule,
                 "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {} in an earlier run; give all hosts \
-                 the same schedule and zone{}",
+                 the same schedule and zone{}{}",
                 self.calendar().map(Calendar::expression).unwrap_or_default(),
                 self.calendar().map(Calendar::zone).unwrap_or_default(),
                 stored.expression,
                 stored.zone,
                 stored.host,
-                next_run.map(|time| format!("; the next attempt is for {}", self.format(time))).unwrap_or_default()
+                next_run.map(|time| format!("; the next attempt is for {}", self.format(time))).unwrap_or_default(),
+                if self.calendar().is_some_and(|own| own.expression() != stored.expression) {
+                    format!("; if these are two jobs, {OWN_KEYS}")
+                } else {
+                    String::new()
+                }
             ),
             Problem::IgnoredSuccess => messages::report_ignored_success(check.record, check.clocks.store),
             Problem::ClockOff => {
@@ -118,11 +128,19 @@ impl JobMessages<'_> {
             Problem::OtherCommand(success) => log_error!(
                 Done,
                 "'{key}' has succeeded for the scheduled time {} with another command ({} on {}), so this run is \
-                 skipped; give each job a key of its own",
+                 skipped; {OWN_KEYS}",
                 self.format(success.occurrence.time),
                 success.end.info.program.as_deref().unwrap_or_default(),
                 success.end.info.host
             ),
+            Problem::WindowNotMet(window) => {
+                let message = format!(
+                    "'{key}' does not run, because no run comes within {} after its scheduled time; start dlock at that \
+                     time or more often, or raise '--start-within'",
+                    messages::span(window)
+                );
+                output::print_always(Level::Warn, MessageCode::WindowClosed, &message);
+            }
             Problem::EmptiedFile => log_error!(
                 Done,
                 "'{key}' is done and this run is skipped, but the shell has emptied the file that the output is \

@@ -2,13 +2,16 @@
 
 use super::job::{Job, JobOptions};
 use super::pool::KeyPool;
-use super::{RunReport, emptied_file};
+use super::{RunReport, advice, emptied_file};
 use crate::cli::args;
 use crate::command::lease::replace;
+use crate::command::slips;
 use crate::config::settings::Settings;
+use crate::config::slips::Slip;
 use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
 use crate::job::Rule;
+use crate::job::programs::is_placeholder;
 use crate::model::Record;
 use crate::store::Store;
 
@@ -24,6 +27,8 @@ pub(in crate::command) struct Plan {
     job_options: Option<JobOptions>,
     /// The keys of a run with `--or`.
     pub(super) pool: Option<KeyPool>,
+    /// The slips that are reported once for the key.
+    pub(super) slips: Vec<Slip>,
 }
 
 impl Plan {
@@ -39,6 +44,7 @@ impl Plan {
                 None => "--once-per",
             },
             is_catch_up: args.catch_up,
+            is_dry_run: args.dry_run,
             emptied_file: if args.dry_run { None } else { emptied_file::find() },
             done_code: args.done_exit_code,
         });
@@ -48,14 +54,17 @@ impl Plan {
             config::warn_of_own_path(key, &args.command, &settings.store.value);
         }
         let replace = args.replace;
+        let is_dry_run = args.dry_run;
+        let slips = config::slips::of_run(&args, global, &settings);
         let mut options = RunOptions::from_args(args, &settings)?;
+        let slips = slips::show(slips, is_dry_run);
         options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
         if replace {
             replace::demand(&mut options.request)?;
         }
         report.set_plan(&options);
         let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
-        Ok(Self { job, catch_up, job_options, pool, ..Self::plain(options, settings)? })
+        Ok(Self { job, catch_up, job_options, pool, slips, ..Self::plain(options, settings)? })
     }
 
     /// Returns the plan of a run without a job or a pool.
@@ -68,6 +77,7 @@ impl Plan {
             catch_up: None,
             job_options: None,
             pool: None,
+            slips: Vec::new(),
         })
     }
 
@@ -76,6 +86,9 @@ impl Plan {
         if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
             let stored = record.and_then(|record| record.schedule.as_deref());
             let timetable = catch_up.timetable(&self.options.request.key, stored, &self.settings)?;
+            if stored.is_none() && !is_placeholder(&self.options.request.requester) {
+                advice::warn_of_unknown_job(&self.options.request.key, &self.settings);
+            }
             self.job = Some(Job::new(Rule::Scheduled(Box::new(timetable)), &self.options, job_options));
         }
         Ok(())

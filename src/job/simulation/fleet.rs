@@ -301,7 +301,7 @@ impl<'a> Fleet<'a> {
             self.record.set_schedule(schedule);
         }
         let mut raise = |mark| self.record.note_job(&self.now, &JobNote::Mark(mark));
-        for mark in marks.into_iter().chain(writes.ask) {
+        for mark in marks.into_iter().chain(writes.late).chain(writes.ask) {
             raise(mark);
         }
         if writes.pass.is_some_and(raise) { Checked::Deferred } else { checked }
@@ -319,7 +319,7 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
             info,
             on_busy: OnBusy::GiveUp,
             is_catch_up: false,
-            has_terminal: false,
+            is_watched: false,
             max_run: None,
             programs: None,
             emptied_file: None,

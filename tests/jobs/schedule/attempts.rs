@@ -81,7 +81,8 @@ fn a_window_counts_from_the_time_at_which_the_store_knew_the_job() {
     at("02T03:19", "overdue k").is(0, "", "");
     let late = at("02T03:21", "overdue k");
     assert!(late.status.code() == Some(1) && late.stdout.contains("no host has tried"), "{late:#?}");
-    at("02T12:00", nightly).says(75, &["had to start"]);
+    let second = at("02T12:00", nightly);
+    assert!(second.status.code() == Some(75) && second.stderr.contains("had to start"), "{second:#?}");
     assert!(at("03T03:01", "overdue k").stdout.contains("2025-03-02 03:00:00+00  skipped: too late to start"));
     let next = at("03T03:19", nightly);
     assert!(next.stdout == "ran\n" && next.stderr.contains("'k' has missed 1 scheduled time: "), "{next:#?}");

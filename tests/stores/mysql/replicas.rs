@@ -58,7 +58,7 @@ fn a_promoted_replica_without_the_lock_ends_the_run() {
     let [mut primary, replica, both] = with_replica();
     detach(&replica);
     let mut holder =
-        both.holding("k", &["--ttl", "9", "--max-run", "40"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
+        both.holding("k", &["--ttl", "9", "--max-run", "40s"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
     let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
     primary.mysql_mut().kill();
     replica.mysql_sql("SET GLOBAL read_only = OFF");

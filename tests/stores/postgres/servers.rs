@@ -76,7 +76,7 @@ fn a_promoted_standby_without_the_lock_ends_the_run() {
     let url = store.url().replace(&store.postgres().host, &format!("{}:6390,{}", store.postgres().host, standby.host));
     let both = Store::new().at_url(&url);
     let mut holder =
-        both.holding("k", &["--ttl", "9", "--max-run", "40"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
+        both.holding("k", &["--ttl", "9", "--max-run", "40s"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
     let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
     store.postgres_mut().kill();
     standby.ask("SELECT pg_promote()");

@@ -208,7 +208,7 @@ fn a_command_gets_sigterm_before_its_lease_ends() {
     on_a_server(REDIS, |near| {
         let (proxy, far) = behind(near);
         let script = "exec 2>&-; trap 'date +%s%6N; exit 3' TERM; echo ready; while :; do sleep 0.01; done";
-        let mut hold = far.holding("k", &["--ttl", "2", "-k", "1", "--max-run", "40"], script);
+        let mut hold = far.holding("k", &["--ttl", "2", "-k", "1", "--max-run", "40s"], script);
         await_beat(near);
         proxy.drop_all();
         let asked: u64 = hold.read_line().and_then(|line| line.parse().ok()).expect("the command got SIGTERM");

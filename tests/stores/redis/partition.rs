@@ -28,7 +28,7 @@ fn stop_replication(master: &Server, replicas: &[&Server]) {
 /// Takes `k` on a master without replicas, and then fails over. The new master must tell the holder that it lost the
 /// key.
 fn a_grant_that_no_replica_has(store: &Store, fail_over: impl FnOnce()) {
-    let options = ["--ttl", "20", "--max-run", "40", "--store-timeout", "30"];
+    let options = ["--ttl", "20", "--max-run", "40s", "--store-timeout", "30"];
     let mut holder = store.holding("k", &options, "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
     let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
     fail_over();

@@ -40,7 +40,7 @@ fn a_holder_learns_that_all_nodes_have_lost_its_lease() {
         return;
     }
     let (mut nodes, store) = quorum(&[]);
-    let options = ["--ttl", "3", "--max-run", "40"];
+    let options = ["--ttl", "3", "--max-run", "40s"];
     let mut holder = store.holding("k", &options, "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
     let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
     restart_all(&mut nodes);

@@ -29,7 +29,7 @@ fn next_fence(store: &Store) -> u64 {
 fn hold(store: &Store, options: &[&str]) -> (Running, u64) {
     let mut holder = store.holding(
         "k",
-        &[options, &["--max-run", "40"]].concat(),
+        &[options, &["--max-run", "40s"]].concat(),
         "echo ready; echo $DLOCK_FENCE; cat >/dev/null; exit 7",
     );
     let fence = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");

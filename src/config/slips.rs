@@ -1,0 +1,139 @@
+//! Finds what is valid in a command line, but probably not meant.
+//!
+//! Such a line may be right, and cron may run it each minute. So the caller decides how often a slip is reported.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use super::settings::Settings;
+use super::{confusable_name, directory, duration, variables};
+use crate::cli::args;
+use crate::codes::MessageCode;
+
+/// A warning about a line. Its message must be the same in each run of that line.
+#[derive(Clone)]
+pub(crate) struct Slip {
+    pub(crate) code: MessageCode,
+    pub(crate) message: String,
+}
+
+/// Returns the slips in the store's URL and in the variables.
+pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Slip> {
+    let url = odd_url(settings).map(|message| Slip { code: MessageCode::OddUrl, message });
+    let unread = variables::named_after_options(global);
+    url.into_iter().chain(unread.map(|message| Slip { code: MessageCode::UnknownVariable, message })).collect()
+}
+
+/// Returns all slips of a run.
+pub(crate) fn of_run(run: &args::Run, global: &args::Global, settings: &Settings) -> Vec<Slip> {
+    let mut slips = of_line(global, settings);
+    for (option, value) in [("--start-within", &run.start_within), ("--max-run", &run.max_run)] {
+        if let Some(text) = value.as_deref().map(str::trim)
+            && duration::lacks_unit(text)
+        {
+            let message =
+                format!("{option} '{text}' is in seconds; add a unit, such as '{text}h', '{text}m' or '{text}s'");
+            slips.push(Slip { code: MessageCode::AmbiguousDuration, message });
+        }
+    }
+    if let [shell, option, line, ..] = &run.command[..]
+        && Path::new(shell).file_name().is_some_and(|name| name == "sh" || name == "dash")
+        && option == "-c"
+        && redirects_like_bash(line)
+    {
+        let message = "the command has '&>', at which /bin/sh may start the job in the background, outside the lock; write \
+                       '>FILE 2>&1' or '>>FILE 2>&1'";
+        slips.push(Slip { code: MessageCode::OddCommand, message: message.into() });
+    }
+    slips
+}
+
+/// Returns a warning if a part of the URL that selects the locks has a placeholder or a stray character.
+fn odd_url(settings: &Settings) -> Option<String> {
+    // The identity has just these parts, and no password.
+    let identity = settings.store.value.identity();
+    let (scheme, parts) = identity.split_once(':')?;
+    let is_directory = ["file", "nfs"].contains(&scheme);
+    let (part, mistake) = parts.split(['/', '?', '&', '=', ',']).find_map(|part| {
+        let hidden = part.chars().find_map(|c| Some(format!("has {} (U+{:04X})", invisible_name(c)?, u32::from(c))));
+        // A directory has had the other checks.
+        let visible = if is_directory { None } else { visible_mistake(part) };
+        Some((part, hidden.or(visible.map(String::from))?))
+    })?;
+    Some(format!(
+        "{}: '{part}' in the store's URL {mistake}; jobs that spell it in another way use other locks, so check the URL",
+        settings.store.from
+    ))
+}
+
+fn visible_mistake(part: &str) -> Option<&'static str> {
+    if part.contains(';') {
+        Some("has a ';'")
+    } else if part.trim() != part {
+        Some("begins or ends with a blank")
+    } else {
+        directory::find_mistake(part)
+    }
+}
+
+/// Returns the name of a character that a reader does not see, or takes for a blank.
+fn invisible_name(character: char) -> Option<&'static str> {
+    let is_invisible = crate::output::is_misleading(character) || character.is_whitespace();
+    if !is_invisible && !matches!(character, '\u{200c}' | '\u{200d}') || character.is_ascii() {
+        return None;
+    }
+    confusable_name(character).or(Some("an invisible character"))
+}
+
+/// Returns whether a line of shell has an unquoted `&>`, or the typo `&2>`. Only bash and zsh take the first for a redirection.
+fn redirects_like_bash(line: &OsStr) -> bool {
+    let line = line.as_encoded_bytes();
+    let mut quote = None;
+    let mut at = 0;
+    while let Some(&byte) = line.get(at) {
+        let begins_word = at == 0 || line[at - 1].is_ascii_whitespace();
+        at += 1;
+        match (quote, byte) {
+            (Some(end), _) if byte == end => quote = None,
+            (None | Some(b'"'), b'\\') => at += 1,
+            (None, b'\'' | b'"') => quote = Some(byte),
+            (None, b'#') if begins_word => quote = Some(b'\n'),
+            (None, b'&' | b'>' | b'<') if line.get(at) == Some(&b'&') => at += 1,
+            (None, b'&') if line[at..].starts_with(b">") || line[at..].starts_with(b"2>") => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::redirects_like_bash;
+
+    #[test]
+    fn a_redirection_of_bash_is_known_from_quoted_text_and_from_other_operators() {
+        for line in [
+            "job &>log",
+            "job&>>log",
+            "echo 'a' \"b\\\"\" &>log",
+            "a && b &> log",
+            "job >log &2>1",
+            "# it's\njob &>log",
+            "a $# &>b",
+        ] {
+            assert!(redirects_like_bash(line.as_ref()), "{line}");
+        }
+        for line in [
+            "job >log 2>&1",
+            "bash -c 'job &>log'",
+            "echo \"&>\"",
+            "echo \\&>log",
+            "a &&>log b",
+            "job # &>log",
+            "a & b >log",
+            "a >&2>b",
+        ] {
+            assert!(!redirects_like_bash(line.as_ref()), "{line}");
+        }
+    }
+}
