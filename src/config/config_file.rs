@@ -69,6 +69,7 @@ impl File {
     /// Reads the file that `flag` or the environment names, else the first default file that exists.
     ///
     /// If `needs_store` is false, an unreadable file in the home directory is ignored: a service may have no access to it.
+    /// A file that this user may not read is also ignored if [`MACHINE`] pins the store.
     ///
     /// # Errors
     /// An [`ExitError`] with code 78 if the file cannot be read or is invalid.
@@ -89,8 +90,14 @@ impl File {
             match secret_file::read(&path) {
                 Ok(text) => return Self::read(&Setting::default(path), &text).map(Some),
                 Err(error) if [ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) => {}
+                Err(error) if path == Path::new(MACHINE) => return Err(unreadable(&path, &error)),
                 // The file may name a store, so it must not be skipped.
-                Err(error) if needs_store || path == Path::new(MACHINE) => return Err(unreadable(&path, &error)),
+                Err(error) if needs_store && error.kind() != ErrorKind::PermissionDenied => {
+                    return Err(unreadable(&path, &error));
+                }
+                Err(error) if needs_store && !Self::read_machine_file()?.is_some_and(|file| file.pins_store()) => {
+                    return Err(forbidden(&path, &error));
+                }
                 Err(error) => log_info!(
                     UnreadableConfig,
                     "ignoring the config file '{}', which cannot be read: {}",
@@ -218,6 +225,16 @@ pub(super) fn default_paths(var: impl Fn(&str) -> Option<OsString>) -> impl Iter
 
 fn unreadable(path: &Path, error: &std::io::Error) -> ExitError {
     secret_file::read_error(&format!("cannot read the config file '{}'", path.display()), error)
+}
+
+/// Returns the error for a config file in the home directory that this user may not read.
+fn forbidden(path: &Path, error: &std::io::Error) -> ExitError {
+    let variable = if absolute(env::var_os("XDG_CONFIG_HOME")).is_some() { "XDG_CONFIG_HOME" } else { "HOME" };
+    config(format!(
+        "cannot read the config file '{}': {}; set {variable} to a directory of this user, or name a config file in {VARIABLE}",
+        path.display(),
+        sys::words(error)
+    ))
 }
 
 fn location(path: &Path, line: usize) -> String {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::cli::config::dlock;
 use crate::stores::file::directory::with_mounts;
-use crate::stores::file::users::{ALICE, is_root, user};
+use crate::stores::file::users::{ALICE, copy_dlock, is_root, user};
 use crate::support::schema::assert_schema;
 use crate::support::{DLOCK, Done, Store, command, finish, has, wait_for};
 
@@ -250,6 +250,30 @@ fn every_user_uses_the_store_pinned_in_the_machine_config() {
     // Without a valid pin, a mistake in a file that is not read does no harm.
     write(&store, "etc/dlock.toml", "store = 3");
     run("\"$1\" fence no-such-key").is(0, "0\n", "");
+}
+
+#[test]
+fn a_service_with_the_home_of_another_user_uses_the_pinned_store() {
+    if !is_root() {
+        return;
+    }
+    let store = Store::new();
+    copy_dlock(&store.path("dlock"));
+    let prepare = format!("chmod 755 .; chmod 700 home; install -d -m 700 -o {ALICE} locks");
+    let service = format!("setpriv --reuid={ALICE} --regid={ALICE} --clear-groups ./dlock");
+    let run = |variable: &str, args: &str| on_a_machine(&store, &format!("{prepare}; {variable} {service} {args}"));
+    let config = "store = 'team'\npinned = true\n[stores.team]\nurl = 'LOCKS'";
+    write(&store, "etc/dlock.toml", config);
+    let Some(done) = run("", "run k -- ./dlock run -n k -- echo in") else { return };
+    done.is(0, "in\n", "");
+    let run = |variable: &str, args: &str| run(variable, args).expect("as before");
+    run("", "-S team fence k").is(0, &run("", "fence k").stdout, "");
+    assert!(store.key_file("k").exists());
+
+    // The file of the user may name another store.
+    write(&store, "etc/dlock.toml", &config.replace("true", "false"));
+    run("", "fence k").says(78, &["permission denied", "set HOME to", "DLOCK_CONFIG"]);
+    run("XDG_CONFIG_HOME=$HOME", "fence k").says(78, &["permission denied", "set XDG_CONFIG_HOME to"]);
 }
 
 #[test]
