@@ -25,6 +25,7 @@ mod terms;
 mod time_zone;
 mod user_name;
 mod variables;
+mod zone_hint;
 
 use std::env;
 use std::ffi::{OsStr, OsString};

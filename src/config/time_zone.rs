@@ -4,8 +4,7 @@ use std::env;
 
 use jiff::tz::{self, TimeZone};
 
-use super::spelling::nearest;
-use super::{Origin, Setting, config};
+use super::{Origin, Setting, config, zone_hint};
 use crate::exit::ExitError;
 use crate::job::Zone;
 
@@ -37,14 +36,7 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
             "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
         )));
     }
-    let known: Vec<String> = tz::db().available().map(|known| known.to_string()).collect();
-    let is_city = |known: &&str| known.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(name));
-    let all = || known.iter().map(String::as_str);
-    let hint = all().find(is_city).or_else(|| nearest(name, all())).map_or_else(
-        || "use a name such as 'Europe/Berlin' or 'UTC'".into(),
-        |known| format!("did you mean '{known}'?"),
-    );
-    let message = format!("unknown time zone '{name}' ({from}); {hint}");
+    let message = format!("unknown time zone '{name}' ({from}); {}", zone_hint::hint(name));
     Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
 }
 

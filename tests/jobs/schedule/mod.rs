@@ -14,6 +14,7 @@ mod table;
 mod turn;
 mod views;
 mod warnings;
+mod zone_hints;
 
 use std::fs;
 use std::path::Path;
