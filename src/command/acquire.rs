@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
+use super::lease::outlived_run::Fate;
 use super::lease::{acquire, enclosing_run, obstacle, replace};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use super::{slips, store_id};
@@ -24,7 +25,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::keeper::{Forked, Keeper, kept};
-use crate::model::{AcquireRequest, Refusal};
+use crate::model::{AcquireRequest, Key, Refusal};
 use crate::os::forced_exit;
 use crate::output;
 use crate::store::{OpenMode, Store};
@@ -68,9 +69,10 @@ pub(super) fn acquire(acquire: args::Acquire, global: &args::Global) -> Result<E
         return Ok(end_by(signal, keeper, &options));
     }
     acquire::check_mode(&options, &*store)?;
-    if enclosing.lease(store.identity(), &options.key).is_some() {
-        // The enclosing run holds the key until this process ends, so waiting would never succeed.
-        return Ok(acquire::report_refusal(&options, Refusal::TooDeep(0)).0);
+    match check_enclosing_run(&enclosing, &options.key, &store, &mut limit, &mut events)? {
+        ControlFlow::Continue(None) => {}
+        ControlFlow::Continue(Some(refusal)) => return Ok(acquire::report_refusal(&options, refusal).0),
+        ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
     }
     if acquire.replace {
         let keys = vec![options.key.clone()];
@@ -139,6 +141,23 @@ pub(super) fn acquire(acquire: args::Acquire, global: &args::Global) -> Result<E
         _ => {}
     }
     failure.unwrap_or(Ok(ExitStatus::OK))
+}
+
+/// Returns why an enclosing run keeps this process from the key, unless a signal arrives first.
+fn check_enclosing_run(
+    enclosing: &EnclosingLeases,
+    key: &Key,
+    store: &Arc<dyn Store>,
+    limit: &mut WaitLimit,
+    events: &mut EventLoop,
+) -> Result<ControlFlow<Signal, Option<Refusal>>, ExitError> {
+    let Some(lease) = enclosing.lease(store.identity(), key) else { return Ok(ControlFlow::Continue(None)) };
+    Ok(Fate::look(enclosing, key, lease, store, limit, events)?.map_continue(|fate| match fate {
+        // The enclosing run holds the key until this process ends, so waiting would never succeed.
+        Fate::Held => Some(Refusal::TooDeep(0)),
+        Fate::Lost => Some(Refusal::Lost),
+        Fate::Finished => None,
+    }))
 }
 
 /// Returns the request for a lease that belongs to its owner or its keeper, if it has one.

@@ -47,9 +47,7 @@ impl EnclosingLeases {
                 config("DLOCK_HELD has a value that dlock did not write; unset it to ignore enclosing runs")
             })?;
         // A run counts as not over if its process cannot be checked.
-        leases.forget_if(|process| {
-            process.parse().is_ok_and(|process: ProcessIdentity| process.has_ended() == Some(true))
-        });
+        leases.forget_if(|process| has_ended(process) == Some(true));
         Ok(leases)
     }
 
@@ -76,6 +74,17 @@ impl EnclosingLeases {
             holders.peek().is_none() || holders.any(|(_, process)| !has_ended(process))
         });
         self.holders = holders.into_iter().filter(|(_, process)| !has_ended(process)).collect();
+    }
+
+    /// Forgets a lease whose run is over.
+    pub(crate) fn forget(&mut self, lease: LeaseId) {
+        self.held.retain(|(store, of, held)| if store == LEVEL { *of != lease.secret() } else { *held != lease });
+        self.holders.retain(|(held, _)| *held != lease);
+    }
+
+    /// Returns whether this process can see that a holder of the lease still runs.
+    pub(crate) fn has_live_holder(&self, lease: LeaseId) -> bool {
+        self.holders.iter().any(|(held, process)| *held == lease && has_ended(process) == Some(false))
     }
 
     /// Returns the innermost lease that holds `key` in `store`.
@@ -121,6 +130,11 @@ impl EnclosingLeases {
         [(Self::VARIABLE, held), (Self::HOLDERS_VARIABLE, holders)]
             .map(|(name, entries)| (name.into(), Some(entries.join(" ").into())))
     }
+}
+
+/// Returns whether a process of `DLOCK_HELD_BY` has ended, or `None` if this process cannot know.
+fn has_ended(process: &str) -> Option<bool> {
+    process.parse::<ProcessIdentity>().ok()?.has_ended()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use super::history::{CommandExit, Event, EventKind};
 use super::record::Record;
-use super::{LevelId, Mode, Timestamp};
+use super::{LeaseId, LevelId, Mode, Timestamp};
 
 impl Record {
     /// Returns the release of the last job that succeeded.
@@ -13,6 +13,20 @@ impl Record {
         let released = self.events.iter().filter(|event| event.is_success());
         // Fences rise, even if the clock is set back.
         released.chain(&self.success).max_by_key(|event| event.fence)
+    }
+
+    /// Returns how the command of a released lease has ended.
+    ///
+    /// Returns `None` if the lease has expired or was unlocked, or if the record no longer has its release.
+    pub(crate) fn exit_at_release(&self, lease: LeaseId) -> Option<&CommandExit> {
+        if self.unlocked_by(lease).is_some() {
+            return None;
+        }
+        let short = lease.short();
+        let is_end =
+            |event: &&Event| event.lease == short && matches!(event.kind, EventKind::Released | EventKind::Expired);
+        let kept = [self.attempt.as_deref(), self.success.as_ref()].into_iter().flatten();
+        self.events.iter().chain(kept).find(is_end)?.ending.as_ref()
     }
 
     /// Replaces the success that is kept besides the events.

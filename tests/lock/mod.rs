@@ -8,6 +8,7 @@ mod guard;
 mod pauses;
 mod pool;
 mod reentry;
+mod submitted;
 mod unlock;
 mod wait;
 pub(crate) mod waiting;

@@ -66,8 +66,8 @@ fn a_shared_run_reenters_an_exclusive_lease_but_not_the_reverse(store: &Store) {
 }
 
 #[test(quick(file, redis), all(each_kind, quorum, pooler))]
-fn a_nested_run_takes_no_new_lease_if_the_outer_one_has_ended(store: &Store) {
-    let done = store.run(&["run", "k", "--", "sh", "-c", "printf %s \"$DLOCK_HELD\""]);
+fn a_nested_run_takes_no_new_lease_if_the_outer_command_was_killed(store: &Store) {
+    let done = store.run(&["run", "k", "--", "sh", "-c", "printf %s \"$DLOCK_HELD\"; kill $$"]);
     let held = done.stdout;
     let late = finish(store.dlock(&["run", "k", "--", "echo", "in"]).env("DLOCK_HELD", &held));
     late.says(76, &["'k' is no longer held", "unset DLOCK_HELD"]);

@@ -3,6 +3,7 @@
 pub(super) mod acquire;
 pub(super) mod enclosing_run;
 pub(super) mod obstacle;
+pub(super) mod outlived_run;
 pub(super) mod replace;
 pub(super) mod script_lease;
 pub(super) mod skip;

@@ -21,10 +21,18 @@ impl Run<'_> {
         if self.plan.options.request.details.terms.replace {
             self.restrict_replacement()?;
         }
-        let Plan { options, settings, enclosing, pool, .. } = &self.plan;
+        let Plan { options, settings, enclosing, may_outlive, pool, .. } = &mut self.plan;
         let Supervision { limit, events, .. } = &mut self.supervision;
-        let mut acquisition =
-            Acquisition { plan: options, settings, enclosing, store: &self.store, limit, events, report: self.report };
+        let mut acquisition = Acquisition {
+            plan: options,
+            settings,
+            enclosing,
+            may_outlive: *may_outlive,
+            store: &self.store,
+            limit,
+            events,
+            report: self.report,
+        };
         if let Some(pool) = pool {
             // From now on, this is a run of the key that it has got.
             self.plan.options.request.key = pool.acquire(&mut acquisition, &mut self.leases)?;

@@ -10,6 +10,7 @@ use super::report::{self, RunReport};
 use super::requests::Requests;
 use super::{Stop, confirm};
 use crate::codes::{log_info, log_warn};
+use crate::command::lease::outlived_run::Fate;
 use crate::command::lease::{acquire, enclosing_run, obstacle};
 use crate::command::retry;
 use crate::config::settings::Settings;
@@ -25,7 +26,9 @@ use crate::store::{Store, StoreError};
 pub(super) struct Acquisition<'a> {
     pub(super) plan: &'a RunOptions,
     pub(super) settings: &'a Settings,
-    pub(super) enclosing: &'a EnclosingLeases,
+    pub(super) enclosing: &'a mut EnclosingLeases,
+    /// Whether the run takes a new lease if the enclosing run has finished.
+    pub(super) may_outlive: bool,
     pub(super) store: &'a Arc<dyn Store>,
     pub(super) limit: &'a mut WaitLimit,
     pub(super) events: &'a mut EventLoop,
@@ -171,6 +174,9 @@ impl Acquisition<'_> {
         if let (Answer::Busy(_) | Answer::Refused(..), Some(lost)) = (&answer, leases.lost()) {
             return Ok(Round::Lost(lost.clone()));
         }
+        if matches!(answer, Answer::Refused(_, Refusal::Lost)) && self.forget_finished_run(key)? {
+            return self.acquire_key(key, leases);
+        }
         Ok(match self.accept(answer, |_| options.clone())? {
             Waited::Lease(lease) => {
                 leases.add(lease);
@@ -180,6 +186,17 @@ impl Acquisition<'_> {
             Waited::Busy(_) if leases.is_paused() => Round::Paused,
             Waited::Busy(taken) => Round::Busy(Busy { options: Box::new(options), taken: TakenKey::find(&taken, key) }),
         })
+    }
+
+    /// Forgets the enclosing run of a key if it has finished since this run began. Returns whether it has.
+    fn forget_finished_run(&mut self, key: &Key) -> Result<bool, StoreError> {
+        let store = &**self.store;
+        let Some(lease) = self.enclosing.lease(store.identity(), key) else { return Ok(false) };
+        if !self.may_outlive || retry(self.settings, store, || Fate::read(store, key, lease))? != Fate::Finished {
+            return Ok(false);
+        }
+        self.enclosing.forget(lease);
+        Ok(true)
     }
 
     pub(super) fn requests(&self) -> Requests<'_> {

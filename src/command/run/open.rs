@@ -8,6 +8,7 @@ use super::{Plan, Run, RunReport, Stop};
 use crate::child::Guardian;
 use crate::clock::BootInstant;
 use crate::codes::log_error;
+use crate::command::lease::outlived_run::Fate;
 use crate::command::store_id;
 use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
@@ -28,7 +29,7 @@ pub(in crate::command) struct Supervision {
 
 impl<'a> Run<'a> {
     /// Starts the guardian and opens the store, unless a signal arrives first.
-    pub(super) fn open(plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
+    pub(super) fn open(mut plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
         let asked = BootInstant::now();
         let mut supervision = Supervision::start(&plan)?;
         let key = &plan.options.request.key;
@@ -39,7 +40,14 @@ impl<'a> Run<'a> {
             ControlFlow::Break(signal) => return Err(report.end_by(signal)),
         };
         report.set_store(store.identity(), asked);
-        plan.check_nesting(&*store)?;
+        for (key, lease) in plan.enclosing_leases(&*store) {
+            match Fate::look(&plan.enclosing, &key, lease, &store, limit, events)? {
+                ControlFlow::Continue(Fate::Finished) => plan.enclosing.forget(lease),
+                ControlFlow::Continue(Fate::Held | Fate::Lost) => {}
+                ControlFlow::Break(signal) => return Err(report.end_by(signal)),
+            }
+        }
+        plan.refuse_nested_job(&*store)?;
         Ok(Self::new(plan, supervision, store, report))
     }
 

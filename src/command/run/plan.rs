@@ -4,15 +4,16 @@ use super::job::{Job, JobOptions};
 use super::pool::KeyPool;
 use super::{RunReport, advice, emptied_file};
 use crate::cli::args;
+use crate::command::lease::outlived_run::Fate;
 use crate::command::lease::replace;
-use crate::command::slips;
+use crate::command::{retry, slips};
 use crate::config::settings::Settings;
 use crate::config::slips::Slip;
 use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
 use crate::job::Rule;
 use crate::job::programs::is_placeholder;
-use crate::model::Record;
+use crate::model::{Key, LeaseId, Record};
 use crate::store::Store;
 
 /// What a run is going to do.
@@ -20,6 +21,8 @@ pub(in crate::command) struct Plan {
     pub(super) options: RunOptions,
     pub(super) settings: Settings,
     pub(super) enclosing: EnclosingLeases,
+    /// Whether the run takes a new lease if the enclosing run has finished. `dlock guard` does not.
+    pub(super) may_outlive: bool,
     /// The job of a run with `--once-per` or `--schedule`.
     pub(super) job: Option<Job>,
     /// The schedule in the options of a run with `--catch-up`. It has no job until it has read the stored one.
@@ -64,7 +67,7 @@ impl Plan {
         }
         report.set_plan(&options);
         let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
-        Ok(Self { job, catch_up, job_options, pool, slips, ..Self::plain(options, settings)? })
+        Ok(Self { job, catch_up, job_options, pool, slips, may_outlive: true, ..Self::plain(options, settings)? })
     }
 
     /// Returns the plan of a run without a job or a pool.
@@ -73,6 +76,7 @@ impl Plan {
             options,
             settings,
             enclosing: EnclosingLeases::read()?,
+            may_outlive: false,
             job: None,
             catch_up: None,
             job_options: None,
@@ -104,8 +108,24 @@ impl Plan {
         self.enclosing.lease(store.identity(), &self.options.request.key).is_some()
     }
 
+    /// Returns the keys of the run that an enclosing run has held, each with its lease.
+    pub(super) fn enclosing_leases(&self, store: &dyn Store) -> Vec<(Key, LeaseId)> {
+        let keys = self.pool.as_ref().map_or_else(|| self.options.keys(), |pool| pool.keys.iter().collect());
+        keys.into_iter().filter_map(|key| Some((key.clone(), self.enclosing.lease(store.identity(), key)?))).collect()
+    }
+
+    /// Forgets the enclosing runs that have finished, and calls [`Self::refuse_nested_job`]. This is for a dry run, which has no wait.
+    pub(super) fn check_nesting(&mut self, store: &dyn Store) -> Result<(), ExitError> {
+        for (key, lease) in self.enclosing_leases(store) {
+            if retry(&self.settings, store, || Fate::read(store, &key, lease))? == Fate::Finished {
+                self.enclosing.forget(lease);
+            }
+        }
+        self.refuse_nested_job(store)
+    }
+
     /// Fails if the run is a job inside another run of its key.
-    pub(super) fn check_nesting(&self, store: &dyn Store) -> Result<(), ExitError> {
+    pub(super) fn refuse_nested_job(&self, store: &dyn Store) -> Result<(), ExitError> {
         let Some(option) = self.job_option().filter(|_| self.is_nested(store)) else { return Ok(()) };
         let key = &self.options.request.key;
         Err(ExitError::usage(format!(
