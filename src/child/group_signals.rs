@@ -31,6 +31,8 @@ pub(super) struct GroupSignals {
     signals: SignalFd,
     /// The signals, and when this process received them.
     received: Vec<(Signal, BootInstant)>,
+    /// When this process last received SIGTERM.
+    last_term: Option<BootInstant>,
 }
 
 impl GroupSignals {
@@ -42,13 +44,14 @@ impl GroupSignals {
         let all = crate::os::c_library::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
         let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { signals, received: Vec::new() })
+        Ok(Self { signals, received: Vec::new(), last_term: None })
     }
 
     /// Forgets all signals that have arrived.
     pub(super) fn forget(&mut self) {
         let _ = self.drain();
         self.received.clear();
+        self.last_term = None;
     }
 
     /// Remembers a signal as if this process had received it.
@@ -73,17 +76,32 @@ impl GroupSignals {
 
     /// Waits for [`COPY_TIMEOUT`]. Returns whether this process has received the signal by then.
     pub(super) fn await_copy(&mut self, signal: Signal) -> bool {
+        self.await_signal(|signals| signals.take_copy(signal))
+    }
+
+    /// Returns when this process last received SIGTERM.
+    pub(super) const fn last_term(&self) -> Option<BootInstant> {
+        self.last_term
+    }
+
+    /// Returns when this process has received SIGTERM, if that is after `earliest`. Waits for [`COPY_TIMEOUT`] at most.
+    pub(super) fn await_term(&mut self, earliest: BootInstant) -> Option<BootInstant> {
+        let has_term = self.await_signal(|signals| {
+            // The loop of the guardian gets the error, too.
+            let _ = signals.drain();
+            signals.last_term >= Some(earliest)
+        });
+        self.last_term.filter(|_| has_term)
+    }
+
+    /// Waits until `has_arrived` returns true, or for [`COPY_TIMEOUT`]. Returns its last result.
+    fn await_signal(&mut self, has_arrived: impl Fn(&mut Self) -> bool) -> bool {
         let until = BootInstant::now().after(COPY_TIMEOUT);
-        loop {
-            let Ok(left) = u8::try_from(until.left().as_millis()) else { return false };
-            if left == 0 {
-                return false;
-            }
+        while !has_arrived(self) {
+            let Ok(left @ 1..) = u8::try_from(until.left().as_millis()) else { return false };
             let _ = poll(&mut [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)], left);
-            if self.take_copy(signal) {
-                return true;
-            }
         }
+        true
     }
 
     /// Reads and remembers the signals that have arrived.
@@ -102,6 +120,9 @@ impl GroupSignals {
                 _ => None,
             };
             let now = BootInstant::now();
+            if signal == SIGTERM {
+                self.last_term = Some(now);
+            }
             self.received.extend([Some(signal), discarded].into_iter().flatten().map(|signal| (signal, now)));
         }
         Ok(())

@@ -13,14 +13,15 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
-use nix::sys::signal::Signal::{self, SIGCONT, SIGTERM};
+use nix::sys::signal::Signal::{self, SIGCONT};
 use nix::sys::wait::WaitPidFlag;
-use nix::unistd::{Pid, getpgid, getpgrp, getppid};
+use nix::unistd::{Pid, getppid};
 
-use super::background::{self, Background, Change};
-use super::group_signals::{COPIED, GroupSignals};
+use super::background::{Background, Change};
+use super::group_signals::GroupSignals;
 use super::launch::Launch;
 use super::message::{GuardianMessage, Report};
+use super::relay::Relay;
 use super::{Environment, Policy, Program, process_tree};
 use crate::clock::BootInstant;
 use crate::codes::log_error;
@@ -44,7 +45,7 @@ enum Phase {
 struct GuardianLoop<'a> {
     dlock: Pid,
     socket: &'a OwnedFd,
-    signals: GroupSignals,
+    relay: Relay,
     timer: Timer,
     inherited: SignalState,
     policy: Policy,
@@ -85,7 +86,7 @@ pub(super) fn watch(
     let mut guardian = GuardianLoop {
         dlock: getppid(),
         socket,
-        signals,
+        relay: Relay::new(signals),
         timer,
         inherited,
         policy,
@@ -133,7 +134,7 @@ impl GuardianLoop<'_> {
     fn serve(&mut self) -> Result<Infallible, Done> {
         loop {
             let [has_signals, has_message] = self.wait()?;
-            if has_signals && let Err(errno) = self.signals.drain() {
+            if has_signals && let Err(errno) = self.relay.own.drain() {
                 self.fail("the guardian cannot read its signals", errno)?;
             }
             if has_signals && self.phase == Phase::Idle {
@@ -164,7 +165,7 @@ impl GuardianLoop<'_> {
     /// Lets dlock end its wait if a request to end has reached this process. Jenkins and GitLab signal children first.
     fn pass_on_cancel(&mut self) {
         if self.cancel.is_none() {
-            self.cancel = self.signals.end_request();
+            self.cancel = self.relay.own.end_request();
             self.cancel.inspect(|signal| self.signal_dlock(*signal));
         }
     }
@@ -175,7 +176,7 @@ impl GuardianLoop<'_> {
             thread::sleep(TICK);
             return Ok([true, !self.dlock_killed && is_ready(self.socket)]);
         }
-        let mut fds = [self.signals.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
+        let mut fds = [self.relay.own.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         // A closed socket is always ready.
         let count = if self.dlock_killed { 2 } else { 3 };
@@ -232,15 +233,7 @@ impl GuardianLoop<'_> {
         }
         // The reason for the stop decides the result, however the background work ends.
         self.background = None;
-        let all = process_tree::descendants(self.command, &[]);
-        sys::from_other_group(|| {
-            for (signal, pid) in
-                [SIGTERM, SIGCONT].into_iter().flat_map(|signal| all.iter().map(move |pid| (signal, pid)))
-            {
-                // Ignore errors. The process has ended, or belongs to another user. `kill_all` reports that.
-                let _ = sys::kill(*pid, signal as i32);
-            }
-        });
+        self.relay.ask_to_end(self.command, kill_after);
         self.phase = Phase::Stopping(BootInstant::now().after(kill_after));
     }
 
@@ -259,7 +252,7 @@ impl GuardianLoop<'_> {
                 self.command = Some(pid);
                 self.phase = Phase::Running;
                 // The command did not receive earlier signals, or could not handle them yet. Let dlock forward those.
-                self.signals.forget();
+                self.relay.own.forget();
                 super::release_stdio();
                 self.report(ChildEvent::Started(pid.as_raw()));
                 Ok(())
@@ -269,28 +262,10 @@ impl GuardianLoop<'_> {
     }
 
     /// Forwards a signal from dlock to the command, unless the sender has also signalled the command.
-    ///
-    /// The kernel signals the newest members of a group first, and the guardian is newer than dlock. If dlock got the
-    /// signal as a member of the group, the guardian has already received it. A copy that arrives later was sent to the
-    /// guardian alone, by a sender that signals every process.
     fn forward(&mut self, number: i32) {
         let Ok(signal) = Signal::try_from(number) else { return };
-        let has_copy = self.signals.take_copy(signal);
-        if !has_copy && COPIED.contains(&signal) && self.signals.await_copy(signal) {
-            return;
-        }
         self.background.iter_mut().for_each(Background::adopt);
-        let mut receivers = self.command.map_or_else(|| background::receivers(signal), |command| vec![command]);
-        receivers.retain(|pid| !has_copy || getpgid(Some(*pid)) != Ok(getpgrp()));
-        if receivers.is_empty() {
-            return;
-        }
-        let send = || {
-            for pid in &receivers {
-                let _ = sys::kill(*pid, number);
-            }
-        };
-        if COPIED.contains(&signal) { sys::from_other_group(send) } else { send() }
+        self.relay.forward(signal, self.command);
     }
 
     fn reap(&mut self) -> Result<(), Done> {
@@ -324,6 +299,7 @@ impl GuardianLoop<'_> {
             WaitStatus::Continued => self.continue_dlock(),
             WaitStatus::Ended(status) => {
                 self.command = None;
+                self.relay.note_end(status);
                 // After a normal exit, the remaining processes of the command may continue. Otherwise dlock decides how
                 // long they have to end.
                 if self.phase == Phase::Running && matches!(status, Status::Exited(_)) {
@@ -341,7 +317,7 @@ impl GuardianLoop<'_> {
     fn continue_dlock(&mut self) {
         self.signal_dlock(SIGCONT);
         // dlock will forward this SIGCONT. Do not pass it on, because the command may have been stopped again by then.
-        self.signals.add(SIGCONT);
+        self.relay.own.add(SIGCONT);
     }
 
     /// Stops or continues dlock together with its command, so that the shell sees the correct state of its job.

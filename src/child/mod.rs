@@ -8,6 +8,7 @@ mod guardian;
 mod launch;
 mod message;
 mod process_tree;
+mod relay;
 mod supervise;
 
 use std::collections::VecDeque;

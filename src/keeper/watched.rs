@@ -58,9 +58,9 @@ impl WatchedProcess {
         of_zombie.or_else(|| sys::exit_status(handle?.as_fd()))
     }
 
-    /// Returns whether the process may have started after `moment`. The kernel counts that time in hundredths of a second.
+    /// Returns whether the process may have started after `moment`.
     pub(super) fn is_younger_than(self, moment: BootInstant) -> bool {
-        u128::from(self.start) >= moment.as_duration().as_millis() / 10
+        process::may_have_started_after(self.start, moment)
     }
 
     /// Returns a descriptor that becomes readable when the process ends, or `None` before Linux 5.3.

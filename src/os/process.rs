@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 
 use super::mutex::lock;
+use crate::clock::BootInstant;
 use crate::sys;
 
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
@@ -147,6 +148,11 @@ pub(crate) fn has_ended(pid: i32, start: u64) -> bool {
         Some(found) => found.start_if_alive() != Some(start),
         None => !exists(pid),
     }
+}
+
+/// Returns whether a process with the time `start` may be younger than `moment`. The kernel counts in hundredths of a second.
+pub(crate) fn may_have_started_after(start: u64, moment: BootInstant) -> bool {
+    u128::from(start) >= moment.as_duration().as_millis() / 10
 }
 
 /// Returns whether a process has this id, even if `/proc` does not show it.

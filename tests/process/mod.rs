@@ -6,6 +6,7 @@ mod cancel;
 mod overhead;
 mod run;
 mod signals;
+mod stop;
 mod surroundings;
 mod system_errors;
 mod systemd;

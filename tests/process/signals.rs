@@ -30,7 +30,7 @@ const STARTUP: Duration = Duration::from_millis(15);
 /// A Perl program that prints its process id, and then the name of each signal that it gets, until SIGALRM.
 ///
 /// A shell would merge signals that arrive while it waits for a command.
-const LISTENER: &str = r#"
+pub(super) const LISTENER: &str = r#"
     use POSIX;
     $SIG{$_} = sub { syswrite STDOUT, "SIG$_[0]\n" } for qw(TERM HUP QUIT USR1 USR2 INT WINCH CONT), @ARGV;
     $SIG{ALRM} = sub { exit };
@@ -56,7 +56,7 @@ fn listening(command: &mut Command) -> (Running, Pid) {
 
 /// Reads the process id that a listener prints first.
 #[track_caller]
-fn listener_of(dlock: &mut Running) -> Pid {
+pub(super) fn listener_of(dlock: &mut Running) -> Pid {
     let line = dlock.read_line().expect("the listener writes its process id");
     Pid::from_raw(line.parse().unwrap_or_else(|_| panic!("{line}")))
 }
