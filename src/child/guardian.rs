@@ -62,6 +62,8 @@ struct GuardianLoop<'a> {
     signs_of_life: Vec<OwnedFd>,
     /// Whether dlock was killed while the command was running.
     dlock_killed: bool,
+    /// Whether the guardian has killed a process whose time to end was over.
+    has_killed_overdue: bool,
     /// Whether a system call has failed. The guardian then stops the command, and relies on the clock alone.
     has_failed: bool,
     /// Tells the user that dlock was killed, and whether all processes of the command were stopped.
@@ -98,6 +100,7 @@ pub(super) fn watch(
         deadline: None,
         signs_of_life: Vec::new(),
         dlock_killed: false,
+        has_killed_overdue: false,
         has_failed: false,
         on_dlock_killed: Some(on_dlock_killed),
     };
@@ -108,6 +111,9 @@ pub(super) fn watch(
         && let Some(report) = guardian.on_dlock_killed.take()
     {
         report(true);
+    }
+    if guardian.dlock_killed && guardian.has_killed_overdue {
+        super::warn_of_kill(policy.kill_after);
     }
 }
 
@@ -219,7 +225,7 @@ impl GuardianLoop<'_> {
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
             GuardianMessage::Pass(number) => self.forward(number),
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
-            GuardianMessage::Kill => return self.kill().map(|never| match never {}),
+            GuardianMessage::Kill => return self.kill(false).map(|never| match never {}),
         }
         Ok(())
     }
@@ -327,7 +333,8 @@ impl GuardianLoop<'_> {
         }
     }
 
-    fn kill(&mut self) -> Result<Infallible, Done> {
+    /// Kills all processes of the command. They are `overdue` if they were asked to end, and their time for that is over.
+    fn kill(&mut self, overdue: bool) -> Result<Infallible, Done> {
         if self.phase != Phase::Idle {
             let mut end = None;
             let (socket, dlock_killed, report) = (self.socket, self.dlock_killed, &mut self.on_dlock_killed);
@@ -343,6 +350,10 @@ impl GuardianLoop<'_> {
                 if Some(pid) == self.command {
                     end = Some(status);
                 }
+                // Report this at once. If another process is slow to die, dlock may replace the guardian.
+                if overdue && status == process_tree::KILLED && !mem::replace(&mut self.has_killed_overdue, true) {
+                    let _ = send(socket, &Report::KilledOverdue, &[]);
+                }
             });
             if let Some(status) = end {
                 self.report(ChildEvent::Ended(status));
@@ -356,7 +367,7 @@ impl GuardianLoop<'_> {
         let now = BootInstant::now();
         if self.is_expired() && self.phase != Phase::Idle {
             self.report(ChildEvent::Expired);
-            self.kill()?;
+            self.kill(self.phase != Phase::Running)?;
         }
         if self.phase == Phase::Running && self.stop_time().is_some_and(|at| at <= now) {
             self.report(ChildEvent::Expired);
@@ -365,7 +376,7 @@ impl GuardianLoop<'_> {
         if let Phase::Stopping(kill_at) = self.phase
             && kill_at <= now
         {
-            self.kill()?;
+            self.kill(true)?;
         }
         Ok(())
     }

@@ -58,4 +58,6 @@ pub(super) enum Report {
     NotStarted(Fault),
     /// The signal with this number has killed background work, which was not being stopped.
     BackgroundKilled(i32),
+    /// The guardian has killed a process whose time to end was over.
+    KilledOverdue,
 }

@@ -33,7 +33,7 @@ pub(crate) use self::process_tree::children_of;
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
 use crate::clock::{BootInstant, Deadline};
-use crate::codes::log_warn;
+use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 #[doc(hidden)]
 pub use crate::compat::aliases::child::*;
 use crate::event::{ChildEvent, Event, Fault, Status};
@@ -103,6 +103,8 @@ enum News {
     NotStarted(Fault),
     /// The signal with this number has killed background work.
     BackgroundKilled(i32),
+    /// The guardian has killed a process whose time to end was over.
+    KilledOverdue,
 }
 
 impl Guardian {
@@ -233,21 +235,13 @@ impl Guardian {
                         self.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
                     }
                     self.kill();
-                    let give_up_at = state.give_up_at(BootInstant::now());
-                    process_tree::kill_all(
-                        None,
-                        &self.previous_children,
-                        give_up_at,
-                        warn_of_protected,
-                        |pid, status| {
-                            if Some(pid) == command {
-                                state.status.get_or_insert(status);
-                            }
-                        },
-                    );
+                    self.kill_orphans(&mut state, command, is_replaced);
                 }
                 Action::Finish => {
                     self.command_may_run.store(false, Ordering::Relaxed);
+                    if state.has_killed_overdue {
+                        warn_of_kill(self.policy.kill_after);
+                    }
                     let State { stop_reason: verdict, status, failed, .. } = state;
                     // After a fault or the death of the guardian, dlock may have missed the report of the start.
                     let started = command.is_some()
@@ -257,6 +251,17 @@ impl Guardian {
                 }
             }
         }
+    }
+
+    /// Kills all processes of the command without the guardian. They are `overdue` if the guardian was late with a stop.
+    fn kill_orphans(&self, state: &mut State, command: Option<Pid>, overdue: bool) {
+        let give_up_at = state.give_up_at(BootInstant::now());
+        process_tree::kill_all(None, &self.previous_children, give_up_at, warn_of_protected, |pid, status| {
+            if Some(pid) == command {
+                state.status.get_or_insert(status);
+            }
+            state.has_killed_overdue |= overdue && status == process_tree::KILLED;
+        });
     }
 
     /// Returns whether the command was stopped or not started because the kernel refused a call.
@@ -295,6 +300,7 @@ impl Guardian {
             Ok(Some((Report::Stopping(fault), _))) => News::Fault(fault),
             Ok(Some((Report::NotStarted(fault), _))) => News::NotStarted(fault),
             Ok(Some((Report::BackgroundKilled(number), _))) => News::BackgroundKilled(number),
+            Ok(Some((Report::KilledOverdue, _))) => News::KilledOverdue,
             Err(error) if !self.has_failed() => News::Fault(Fault::new("cannot read a message of the guardian", error)),
             // The guardian has ended. Or dlock cannot hear it, and takes over.
             Ok(None) | Err(_) => News::Event(Event::Child(ChildEvent::Orphaned)),
@@ -315,6 +321,10 @@ impl Guardian {
             }
             News::BackgroundKilled(number) => {
                 self.background_signal.store(number, Ordering::Relaxed);
+                Vec::new()
+            }
+            News::KilledOverdue => {
+                state.has_killed_overdue = true;
                 Vec::new()
             }
             News::Event(event) => state.next(now, event),
@@ -384,6 +394,17 @@ pub(crate) fn warn_of_protected(pid: Pid) {
         "cannot stop '{name}' (process {pid}), which belongs to another user or is protected; the key stays taken \
          until that process or the lease ends"
     );
+}
+
+/// Tells the user that processes were killed after `kill_after`. They may have lost work, so `-q` does not hide this.
+pub(crate) fn warn_of_kill(kill_after: Duration) {
+    // A third of the ttl may have nanoseconds.
+    let span = humantime::format_duration(Duration::new(kill_after.as_secs(), kill_after.subsec_millis() * 1_000_000));
+    let message = format!(
+        "killed the processes that had not ended within '--kill-after' ({span}); to give them more time, raise it or \
+         'kill_after' in the config file"
+    );
+    warn_even_if_quiet(MessageCode::KillAfter, &message);
 }
 
 /// Replaces stdin and stdout with `/dev/null`, because they belong to the command.

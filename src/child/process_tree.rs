@@ -16,6 +16,9 @@ use crate::process::{self, Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 use crate::timer::TICK;
 
+/// The status of a child that [`kill_all`] has killed.
+pub(super) const KILLED: Status = Status::Killed(SIGKILL as i32);
+
 /// Returns the children of this process.
 ///
 /// # Errors

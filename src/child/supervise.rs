@@ -97,6 +97,8 @@ pub(super) struct State {
     pub(super) status: Option<Status>,
     /// The `errno` of a command that could not be started.
     pub(super) failed: Option<i32>,
+    /// Whether a process was killed because its time to end was over.
+    pub(super) has_killed_overdue: bool,
 }
 
 impl State {
@@ -113,6 +115,7 @@ impl State {
             stop_reason: None,
             status: None,
             failed: None,
+            has_killed_overdue: false,
         };
         state.apply_deadline();
         state

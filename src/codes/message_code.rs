@@ -31,6 +31,7 @@ stable_ids! {
     Revoked "revoked"
     Killed "killed"
     GuardianKilled "guardian-killed"
+    KillAfter "kill-after"
     NotStopped "not-stopped"
     RenewalFailed "renewal-failed"
     Retry "retry"
@@ -92,6 +93,15 @@ impl ToValue for MessageCode {
     fn to_value(&self) -> Value<'_> {
         Value::from(self.text())
     }
+}
+
+/// Prints a warning with a code, even with `-q`.
+pub(crate) fn warn_even_if_quiet(code: MessageCode, message: &str) {
+    // The macros of `log` would filter it by its level.
+    let fields = [("code", code)];
+    let mut record = log::Record::builder();
+    record.level(log::Level::Warn).target(module_path!()).key_values(&fields);
+    log::logger().log(&record.args(format_args!("{message}")).build());
 }
 
 /// Prints an error with a code: `log_error!(Killed, "…")`.

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use crate::child::{Policy, children_of, warn_of_protected};
+use crate::child::{Policy, children_of, warn_of_kill, warn_of_protected};
 use crate::clock::{BootInstant, Deadline};
 use crate::os::tasks::Tasks;
 use crate::process::{self, KEEPER_NAME, Stat};
@@ -104,7 +104,7 @@ impl WatchedProcess {
             thread::sleep(TICK.min(kill_at.left()));
             tree.update(&[]);
         }
-        tree.update(&[SIGKILL]);
+        let has_killed = tree.update(&[SIGKILL]);
         if let Some(protected) = tree.0.iter().find(|process| process.is_protected()) {
             warn_of_protected(protected.pid);
         }
@@ -113,6 +113,10 @@ impl WatchedProcess {
             thread::sleep(pause);
             pause = SURVIVOR_INTERVAL.min(pause * 2);
             tree.update(&[SIGKILL]);
+        }
+        // A message may hang, so it comes after the last kill.
+        if has_killed {
+            warn_of_kill(policy.kill_after);
         }
     }
 
@@ -130,7 +134,10 @@ struct Tree(Vec<WatchedProcess>);
 
 impl Tree {
     /// Removes the processes that have ended, adds new children, and sends `signals` to each process.
-    fn update(&mut self, signals: &[Signal]) {
+    ///
+    /// Returns whether a process has received a signal.
+    fn update(&mut self, signals: &[Signal]) -> bool {
+        let mut has_signalled = false;
         let mut index = 0;
         while let Some(&process) = self.0.get(index) {
             if process.has_ended() {
@@ -140,11 +147,12 @@ impl Tree {
             let new: Vec<_> = process.children().filter(|child| !self.0.contains(child)).collect();
             for signal in signals {
                 // Ignore errors. The process has ended, or belongs to another user.
-                let _ = sys::kill(process.pid, *signal as i32);
+                has_signalled |= sys::kill(process.pid, *signal as i32).is_ok();
             }
             self.0.extend(new);
             index += 1;
         }
+        has_signalled
     }
 }
 

@@ -10,7 +10,9 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use crate::support::tree::Tree;
-use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
+use crate::support::{
+    KILL_WARNING, Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for,
+};
 
 /// The number of holders that a test kills: on the file store, and on stores where each kill costs a TTL.
 ///
@@ -178,7 +180,8 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
         let victim = victim.finish();
         assert!(!victim.stdout.contains("overlap"), "{victim:#?}");
         // If the command had started, the guardian reports the kill.
-        assert!(["", KILLED_MESSAGE].contains(&&*victim.stderr), "{victim:#?}");
+        let said: String = victim.stderr.split_inclusive('\n').filter(|line| !line.contains(KILL_WARNING)).collect();
+        assert!(["", KILLED_MESSAGE].contains(&&*said), "{victim:#?}");
         // Where the store does not notice the death, the victim may still wait. Two in a row would take longer.
         if store.beats() {
             store.run(&["run", "-w", &limit, "k", "--", "true"]).is(0, "", "");

@@ -3,6 +3,7 @@
 mod acquire_while;
 mod background;
 mod cancel;
+mod kill_after;
 mod overhead;
 mod run;
 mod signals;

@@ -109,7 +109,7 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
         while kill -0 $PPID; do sleep 0.05; done 2>/dev/null; sleep 0.5; echo over";
     let done = run(stubborn);
     assert_eq!((done.status.code(), &*done.stdout), (Some(124), "asked\nover\n"), "{done:#?}");
-    assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("killed"), "{done:#?}");
+    assert!(done.stderr.contains("cannot stop 'sh' (process ") && !done.stderr.contains("was killed"), "{done:#?}");
 }
 
 /// Starts a waiter for `k` whose standard streams are pipes.

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 
 use crate::support::schema::assert_schema;
 use crate::support::strace::Injection;
-use crate::support::{DLOCK, Done, Running, Store, await_number, child_of, command, is_alive, wait_for};
+use crate::support::{DLOCK, Done, KILL_WARNING, Running, Store, await_number, child_of, command, is_alive, wait_for};
 
 /// The names of poll(2). Some architectures only have the second one.
 const POLL: &str = "?poll,ppoll";
@@ -67,7 +67,9 @@ fn a_command_is_stopped_if_a_call_of_the_guardian_or_of_dlock_fails(store: &Stor
         let Some(_injection) = Injection::start(victim, call, "ENOMEM") else { return };
         // dlock forwards this signal, so both processes make their calls again.
         holder.signal(SIGWINCH);
-        let done = holder.finish();
+        let mut done = holder.finish();
+        let warning = done.stderr.find(&format!("dlock: {KILL_WARNING}")).unwrap_or_else(|| panic!("{done:#?}"));
+        done.stderr.truncate(warning);
         // Without messages, the guardian is not asked to stop the command. dlock kills both when the time is over.
         let asked = if call == "sendmsg" { "" } else { "asked\n" };
         done.is(71, asked, &format!("dlock: '{key}': {words}: out of memory; stopping the command\n"));

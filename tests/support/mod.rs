@@ -517,6 +517,9 @@ impl From<Output> for Done {
     }
 }
 
+/// The beginning of the warning that dlock has killed processes after `--kill-after`.
+pub(crate) const KILL_WARNING: &str = "killed the processes that had not ended";
+
 impl Done {
     /// Checks the exit code, stdout and stderr.
     #[track_caller]
@@ -540,11 +543,14 @@ impl Done {
     }
 
     /// Checks the exit code, and that stderr is one line that begins with `dlock: ` and contains all of `words`.
+    ///
+    /// A [`KILL_WARNING`] may follow, because each `Tree` has a process that ignores SIGTERM.
     #[track_caller]
     pub(crate) fn says(&self, code: i32, words: &[&str]) {
         self.observe(code, &self.stdout);
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
-        assert!(self.stderr.starts_with("dlock: ") && self.stderr.lines().count() == 1, "{self:#?}");
+        let lines = self.stderr.lines().filter(|line| !line.contains(KILL_WARNING));
+        assert!(self.stderr.starts_with("dlock: ") && lines.count() == 1, "{self:#?}");
         for word in words {
             assert!(self.stderr.contains(word), "{word:?} is missing: {self:#?}");
         }

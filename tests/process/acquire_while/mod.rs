@@ -12,7 +12,9 @@ use nix::unistd::Pid;
 
 use crate::stores::file::users::{ALICE, TEAM, as_user, is_root, shared};
 use crate::support::schema::assert_schema;
-use crate::support::{DLOCK, Running, Store, await_number, command, finish, is_alive, unread_pipe, wait_for};
+use crate::support::{
+    DLOCK, KILL_WARNING, Running, Store, await_number, command, finish, is_alive, unread_pipe, wait_for,
+};
 
 /// Takes the key `k` for the shell that runs this line.
 const ACQUIRE: &str = "DLOCK_LEASE=$(\"$DLOCK\" acquire k --while $$) || exit; export DLOCK_LEASE";
@@ -124,6 +126,16 @@ fn unlock_frees_the_key_after_the_script_and_its_descendants_have_ended(store: &
     let done = script.finish();
     done.died_of(Signal::SIGTERM);
     assert!(done.stderr.contains("'k' was unlocked by") && done.stderr.contains("; stopping process"), "{done:?}");
+    assert_eq!(done.stderr.matches(KILL_WARNING).count(), 1, "{done:?}");
+}
+
+#[test]
+fn a_keeper_that_kills_nothing_does_not_warn() {
+    let store = Store::new();
+    let script = script(&store, &format!("{ACQUIRE}; echo ready; read -r"));
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
+    let done = script.finish();
+    assert!(done.stderr.contains("; stopping process") && !done.stderr.contains(KILL_WARNING), "{done:?}");
 }
 
 #[test(quick(file, redis), ci(each_kind, quorum), calm)]
