@@ -124,7 +124,9 @@ impl Scheme {
     /// Returns whether a user may have meant a store with `typed`, even if dlock does not accept it.
     pub(crate) fn is_resembled_by(typed: &str) -> bool {
         let typed = spelling(typed);
-        let is_near = |name: &str| typed.contains(name) || strsim::osa_distance(&typed, name) == 1;
+        let is_misspelled =
+            |name: &str| typed.len().abs_diff(name.len()) <= 1 && strsim::osa_distance(&typed, name) == 1;
+        let is_near = |name: &str| typed.contains(name) || is_misspelled(name);
         // Clients of NATS and of Redis both use 'tls'.
         typed == "tls" || SCHEMES.iter().flat_map(Self::names).any(is_near)
     }

@@ -13,7 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::origin::{Origin, Setting};
-use super::spelling::nearest;
+use super::spelling::hint;
 use super::{absolute, config, duration, pipe, secret_file, store_id};
 use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
@@ -115,7 +115,7 @@ impl File {
     /// An [`ExitError`] with code 78 if the file cannot be read or is invalid.
     pub(super) fn read_again(path: &Path) -> Result<Self, ExitError> {
         let text = secret_file::read(path).map_err(|error| unreadable(path, &error))?;
-        Reader { path, text: text.contents.expose() }.file(Setting::default(path.to_owned()))
+        Reader::new(path, text.contents.expose()).file(Setting::default(path.to_owned()))
     }
 
     /// Reads the config file of the machine when another file is in use, because it may pin the store.
@@ -127,7 +127,7 @@ impl File {
     pub(super) fn read_machine_file() -> Result<Option<Self>, ExitError> {
         let path = Setting::default(PathBuf::from(MACHINE));
         let Ok(text) = secret_file::read(&path.value) else { return Ok(None) };
-        match (Reader { path: &path.value, text: text.contents.expose() }).file(path.clone()) {
+        match Reader::new(&path.value, text.contents.expose()).file(path.clone()) {
             Ok(file) => Ok(Some(file)),
             Err(failure) if text.contents.expose().contains("pinned") => Err(failure),
             // An invalid file that pins nothing does not matter to a user with another config file.
@@ -137,7 +137,7 @@ impl File {
 
     /// Parses the text of a file. Warns if other users can read a password in it.
     fn read(path: &Setting<PathBuf>, text: &secret_file::Text) -> Result<Self, ExitError> {
-        let mut file = Reader { path: &path.value, text: text.contents.expose() }.file(path.clone())?;
+        let mut file = Reader::new(&path.value, text.contents.expose()).file(path.clone())?;
         file.child_path = pipe::persist(&path.value, text.contents.expose().as_bytes())?;
         if let Some(line) = file.pinned.as_ref().filter(|_| path.value != Path::new(MACHINE)) {
             log_warn!(UselessSetting, "{}: 'pinned' has no effect here, only in '{MACHINE}'", file.location(line));
@@ -241,24 +241,22 @@ fn location(path: &Path, line: usize) -> String {
     format!("'{}' line {line}", path.display())
 }
 
-/// Returns the end of an error about an unknown word: the known word that is nearest, else all known words.
-pub(super) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str> + Clone) -> String {
-    match nearest(word, known.clone()) {
-        Some(nearest) => format!("did you mean '{nearest}'?"),
-        None => format!("known names are {}", known.map(|known| format!("'{known}'")).collect::<Vec<_>>().join(", ")),
-    }
-}
-
 /// A config file that is being parsed. Errors repeat text of the file only where it cannot be a password.
 struct Reader<'a> {
     path: &'a Path,
     text: &'a str,
+    /// The offsets of the line breaks.
+    line_ends: Vec<usize>,
 }
 
 type Key<'a> = Spanned<std::borrow::Cow<'a, str>>;
 type Value<'a> = Spanned<DeValue<'a>>;
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn new(path: &'a Path, text: &'a str) -> Self {
+        Self { path, text, line_ends: text.match_indices('\n').map(|(at, _)| at).collect() }
+    }
+
     /// Parses all settings of the file.
     fn file(&self, path: Setting<PathBuf>) -> Result<File, ExitError> {
         let table = DeTable::parse(self.text).map_err(|error| {
@@ -424,7 +422,7 @@ impl Reader<'_> {
 
     /// Returns the number of the line where a byte range starts.
     fn line_number(&self, range: Range<usize>) -> usize {
-        self.text.bytes().take(range.start).filter(|byte| *byte == b'\n').count() + 1
+        self.line_ends.partition_point(|end| *end < range.start) + 1
     }
 }
 

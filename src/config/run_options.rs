@@ -171,9 +171,10 @@ fn other_keys(first: &Key, also: &[OsString]) -> Result<Vec<Key>, ExitError> {
 
 /// Parses a note for others. It loses the passwords in its URLs, and what is too long.
 fn parse_note(text: Option<String>) -> Option<String> {
-    let mut note = output::redact(&text.filter(|note| !note.is_empty())?);
+    let typed = text.filter(|note| !note.is_empty())?;
+    let mut note = output::redact(&typed);
     if note.len() > MAX_NOTE {
-        log_warn!(NoteCut, "the note has {} bytes; dlock keeps the first {MAX_NOTE}", note.len());
+        log_warn!(NoteCut, "the note has {} bytes; dlock keeps the first {MAX_NOTE}", typed.len().max(note.len()));
         let end = (0..=MAX_NOTE).rev().find(|end| note.is_char_boundary(*end));
         note.truncate(end.unwrap_or_default());
     }

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
-use super::config_file::{Address, File, VARIABLE, hint, is_name};
+use super::config_file::{Address, File, VARIABLE, is_name};
 use super::origin::{Origin, Setting};
+use super::spelling::hint;
 use super::{absolute, config, directory, pipe, secret_file};
 use crate::cli::args;
 use crate::exit::ExitError;

@@ -99,7 +99,7 @@ pub fn hide_in_arguments(secret: &[u8]) {
             let start = *arguments.add(index);
             std::slice::from_raw_parts_mut(start.cast::<u8>(), libc::strlen(start))
         };
-        while let Some(found) = argument.windows(secret.len()).position(|part| part == secret) {
+        for found in memchr::memmem::find_iter(argument, secret).collect::<Vec<_>>() {
             argument[found..found + secret.len()].fill(b'*');
         }
     }

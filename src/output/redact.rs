@@ -3,8 +3,10 @@
 //! Users may put a URL with a password in the wrong place: after `--config`, as a key, or in a variable that names a
 //! file. Errors quote such values. Some of these errors come from the argument parser.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use crate::sys;
@@ -22,6 +24,12 @@ const REPLACEMENT: &str = "(hidden)";
 /// The names of secret values, as in `password=…`.
 const SECRET_NAMES: [&str; 3] = ["password", "passwd", "pwd"];
 
+/// The most secrets that are told apart in one text. They may overlap, so each can be as long as the text.
+const MAX_SECRETS: usize = 100;
+
+/// How many bytes are kept at each end of a long message. The end of a message says what to do.
+const KEPT_END: usize = 4096;
+
 /// Makes [`redact`] remove the secrets in `arguments`, and hides them in the list of processes.
 pub fn hide_arguments(arguments: &[OsString]) {
     // The arguments after `--` belong to the command.
@@ -31,7 +39,13 @@ pub fn hide_arguments(arguments: &[OsString]) {
         .map(|argument| argument.to_string_lossy().into_owned())
         .filter(|argument| !secrets(argument).is_empty())
         .collect();
-    for secret in with_secrets.iter().flat_map(|argument| secrets(argument)).filter(|secret| !secret.contains("://")) {
+    // A URL keeps its host.
+    let logins = |argument: &String| match find_secrets(argument) {
+        Secrets::Each(all) => all.into_iter().filter(|secret| !secret.contains("://")).collect(),
+        Secrets::Rest(rest) => vec![rest],
+    };
+    let mut hidden = BTreeSet::new();
+    for secret in with_secrets.iter().flat_map(logins).filter(|secret| hidden.insert(secret.clone())) {
         sys::hide_in_arguments(secret.as_bytes());
     }
     if !with_secrets.is_empty() {
@@ -44,61 +58,65 @@ pub(crate) fn hide_command(words: &[OsString]) {
     let _ = COMMAND.set(words.iter().map(|word| word.to_string_lossy().into_owned()).collect());
 }
 
-/// Returns `message` without the secrets in dlock's arguments and variables.
+/// Returns `message` without the secrets in dlock's arguments and variables. A message above 8 KiB also loses its middle.
 #[must_use]
 pub fn redact(message: &str) -> String {
     let variables = env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DLOCK"));
     let variables = variables.map(|(_, value)| value.to_string_lossy().into_owned());
     let arguments = ARGUMENTS.get().into_iter().chain(COMMAND.get()).flatten().cloned();
-    let mut found: Vec<String> = arguments.chain(variables).flat_map(|text| secrets(&text)).collect();
-    // Replace longer secrets first, because one secret may contain another.
-    found.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    found.into_iter().fold(message.to_owned(), |message, secret| {
+    shorten_and_hide(message, &arguments.chain(variables).flat_map(|text| secrets(&text)).collect())
+}
+
+fn shorten_and_hide(message: &str, secrets: &BTreeSet<String>) -> String {
+    if message.len() <= 2 * KEPT_END {
+        return hide_in_part(message, 0..message.len(), secrets);
+    }
+    let start = 0..boundary(message, KEPT_END);
+    let end = boundary(message, message.len() - KEPT_END)..message.len();
+    format!("{}…{}", hide_in_part(message, start, secrets), hide_in_part(message, end, secrets))
+}
+
+/// Returns the first offset from `at` on where a character begins, or else the end of the text.
+fn boundary(text: &str, at: usize) -> usize {
+    (at..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len())
+}
+
+/// Returns a part of `message` without the secrets, also those that reach beyond the part.
+fn hide_in_part(message: &str, part: Range<usize>, secrets: &BTreeSet<String>) -> String {
+    let mut places: Vec<Range<usize>> = Vec::new();
+    for secret in secrets {
+        let from = boundary(message, part.start.saturating_sub(secret.len()));
+        let to = boundary(message, part.end + secret.len());
         // Outside a URL, 'WORD@' may be a user at a host, or the end of another word. To hide it there would reveal it.
-        let start = if secret.ends_with('@') && !secret.contains(':') { "/" } else { "" };
-        message.replace(&format!("{start}{secret}"), &format!("{start}{REPLACEMENT}"))
-    })
+        let needs_slash = secret.ends_with('@') && !secret.contains(':');
+        let starts = message[from..to].match_indices(secret).map(|(at, _)| from + at);
+        let starts = starts.filter(|at| !needs_slash || message[..*at].ends_with('/'));
+        places.extend(starts.map(|at| at.max(part.start)..part.end.min(at + secret.len())));
+    }
+    places.retain(|place| !place.is_empty());
+    places.sort_unstable_by_key(|place| place.start);
+    let mut shown = String::new();
+    let mut done = part.start;
+    for place in places {
+        // Secrets that overlap get one replacement.
+        if place.start >= done {
+            shown.extend([&message[done..place.start], REPLACEMENT]);
+        }
+        done = done.max(place.end);
+    }
+    shown + &message[done..part.end]
 }
 
 /// Returns the secret parts of `text`: URLs with a login or a password, and `password=…`.
 ///
-/// The password alone is not included, because it may be an ordinary word such as 'postgres'.
+/// The password alone is not included, because it may be an ordinary word such as 'postgres'. If there are very many
+/// secrets, all of the text from the first one on is one secret.
 #[must_use]
 pub fn secrets(text: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for (at, slashes) in text.match_indices("://") {
-        let (before, rest) = (&text[..at], &text[at + slashes.len()..]);
-        let scheme = before.trim_end_matches(|c| is_in_scheme(c) || c == ':').len();
-        // In the URL of a store, a login without a colon may be a password or a token.
-        let is_store = before[scheme..].split(':').any(Scheme::is_resembled_by);
-        // A password may contain spaces. But if the first word has an '@', the login ends there.
-        let first = rest.split(char::is_whitespace).next().unwrap_or_default();
-        let login = first.rsplit_once('@').or_else(|| rest.rsplit_once('@')).map(|(login, _)| login);
-        let login = login.filter(|login| login.contains(':') || is_store && !login.is_empty());
-        if let Some(login) = login {
-            let host = &rest[login.len()..];
-            let end = host.find(char::is_whitespace).unwrap_or(host.len());
-            found.push(format!("{}://{login}{}", &before[scheme..], &host[..end]));
-            found.push(format!("{login}@"));
-        }
-    }
-    // Go also has `LOGIN@/DATABASE` and `LOGIN@(HOST)/DATABASE`.
-    let short_form = || text.rsplit_once("@/").or(text.rsplit_once("@(")).filter(|(login, _)| !login.contains("://"));
-    if let Some((login, _)) = split_go_login(text).or_else(short_form) {
-        let login = login.strip_prefix("--").and_then(|flag| flag.split_once('=')).map_or(login, |(_, login)| login);
-        found.extend(login.contains(':').then(|| format!("{login}@")));
-    }
-    let lower = text.to_ascii_lowercase();
-    for name in SECRET_NAMES {
-        for (start, _) in lower.match_indices(&format!("{name}=")) {
-            let value = &text[start + name.len() + 1..];
-            let end = match value.chars().next() {
-                Some(quote @ ('\'' | '"')) => value[1..].find(quote).map_or(value.len(), |end| end + 2),
-                _ => value.find([' ', '&', '\t', '\n']).unwrap_or(value.len()),
-            };
-            found.extend(Some(&text[start..start + name.len() + 1 + end]).filter(|_| end > 0).map(ToOwned::to_owned));
-        }
-    }
+    let mut found = match find_secrets(text) {
+        Secrets::Each(all) => all,
+        Secrets::Rest(rest) => vec![rest],
+    };
     // dlock quotes arguments for a shell when it suggests a command line.
     let quoted: Vec<String> =
         found.iter().filter(|part| part.contains('\'')).map(|part| part.replace('\'', r"'\''")).collect();
@@ -106,9 +124,103 @@ pub fn secrets(text: &str) -> Vec<String> {
     found
 }
 
+/// The secrets of a text.
+enum Secrets {
+    Each(Vec<String>),
+    /// There are more than [`MAX_SECRETS`]. This is the text from the first one on.
+    Rest(String),
+}
+
+fn find_secrets(text: &str) -> Secrets {
+    let lower = text.to_ascii_lowercase();
+    let mut places: Vec<Range<usize>> = logins_in_urls(text).take(MAX_SECRETS + 1).collect();
+    places.extend(go_login(text));
+    for name in SECRET_NAMES {
+        let assignment = format!("{name}=");
+        let values = lower.match_indices(&assignment).filter_map(|(start, _)| named_value(text, start, &assignment));
+        places.extend(values.take(MAX_SECRETS + 1));
+    }
+    match places.iter().map(|place| place.start).min() {
+        Some(first) if places.len() > MAX_SECRETS => Secrets::Rest(text[first..].into()),
+        _ => Secrets::Each(places.into_iter().map(|place| text[place].into()).collect()),
+    }
+}
+
+/// Returns the place of each URL with a secret login, and that of the login with its `@`.
+fn logins_in_urls(text: &str) -> impl Iterator<Item = Range<usize>> {
+    // Without this, each URL would search the rest of the text.
+    let last_at = text.rfind('@').unwrap_or_default();
+    let places = move |(at, slashes): (usize, &str)| {
+        let start = at + slashes.len();
+        let scheme = text[..at].trim_end_matches(|c| is_in_scheme(c) || c == ':').len();
+        // A password may contain spaces. But if the first word has an '@', the login ends there.
+        let first = text[start..].split(char::is_whitespace).next().unwrap_or_default();
+        let host = first.rfind('@').map_or(last_at, |end| start + end);
+        let login = &text[start..host];
+        // In the URL of a store, a login without a colon may be a password or a token.
+        let is_store = || text[scheme..at].split(':').any(Scheme::is_resembled_by);
+        if !login.contains(':') && (login.is_empty() || !is_store()) {
+            return None;
+        }
+        let end = text[host..].find(char::is_whitespace).map_or(text.len(), |end| host + end);
+        Some([scheme..end, start..host + 1])
+    };
+    text[..last_at].match_indices("://").filter_map(places).flatten()
+}
+
+/// Returns the place of a login with a password in the form of Go, with its `@`.
+fn go_login(text: &str) -> Option<Range<usize>> {
+    // Go also has `LOGIN@/DATABASE` and `LOGIN@(HOST)/DATABASE`.
+    let short_form = || text.rsplit_once("@/").or(text.rsplit_once("@(")).filter(|(login, _)| !login.contains("://"));
+    let (before, _) = split_go_login(text).or_else(short_form)?;
+    let login = before.strip_prefix("--").and_then(|flag| flag.split_once('=')).map_or(before, |(_, login)| login);
+    login.contains(':').then_some(before.len() - login.len()..before.len() + 1)
+}
+
+/// Returns the place of the `assignment` at `start` together with its value, or `None` if the value is empty.
+fn named_value(text: &str, start: usize, assignment: &str) -> Option<Range<usize>> {
+    let value = &text[start + assignment.len()..];
+    let length = match value.chars().next() {
+        Some(quote @ ('\'' | '"')) => value[1..].find(quote).map_or(value.len(), |end| end + 2),
+        _ => value.find([' ', '&', '\t', '\n']).unwrap_or(value.len()),
+    };
+    (length > 0).then_some(start..start + assignment.len() + length)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::secrets;
+    use super::{KEPT_END, MAX_SECRETS, secrets, shorten_and_hide};
+
+    fn redacted(text: &str) -> String {
+        shorten_and_hide(text, &secrets(text).into_iter().collect())
+    }
+
+    #[test]
+    fn a_cut_through_a_secret_shows_no_part_of_it() {
+        let url = "redis://:QQQQ\u{20ac}QQQQ@h";
+        for shift in 0..=url.len() + 2 {
+            let (near, far) = ("\u{e9}".repeat(KEPT_END / 2 - 15) + &" ".repeat(shift), " x".repeat(KEPT_END));
+            for text in [format!("{near} {url} {far}"), format!("{far} {url} {near}")] {
+                let shown = redacted(&text);
+                assert!(!shown.contains('Q') && shown.contains('…') && shown.len() < 2 * KEPT_END + 20, "{shown}");
+            }
+        }
+        assert_eq!(redacted(&format!("a pwd={} b", "Q".repeat(3 * KEPT_END))), "a (hidden)…(hidden) b");
+    }
+
+    #[test]
+    fn overlapping_secrets_are_both_hidden() {
+        assert_eq!(redacted("a redis://:Q@h?pwd='Q Q' b"), "a (hidden) b");
+    }
+
+    #[test]
+    fn very_many_secrets_become_one() {
+        for piece in ["pwd=Q ", "pwd=", "a://u:Q@h ", "a://"] {
+            let rest = piece.repeat(10 * MAX_SECRETS) + ":Q@h";
+            assert_eq!(secrets(&format!("note: {rest}")), [rest]);
+        }
+        assert_eq!(secrets(&"https://me@h/1 ".repeat(10 * MAX_SECRETS)), [""; 0]);
+    }
 
     #[test]
     fn only_logins_and_passwords_are_secret() {

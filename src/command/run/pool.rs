@@ -1,5 +1,6 @@
 //! Acquires any one of several keys: `dlock run --or`.
 
+use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
@@ -33,9 +34,10 @@ impl KeyPool {
             return Ok(None);
         }
         let mut keys = Vec::new();
+        let mut named = BTreeSet::new();
         for name in [&run.key].into_iter().chain(&run.or) {
             let key = config::key(name)?;
-            if !keys.contains(&key) {
+            if named.insert(key.clone()) {
                 keys.push(key);
             }
         }

@@ -21,6 +21,9 @@ use crate::store::S3Address;
 use crate::store::{Address, ServerList};
 use crate::url_scheme::{self, Backend, Scheme};
 
+/// The length of the longest URL, in kibibytes. A token in place of a password may have several.
+const MAX_KIB: usize = 32;
+
 /// The parsed URL of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreUrl {
@@ -90,6 +93,9 @@ impl StoreUrl {
     /// # Errors
     /// [`InvalidUrl`] says what is wrong. It does not repeat any part that may be a password.
     pub fn parse(typed: &str, here: &Path) -> Result<Self, InvalidUrl> {
+        if typed.len() > MAX_KIB << 10 {
+            return Err(InvalidUrl(format!("it is longer than {MAX_KIB} KiB; give only the URL of a store")));
+        }
         let text = &*url_scheme::canonical(typed);
         let Some((scheme, rest)) = text.split_once(':') else { return Err(InvalidUrl(scheme::missing_scheme(text))) };
         if scheme == "file" {
