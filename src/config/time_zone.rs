@@ -7,6 +7,7 @@ use jiff::tz::{self, TimeZone};
 use super::{Origin, Setting, config, zone_hint};
 use crate::exit::ExitError;
 use crate::job::Zone;
+use crate::os::zone_files;
 
 /// What to do on a machine without zone files.
 const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
@@ -26,6 +27,7 @@ pub(super) fn of_crontab() -> Option<Setting<String>> {
 /// # Errors
 /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
 pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitError> {
+    zone_files::check_directory().map_err(config)?;
     let Some(Setting { value: name, from }) = named else { return local() };
     let found = if matches!(from, Origin::Variable(_)) { Zone::named_or_rule(name) } else { Zone::named(name) };
     if let Some(zone) = found {
@@ -46,6 +48,8 @@ fn local() -> Result<Zone, ExitError> {
     if let Some(zone) = variable.as_deref().and_then(Zone::named) {
         return Ok(zone);
     }
+    zone_files::check_local()
+        .map_err(|why| config(format!("cannot load the local time zone: {why}; name a zone with '--time-zone'")))?;
     let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
         let source = variable.map_or_else(|| "'/etc/localtime'".into(), |value| format!("TZ='{value}'"));
         let remedy = if tz::db().is_definitively_empty() { INSTALL } else { "name a zone with '--time-zone'" };

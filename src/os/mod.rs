@@ -18,3 +18,4 @@ pub(crate) mod time_limit;
 mod time_source;
 pub(crate) mod timer;
 pub mod user_file;
+pub(crate) mod zone_files;
