@@ -87,6 +87,13 @@ impl fmt::Debug for Contents {
 pub fn read(path: &Path, max_mib: usize) -> io::Result<Contents> {
     let file = File::options().read(true).custom_flags(O_NONBLOCK).open(path)?;
     let metadata = file.metadata()?;
+    let too_long = || {
+        let message = format!("it is longer than {max_mib} MiB, so it may be the wrong file");
+        io::Error::new(io::ErrorKind::FileTooLarge, message)
+    };
+    if metadata.is_file() && metadata.len() > (max_mib * MIB) as u64 {
+        return Err(too_long());
+    }
     let mut bytes = Vec::new();
     let mut buffer = [0; 8192];
     let start = Instant::now();
@@ -104,10 +111,10 @@ pub fn read(path: &Path, max_mib: usize) -> io::Result<Contents> {
             }
             Ok(count) => {
                 has_writer = true;
-                bytes.extend_from_slice(&buffer[..count]);
-                if bytes.len() > max_mib * MIB {
-                    return Err(io::Error::other(format!("it is longer than {max_mib} MiB")));
+                if bytes.len() + count > max_mib * MIB {
+                    return Err(too_long());
                 }
+                bytes.extend_from_slice(&buffer[..count]);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 has_writer = true;

@@ -5,6 +5,16 @@ pub(crate) mod config;
 mod first_guesses;
 pub(crate) mod history;
 mod input;
+#[cfg(all(
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mysql",
+    feature = "nats",
+    feature = "postgres",
+    feature = "redis",
+    feature = "s3"
+))]
+mod limits;
 mod metrics;
 mod mistakes;
 mod output;

@@ -6,9 +6,30 @@ use serde_json::{Map, Value};
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
-/// The deepest nesting, and the most values that aliases may repeat.
+use crate::store::net::budget::{Budget, TooLarge};
+
+/// The deepest nesting.
 const MAX_DEPTH: usize = 64;
-const MAX_REPEATED: usize = 1 << 20;
+
+/// The characters that can begin or end a value inside brackets (YAML 1.2, "Indicator Characters").
+const INDICATORS: &[u8] = b",[]{}:?&*!#'\"";
+
+/// How many settings take the memory of a mapping without its values.
+const MAPPING_WEIGHT: usize = 2;
+
+/// Why a text cannot be used.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The line with this number is invalid. The parser's message may repeat a secret.
+    Invalid(usize),
+    TooLarge(TooLarge),
+}
+
+impl From<TooLarge> for Fault {
+    fn from(error: TooLarge) -> Self {
+        Self::TooLarge(error)
+    }
+}
 
 /// The first document of a file. Numbers are texts, since a kubeconfig has them only as names and arguments.
 #[derive(Default)]
@@ -20,20 +41,26 @@ pub(super) struct Document {
 
 struct Reader<'a> {
     parser: Parser<std::str::Chars<'a>>,
-    /// The values that have an anchor, each with the number of its parts.
+    /// The values that have an anchor, each with the bytes that it takes.
     anchors: HashMap<usize, (Value, usize)>,
-    count: usize,
+    budget: Budget,
     lines: HashMap<String, usize>,
 }
 
 impl Document {
-    /// Parses a text. The error is the number of a line: the parser's message may repeat a secret.
-    pub(super) fn parse(text: &str) -> Result<Self, usize> {
+    /// Parses a text.
+    pub(super) fn parse(text: &str) -> Result<Self, Fault> {
+        // The parser keeps all tokens up to a closing bracket before it returns the first one.
+        Budget::for_settings().spend_on_settings(text.bytes().filter(|byte| INDICATORS.contains(byte)).count(), 0)?;
         // The parser refuses tabs that indent JSON, or that follow a colon.
         let text =
             &if text.trim_start().starts_with('{') { text.replace('\t', " ") } else { text.replace(":\t", ": ") };
-        let mut reader =
-            Reader { parser: Parser::new_from_str(text), anchors: HashMap::new(), count: 0, lines: HashMap::new() };
+        let mut reader = Reader {
+            parser: Parser::new_from_str(text),
+            anchors: HashMap::new(),
+            budget: Budget::for_settings(),
+            lines: HashMap::new(),
+        };
         loop {
             match reader.next()? {
                 (Event::StreamStart | Event::DocumentStart, _) => {}
@@ -61,38 +88,42 @@ impl Document {
 }
 
 impl Reader<'_> {
-    fn next(&mut self) -> Result<(Event, usize), usize> {
-        let (event, marker) = self.parser.next_token().map_err(|error| error.marker().line())?;
+    fn next(&mut self) -> Result<(Event, usize), Fault> {
+        let (event, marker) = self.parser.next_token().map_err(|error| Fault::Invalid(error.marker().line()))?;
         Ok((event, marker.line()))
     }
 
     /// Reads the value that begins with this event.
-    fn value(&mut self, (event, line): (Event, usize), pointer: &str) -> Result<Value, usize> {
-        if pointer.matches('/').count() > MAX_DEPTH || self.count > MAX_REPEATED {
-            return Err(line);
+    fn value(&mut self, (event, line): (Event, usize), pointer: &str) -> Result<Value, Fault> {
+        if pointer.matches('/').count() > MAX_DEPTH {
+            return Err(Fault::Invalid(line));
         }
+        let before = self.budget.used();
+        let length = if let Event::Scalar(text, ..) = &event { text.len() } else { 0 };
+        // The pointer ends with the key of the value.
+        self.budget.spend_on_settings(1, pointer.len() + length)?;
         self.lines.entry(pointer.into()).or_insert(line);
-        let before = self.count;
-        self.count += 1;
         let (value, anchor) = match event {
             Event::Alias(anchor) => {
-                let (value, parts) = self.anchors.get(&anchor).ok_or(line)?;
-                self.count += parts;
+                let (value, size) = self.anchors.get(&anchor).ok_or(Fault::Invalid(line))?;
+                self.budget.spend(*size)?;
                 return Ok(value.clone());
             }
             Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain(text), anchor),
             Event::Scalar(text, _, anchor, _) => (text.into(), anchor),
             Event::SequenceStart(anchor, _) => (self.sequence(pointer)?, anchor),
             Event::MappingStart(anchor, _) => (self.mapping(pointer)?, anchor),
-            _ => return Err(line),
+            _ => return Err(Fault::Invalid(line)),
         };
         if anchor > 0 {
-            self.anchors.insert(anchor, (value.clone(), self.count - before));
+            let size = self.budget.used() - before;
+            self.budget.spend(size)?;
+            self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok(value)
     }
 
-    fn sequence(&mut self, pointer: &str) -> Result<Value, usize> {
+    fn sequence(&mut self, pointer: &str) -> Result<Value, Fault> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
@@ -103,13 +134,14 @@ impl Reader<'_> {
     }
 
     /// Reads a mapping. For `kubectl` the last value of a key counts, also if that comes from a merge with `<<`.
-    fn mapping(&mut self, pointer: &str) -> Result<Value, usize> {
+    fn mapping(&mut self, pointer: &str) -> Result<Value, Fault> {
+        self.budget.spend_on_settings(MAPPING_WEIGHT, 0)?;
         let mut map = Map::new();
         loop {
             let (name, line) = match self.next()? {
                 (Event::MappingEnd, _) => return Ok(map.into()),
                 (Event::Scalar(name, ..), line) => (name, line),
-                (_, line) => return Err(line),
+                (_, line) => return Err(Fault::Invalid(line)),
             };
             let inner = format!("{pointer}/{name}");
             self.lines.insert(inner.clone(), line);
@@ -119,11 +151,11 @@ impl Reader<'_> {
                 // Of several mappings in one merge, the first one counts.
                 ("<<", Value::Array(all)) => {
                     for merged in all.into_iter().rev() {
-                        let Value::Object(merged) = merged else { return Err(line) };
+                        let Value::Object(merged) = merged else { return Err(Fault::Invalid(line)) };
                         map.extend(merged);
                     }
                 }
-                ("<<", _) => return Err(line),
+                ("<<", _) => return Err(Fault::Invalid(line)),
                 (_, value) => drop(map.insert(name, value)),
             }
         }

@@ -1,6 +1,6 @@
 //! Runs the `exec` plug-in of a kubeconfig, which prints an `ExecCredential`.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,13 +14,11 @@ use serde_json::{Value, json};
 use super::kubeconfig::Data;
 use crate::clock::BootInstant;
 use crate::secret::Secret;
+use crate::store::net::credentials;
 use crate::sys;
 
 /// How long a plug-in may run before it is killed.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The longest output of a plug-in, in bytes.
-const MAX_OUTPUT: u64 = 1 << 20;
 
 /// A program that prints credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +82,11 @@ impl Plugin {
         let status = run.child.try_wait().unwrap_or_else(|_| Some(std::process::ExitStatus::default()));
         if let Some(stdout) = &mut run.child.stdout {
             // The pipe does not block. What was read before that error is kept.
-            let _ = stdout.take(MAX_OUTPUT.saturating_sub(run.printed.len() as u64)).read_to_end(&mut run.printed);
+            match credentials::read_output(stdout, &mut run.printed) {
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Err(failed(&error.to_string())),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(broken(error)),
+                _ => {}
+            }
         }
         match status {
             Some(status) if status.success() => {

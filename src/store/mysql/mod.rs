@@ -112,6 +112,8 @@ impl Remote for MysqlBackend {
     type Connection = Connection;
     type Version = Version;
 
+    const READ_BATCH: usize = crate::store::sql::rows::READ_BATCH;
+
     fn client(&self) -> &Client<Connection, Self::Version> {
         &self.client
     }

@@ -13,6 +13,7 @@ use std::{fs, io};
 
 use crate::codes::log_warn;
 use crate::store::lock;
+use crate::store::net::budget::Budget;
 use crate::store::net::drivers::switch;
 use crate::sys;
 use crate::user_file;
@@ -47,6 +48,12 @@ pub(super) const FOLLOWED: [&str; 17] = [
 /// How deep files may include each other.
 const MAX_DEPTH: usize = 10;
 
+/// The size of the largest file, in mebibytes.
+const MAX_FILE_MIB: usize = 16;
+
+/// How many settings each file counts as. That ends files which include each other in all orders.
+const FILE_WEIGHT: usize = 16;
+
 /// A function that returns the value of an environment variable, unless it is empty.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -69,7 +76,6 @@ struct Setting {
 }
 
 /// The state of reading files that include each other.
-#[derive(Default)]
 struct Reader {
     options: Options,
     home: Option<PathBuf>,
@@ -78,6 +84,7 @@ struct Reader {
     /// The files that are being read.
     open: Vec<PathBuf>,
     count: usize,
+    budget: Budget,
 }
 
 impl Options {
@@ -92,8 +99,7 @@ impl Options {
             home.as_ref().map(|home| home.join(".my.cnf")),
         ];
         let login_file = home.as_ref().map(|home| home.join(".mylogin.cnf")).filter(|file| file.exists());
-        let mut reader =
-            Reader { home, suffix: environment("MYSQL_GROUP_SUFFIX").unwrap_or_default(), ..Reader::default() };
+        let mut reader = Reader::new(home, environment("MYSQL_GROUP_SUFFIX").unwrap_or_default());
         for path in GLOBAL.iter().map(PathBuf::from).chain(own.into_iter().flatten()) {
             if path.symlink_metadata().is_ok() {
                 reader.add_file(&path)?;
@@ -166,8 +172,27 @@ pub(super) fn warn(message: &str) {
 }
 
 impl Reader {
+    fn new(home: Option<PathBuf>, suffix: String) -> Self {
+        Self { options: Options::default(), home, suffix, open: Vec::new(), count: 0, budget: Budget::for_settings() }
+    }
+
+    /// Counts settings and bytes of a file.
+    fn spend(&mut self, path: &Path, settings: usize, bytes: usize) -> Result<(), String> {
+        self.budget.spend_on_settings(settings, bytes).map_err(|why| {
+            let first = self.open.first().map_or(path, |first| first);
+            format!("'{}' with its included files {why}; remove options or '!include' lines", first.display())
+        })
+    }
+
     fn add_file(&mut self, path: &Path) -> Result<(), String> {
-        let why = match user_file::read(path, 16) {
+        let file = user_file::read(path, MAX_FILE_MIB);
+        let bytes = match &file {
+            Ok(file) => file.bytes().len(),
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => MAX_FILE_MIB << 20,
+            Err(_) => 0,
+        };
+        self.spend(path, FILE_WEIGHT, bytes)?;
+        let why = match file {
             Err(error) => format!("dlock cannot read it: {}", sys::words(&error)),
             Ok(file) if file.metadata().is_file() && file.metadata().permissions().mode() & 0o002 != 0 => {
                 "all users may write to it".into()
@@ -213,7 +238,10 @@ impl Reader {
                 }
                 line => match is_ours {
                     None => return wrong("an option stands before the first group; write '[client]' above it"),
-                    Some(true) => self.add_option(without_comment(line), place()),
+                    Some(true) => {
+                        self.spend(path, 1, line.len())?;
+                        self.add_option(without_comment(line), place());
+                    }
                     Some(false) => {}
                 },
             }
@@ -268,6 +296,7 @@ impl Reader {
                         sys::words(&error)
                     )
                 })?;
+                self.spend(path, files.len(), 0)?;
                 files.retain(|file| file.extension().is_some_and(|end| end == "cnf"));
                 files.sort_unstable();
                 files.iter().try_for_each(|file| self.add_file(file))
@@ -320,7 +349,7 @@ fn parse_value(text: &[u8]) -> Vec<u8> {
 impl Options {
     /// Returns the options of a file with this text.
     pub(super) fn of(text: &[u8]) -> Result<Self, String> {
-        let mut reader = Reader::default();
+        let mut reader = Reader::new(None, String::new());
         reader.add_lines(Path::new("my.cnf"), text).map(|()| reader.options)
     }
 }

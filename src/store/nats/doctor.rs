@@ -24,6 +24,9 @@ const VERSIONS: ((u32, u32), (u32, u32)) = ((2, 9), (2, 15));
 /// The number of messages by which a copy may lag behind and still count as up to date.
 const MAX_LAG: u64 = 1000;
 
+/// The most bytes that are read from the monitoring port.
+const MAX_MONITOR_REPLY: u64 = 1 << 20;
+
 /// The usual distance from a server's port for clients (4222) to its port for monitoring (8222).
 const MONITOR_PORT_OFFSET: u16 = 4000;
 
@@ -188,7 +191,7 @@ fn monitored(server: &Endpoint) -> Option<Monitored> {
     let mut socket = DeadlineSocket::over(monitor.connect(until).ok()?, until);
     socket.write_all(format!("GET /varz HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes()).ok()?;
     let mut reply = String::new();
-    socket.read_to_string(&mut reply).ok()?;
+    socket.take(MAX_MONITOR_REPLY).read_to_string(&mut reply).ok()?;
     let (_, body) = reply.split_once("\r\n\r\n")?;
     let status: Value = serde_json::from_str(body).ok()?;
     let (config, used) = (&status["jetstream"]["config"], &status["jetstream"]["stats"]["storage"]);

@@ -37,6 +37,22 @@ pub(in crate::store) fn read_file(path: &Path, max_mib: usize) -> io::Result<Con
     Ok(contents)
 }
 
+/// Adds what a program prints to `printed`, up to the end or to an error.
+///
+/// # Errors
+/// Those of `output`. For too much output, the kind is `FileTooLarge`, and the text is the end of a sentence about the program.
+#[cfg(feature = "http")]
+pub(in crate::store) fn read_output(output: impl io::Read, printed: &mut Vec<u8>) -> io::Result<()> {
+    const MAX_MIB: usize = 1;
+    let room = (MAX_MIB << 20).saturating_sub(printed.len());
+    io::copy(&mut output.take(room as u64 + 1), printed)?;
+    if printed.len() > MAX_MIB << 20 {
+        let message = format!("has printed more than {MAX_MIB} MiB; let it print only the credentials");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(())
+}
+
 /// Returns whether a file has changed since [`read_file`] has read it last.
 pub(in crate::store) fn has_any_file_changed() -> bool {
     lock(&FILES).iter().any(|(path, read)| path.metadata().is_ok_and(|now| FileVersion::of(&now) != *read))

@@ -6,6 +6,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use super::budget::TooLarge;
 use super::socket::Endpoint;
 use super::{stream, tls};
 use crate::store::{ErrorKind, StoreError};
@@ -293,6 +294,12 @@ impl<S: ClassifyError> RequestError<S> {
         let mut error = StoreError::new(trouble, format_args!("{name}: {message}"));
         error.refused |= is_blocked || is_unknown && trouble == ErrorKind::Unfit;
         if definite { error.before_anything() } else { error }
+    }
+}
+
+impl<S> From<TooLarge> for RequestError<S> {
+    fn from(error: TooLarge) -> Self {
+        Self::Io(io::Error::other(format!("its answer {error}")))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Shared by all backends that use the network: URLs, sockets, TLS, timeouts, connection pools and errors.
 
+pub(super) mod budget;
 pub(super) mod cancel;
 pub(super) mod credentials;
 pub(super) mod drivers;
@@ -17,6 +18,7 @@ pub(super) mod pool;
 mod proxy;
 pub(super) mod socket;
 pub(super) mod stream;
+mod system_authorities;
 pub(super) mod tls;
 pub(super) mod url;
 pub(super) mod verifier;
@@ -27,4 +29,10 @@ pub(super) mod x509;
 /// For the record of a long queue, this is much faster than `String::from_utf8_lossy`.
 pub(super) fn into_text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|bad| String::from_utf8_lossy(bad.as_bytes()).into_owned())
+}
+
+/// Converts the start of a body to text, to look for the reason of an error. Invalid UTF-8 triples in size.
+pub(super) fn start_as_text(body: &[u8]) -> std::borrow::Cow<'_, str> {
+    const MAX_BYTES: usize = 64 << 10;
+    String::from_utf8_lossy(&body[..body.len().min(MAX_BYTES)])
 }

@@ -9,6 +9,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::user_file::Contents;
 
+/// The size of the largest PEM file, in mebibytes. Some lists of revoked certificates are long.
+pub(super) const MAX_FILE_MIB: usize = 64;
+
 /// Reads the certificates of a file, in their order.
 ///
 /// # Errors
@@ -71,14 +74,23 @@ pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Ve
 
 /// Returns a file and its text. Bytes outside the PEM blocks do not matter.
 fn read(path: &Path, wanted: &str) -> Result<(Contents, String), String> {
-    // Some lists of revoked certificates are long.
-    let contents = super::credentials::read_file(path, 64)
+    let contents = super::credentials::read_file(path, MAX_FILE_MIB)
         .map_err(|error| format!("cannot read {wanted} from '{}': {}", path.display(), crate::sys::words(&error)))?;
     // A file that was joined from others may have their last and first bytes before a block. MySQL ends files with a zero.
-    let text = String::from_utf8_lossy(&contents.unmarked())
-        .replace(['\0', '\u{1a}', '\u{feff}', char::REPLACEMENT_CHARACTER], "\n")
-        .replace("----------BEGIN ", "-----\n-----BEGIN ");
-    Ok((contents, text))
+    let mut bytes = contents.unmarked();
+    if memchr::memmem::find(&bytes, b"-----BEGIN ").is_none() {
+        // Its start tells what kind of file it is instead.
+        bytes.truncate(4096);
+    }
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        let is_break = |c| matches!(c, '\0' | '\u{1a}' | '\u{feff}' | char::REPLACEMENT_CHARACTER);
+        text.extend(chunk.valid().chars().map(|c| if is_break(c) { '\n' } else { c }));
+        if !chunk.invalid().is_empty() {
+            text.push('\n');
+        }
+    }
+    Ok((contents, text.replace("----------BEGIN ", "-----\n-----BEGIN ")))
 }
 
 fn encrypted(path: &Path) -> String {

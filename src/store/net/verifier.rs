@@ -13,8 +13,8 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::pem;
 use super::x509::{Certificate, NAME_CONSTRAINTS, SUBJECT_ALT_NAME};
+use super::{pem, system_authorities};
 
 /// A verifier for the certificate of a server.
 ///
@@ -48,21 +48,13 @@ impl Trusted {
         files: &[PathBuf],
         revocations: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
+        let mut roots = if files.is_empty() { system_authorities::read()? } else { RootCertStore::empty() };
         let mut certificates = Vec::new();
         for file in files {
             for certificate in pem::certificates(file)? {
                 roots.add(certificate.clone()).map_err(|error| format!("'{}': {error}", file.display()))?;
                 certificates.push(certificate);
             }
-        }
-        if files.is_empty() {
-            // Some of the system's certificates may be unreadable. That does not matter as long as there are others.
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        if roots.is_empty() {
-            let remedy = "install the package ca-certificates, or name a file with '?ca=' or '?sslrootcert='";
-            return Err(format!("this system has no trusted certificate authorities; {remedy}"));
         }
         let accepts_common_name = !files.is_empty() && !certificates.iter().any(limits_names);
         let mut builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());

@@ -143,6 +143,8 @@ impl Remote for PostgresBackend {
     type Connection = Connection;
     type Version = Version;
 
+    const READ_BATCH: usize = crate::store::sql::rows::READ_BATCH;
+
     fn client(&self) -> &Client<Connection, Self::Version> {
         &self.client
     }

@@ -8,6 +8,7 @@ use crate::clock::wall_clock;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::http::Response;
+use crate::store::net::start_as_text;
 use crate::store::net::tls;
 
 pub(super) type RequestError = error::RequestError<Reported>;
@@ -51,7 +52,7 @@ impl Reported {
     pub(super) fn of(response: &Response, action: &'static str) -> Self {
         let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(wall_clock()));
         let word = |text: &str| text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect();
-        let body = String::from_utf8_lossy(&response.body);
+        let body = start_as_text(&response.body);
         let code: String = xml::text(&body, "Code").as_deref().map(word).unwrap_or_default();
         let is_skewed = |skew: &Duration| *skew > MAX_SKEW || code == "RequestTimeTooSkewed";
         if let (400 | 403, Some(skew)) = (response.status, skew.filter(is_skewed)) {

@@ -22,6 +22,7 @@ use crate::clock::BootInstant;
 use crate::model::Timestamp;
 use crate::store::engine::{CoarseTime, Remote as _, Server as _};
 use crate::store::net::http::{Connection, Method, Request, Response};
+use crate::store::net::start_as_text;
 
 /// The contents of an object, and their version.
 pub(super) struct Object {
@@ -208,8 +209,7 @@ impl S3Backend {
 fn with_true_status(response: Response) -> Response {
     // The body of a record is JSON, and may have any text.
     let body = response.body.trim_ascii_start();
-    let is_error =
-        response.status == 200 && body.starts_with(b"<") && xml::has_element(&String::from_utf8_lossy(body), "Error");
+    let is_error = response.status == 200 && body.starts_with(b"<") && xml::has_element(&start_as_text(body), "Error");
     if is_error { response.with_status(500) } else { response }
 }
 

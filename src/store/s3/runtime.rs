@@ -1,13 +1,13 @@
 //! What `reqsign` needs from its caller: variables, files, programs, HTTP and hashes. All of it blocks.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll, Waker};
 use std::time::Duration;
 use std::{env, fmt, thread};
@@ -22,7 +22,9 @@ use super::error::Reported;
 use super::profile::{Section, Setting};
 use super::xml;
 use crate::clock::BootInstant;
+use crate::store::net::credentials;
 use crate::store::net::http::{self, Connection, Request, Security};
+use crate::store::net::start_as_text;
 use crate::sys::{self, SignalState};
 use crate::user_file;
 
@@ -59,16 +61,23 @@ pub(super) fn for_signing() -> Context {
 pub(super) struct Host {
     security: Arc<Security>,
     may_pass: Arc<AtomicBool>,
+    /// Why a file could not be read. `reqsign` replaces that error with a text of its own.
+    unreadable: Arc<OnceLock<String>>,
 }
 
 impl Host {
     pub(super) fn new(security: Arc<Security>) -> Self {
-        Self { security, may_pass: Arc::default() }
+        Self { security, may_pass: Arc::default(), unreadable: Arc::default() }
     }
 
     /// Returns whether the last request has failed in a way that may be over soon.
     pub(super) fn may_pass(&self) -> bool {
         self.may_pass.load(Ordering::Relaxed)
+    }
+
+    /// Returns the message about the first file that could not be read, if there is one.
+    pub(super) fn unreadable_file(&self) -> Option<&str> {
+        self.unreadable.get().map(String::as_str)
     }
 
     /// Returns a context that can read files and ask services.
@@ -78,7 +87,8 @@ impl Host {
 
     /// Returns a context in which this text is the config file. `reqsign` reads the real ones differently from the AWS CLI.
     pub(super) fn with_config(&self, config: &str) -> Context {
-        for_signing().with_env(variables()).with_file_read(Disk(config.into())).with_http_send(self.clone())
+        let disk = Disk { config: config.into(), unreadable: Arc::clone(&self.unreadable) };
+        for_signing().with_env(variables()).with_file_read(disk).with_http_send(self.clone())
     }
 
     /// Returns a context that runs these words in place of each program. `reqsign` knows only one kind of quotes.
@@ -111,17 +121,27 @@ fn variables() -> StaticEnv {
     StaticEnv { home_dir: env::home_dir(), envs: set.chain([("AWS_CONFIG_FILE".into(), CONFIG.into())]).collect() }
 }
 
-/// The files of this machine, and the text of [`CONFIG`].
+/// The files of this machine.
 #[derive(Debug)]
-struct Disk(String);
+struct Disk {
+    /// The text of [`CONFIG`].
+    config: String,
+    unreadable: Arc<OnceLock<String>>,
+}
 
 impl FileRead for Disk {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
         if path == CONFIG {
-            return Ok(self.0.clone().into_bytes());
+            return Ok(self.config.clone().into_bytes());
         }
         let contents = user_file::read(Path::new(path), 1);
-        contents.map(|it| it.bytes().to_vec()).map_err(|_| Error::config_invalid(format!("cannot read '{path}'")))
+        contents.map(|it| it.bytes().to_vec()).map_err(|error| {
+            // For a missing file, `reqsign` knows the remedy, such as a new login.
+            if error.kind() != io::ErrorKind::NotFound {
+                self.unreadable.get_or_init(|| format!("cannot read '{path}': {}", sys::words(&error)));
+            }
+            Error::config_invalid(format!("cannot read '{path}'"))
+        })
     }
 }
 
@@ -136,8 +156,10 @@ impl CommandExecute for Program {
         if program.contains('=') && !Path::new(program).exists() {
             return Err(Error::config_invalid("it begins with a variable; write 'env' before it"));
         }
-        run(program, args)
-            .map_err(|error| Error::config_invalid(format!("'{program}' failed ({})", sys::words(&error))))
+        run(program, args).map_err(|error| match error.kind() {
+            io::ErrorKind::FileTooLarge => Error::config_invalid(format!("'{program}' {error}")),
+            _ => Error::config_invalid(format!("'{program}' failed ({})", sys::words(&error))),
+        })
     }
 }
 
@@ -152,12 +174,16 @@ fn run(program: &str, args: &[String]) -> io::Result<CommandOutput> {
     let mut child = crate::process::spawn_helper(&mut command)?;
     drop(command);
     let mut stdout = Vec::new();
-    if ours.take(1 << 20).read_to_end(&mut stdout).is_err() {
+    let read = credentials::read_output(&ours, &mut stdout);
+    if read.is_err() {
         crate::process::kill_helper(&mut child)?;
     }
     // If SIGCHLD is ignored, the status is lost, and the output decides.
     let status = child.wait().map_or(0, |status| status.code().unwrap_or(-1));
-    Ok(CommandOutput { status, stdout, stderr: Vec::new() })
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(error),
+        _ => Ok(CommandOutput { status, stdout, stderr: Vec::new() }),
+    }
 }
 
 #[derive(Debug)]
@@ -195,7 +221,7 @@ impl HttpSend for Host {
         let mut connection = Connection::new(server.clone(), Arc::clone(&self.security));
         let answer = connection.send::<Reported>(Request::from_parts(head, &body), until);
         let is_passing = |answer: &http::Response| {
-            let code = xml::text(&String::from_utf8_lossy(&answer.body), "Code").unwrap_or_default();
+            let code = xml::text(&start_as_text(&answer.body), "Code").unwrap_or_default();
             matches!(answer.status, 408 | 429 | 500..) || PASSING.contains(&code.as_str())
         };
         self.may_pass.store(answer.as_ref().map_or(!is_metadata, is_passing), Ordering::Relaxed);

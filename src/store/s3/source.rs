@@ -23,6 +23,9 @@ const REMEDY: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PR
 /// The name of a session, unless the user gives one.
 const SESSION_NAME: &str = "reqsign";
 
+/// The most roles that are assumed one after the other.
+const MAX_ROLES: usize = 32;
+
 /// A source of credentials.
 pub(super) struct Source {
     /// The kind of source, for `doctor`.
@@ -136,6 +139,7 @@ impl Source {
         };
         // What follows a colon comes from the source, and may contain secrets.
         let answer = answer.map_err(|error| shown(error.to_string().split(": ").next().unwrap_or_default()));
+        let answer = answer.map_err(|why| host.unreadable_file().map_or(why, str::to_owned));
         match (answer, &self.way) {
             (Ok(Some(credential)), _) => Ok(credential),
             (Ok(None), _) => Err(REMEDY.into()),
@@ -200,6 +204,11 @@ impl Search<'_> {
         let source = profile.get("source_profile").map(|setting| setting.value);
         if outer.iter().any(|other| other == name || Some(other) == source.as_ref()) {
             return Err(format!("{from}: the 'source_profile' of this role leads back to it"));
+        }
+        if outer.len() == MAX_ROLES {
+            return Err(format!(
+                "{from}: more than {MAX_ROLES} roles follow each other; shorten the 'source_profile' chain"
+            ));
         }
         outer.push(name.into());
         let inner = match (profile.get("source_profile"), profile.get("credential_source")) {

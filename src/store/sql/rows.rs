@@ -10,6 +10,9 @@ use crate::store::net::error::RequestError;
 /// A row of a result. A cell is `None` for NULL.
 pub(in crate::store) type Row = Vec<Option<String>>;
 
+/// The most records that one statement reads. With full histories, they take an eighth of the memory for an answer.
+pub(in crate::store) const READ_BATCH: usize = 2000;
+
 /// What precedes a key in the name of its overflow queue. No key has this character.
 const OVERFLOW_MARK: char = '\u{1}';
 

@@ -266,6 +266,25 @@ fn tls_accepts_only_servers_with_a_valid_certificate() {
 }
 
 #[test(all(redis))]
+fn tls_trusts_the_authorities_in_a_pipe_or_a_directory_that_a_variable_names() {
+    if !has("openssl") {
+        return;
+    }
+    for program in with_tls() {
+        let server = tls_server(program, None, "no");
+        let store = Store::new().at(&format!("rediss://{}:{TLS_PORT}", server.host));
+        let [other, ca] = ["other.pem", "ca.pem"].map(|name| fs::read_to_string(server.path(name)).expect("a file"));
+        fs::create_dir(store.path("certs")).expect("a directory");
+        fs::write(store.path("certs/bundle"), other.repeat(500) + &ca).expect("a file");
+        for variable in ["SSL_CERT_FILE=<(cat certs/bundle)", "SSL_CERT_FILE=none SSL_CERT_DIR=none:certs"] {
+            let script = format!("env {variable} \"$0\" run k -- echo in");
+            let mut bash = store.dlock_of("bash", &["-c", &script, crate::support::DLOCK.path()]);
+            crate::support::finish(bash.current_dir(store.dir.path())).is(0, "in\n", "");
+        }
+    }
+}
+
+#[test(all(redis))]
 fn tls_shows_a_client_certificate_on_request() {
     if !has("openssl") {
         return;

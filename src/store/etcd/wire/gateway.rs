@@ -6,13 +6,13 @@ use serde::de::DeserializeOwned;
 
 use super::answer::{Refusal, Streamed, WatchMessage};
 use super::api::{Body as _, Call, Method, WATCH, Watch};
-use super::transport::{Answer, DATE_PATH, MAX_BODY, Reply, Transport};
+use super::transport::{Answer, DATE_PATH, MAX_BODY, MAX_HEAD, Reply, Transport};
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
+use crate::store::net::start_as_text;
 use crate::store::net::stream::{BufferedStream, Stream};
 
-/// The largest head of an answer in bytes, and the largest number of headers.
-const MAX_HEAD: usize = 64 << 10;
+/// The largest number of headers.
 const MAX_HEADERS: usize = 100;
 
 /// A connection to a gateway.
@@ -294,7 +294,7 @@ fn parse_reply(status: u16, body: Vec<u8>) -> Result<Reply, RequestError> {
     }
     match serde_json::from_slice::<Refusal>(&body) {
         Ok(refusal) if refusal.code != 0 => Ok(Err(refusal)),
-        _ => Err(RequestError::Server(ServerError::Http(status, String::from_utf8_lossy(&body).into_owned()))),
+        _ => Err(RequestError::Server(ServerError::Http(status, start_as_text(&body).into_owned()))),
     }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use super::hpack;
-use super::transport::MAX_BODY;
+use super::transport::{MAX_BODY, MAX_HEAD};
 use crate::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::BufferedStream;
@@ -354,7 +354,7 @@ impl Http2 {
                 let skipped = if is_first && flags & flag::PRIORITY != 0 { 5 } else { 0 };
                 let Some(response) = self.responses.get_mut(&id) else { return Some(()) };
                 response.block.extend(payload.get(skipped..)?);
-                if response.block.len() > MAX_BODY {
+                if response.block.len() > MAX_HEAD {
                     return None;
                 }
                 // The end of the stream is in the first frame, and the end of the headers in the last one.

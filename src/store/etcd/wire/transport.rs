@@ -9,6 +9,9 @@ use crate::store::net::stream::Stream;
 /// The largest body of an answer in bytes: the records of many keys, or one batch of changes.
 pub(in crate::store) const MAX_BODY: usize = 128 << 20;
 
+/// The largest head of an answer, in bytes.
+pub(super) const MAX_HEAD: usize = 64 << 10;
+
 /// What to ask for to get an answer with a date. It needs no login.
 pub(in crate::store) const DATE_PATH: &str = "/version";
 

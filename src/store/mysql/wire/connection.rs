@@ -8,6 +8,7 @@ use super::packet::{ERROR, Fields};
 use crate::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
 use crate::store::mysql::schema::{USUAL_TIMEOUT, leave_turnstile};
+use crate::store::net::budget::Budget;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, Stream};
@@ -15,8 +16,8 @@ use crate::store::net::stream::{BufferedStream, Stream};
 /// The maximum size of the data of a packet. Longer data continues in the next packet.
 const MAX_PACKET: usize = 0xff_ffff;
 
-/// The maximum size of one answer, in bytes. A record with 10,000 waiters has some 4 MiB.
-const MAX_ANSWER: usize = 64 << 20;
+/// The maximum size of a packet with its continuations, in bytes. A record with 10,000 waiters has some 4 MiB.
+const MAX_MESSAGE: usize = 64 << 20;
 
 /// The time limit for the last message on a connection. Only a full socket takes any time.
 const LAST_WORDS: Duration = Duration::from_millis(50);
@@ -158,8 +159,10 @@ impl Connection {
         self.sequence = 0;
         self.write_packet(&[&[COM_QUERY], statements.join("; ").as_bytes()].concat(), until)?;
         let mut results = Vec::with_capacity(statements.len());
+        let mut budget = Budget::for_answer();
         loop {
-            match self.read_result(until) {
+            budget.spend_on_row(1, 0)?;
+            match self.read_result(&mut budget, until) {
                 Ok((result, status)) => {
                     results.push(result);
                     state = if status & SERVER_STATUS_IN_TRANS == 0 { State::Idle } else { State::InTransaction };
@@ -178,7 +181,7 @@ impl Connection {
     }
 
     /// Reads the result of a statement, and the status of the server after it.
-    fn read_result(&mut self, until: BootInstant) -> Result<(QueryResult, u64), RequestError> {
+    fn read_result(&mut self, budget: &mut Budget, until: BootInstant) -> Result<(QueryResult, u64), RequestError> {
         let packet = self.read_packet(until)?;
         let mut fields = Fields(&packet);
         match packet.first() {
@@ -197,7 +200,7 @@ impl Connection {
         }
         // The end of the list of columns.
         self.read_packet(until)?;
-        let (mut rows, mut size) = (Vec::new(), 0);
+        let mut rows = Vec::new();
         loop {
             let packet = self.read_packet(until)?;
             let mut fields = Fields(&packet);
@@ -209,10 +212,7 @@ impl Connection {
                 }
                 _ => {}
             }
-            size += packet.len();
-            if size > MAX_ANSWER {
-                return Err(RequestError::Protocol);
-            }
+            budget.spend_on_row(columns, packet.len())?;
             rows.push((0..columns).map(|_| fields.text()).collect::<Result<_, _>>()?);
         }
     }
@@ -224,7 +224,7 @@ impl Connection {
             self.buffered.fill_to(4, until)?;
             let mut head = Fields(self.buffered.unused());
             let length = usize::try_from(head.number(3)?).map_err(|_| RequestError::Protocol)?;
-            if head.number(1)? != u64::from(self.sequence) || data.len() + length > MAX_ANSWER {
+            if head.number(1)? != u64::from(self.sequence) || data.len() + length > MAX_MESSAGE {
                 return Err(RequestError::Protocol);
             }
             self.sequence = self.sequence.wrapping_add(1);

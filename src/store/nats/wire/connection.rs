@@ -17,8 +17,8 @@ use crate::store::net::stream::{BufferedStream, Stream};
 /// The maximum length of a protocol line, in bytes. The INFO message names all servers of a cluster.
 const MAX_LINE: usize = 1 << 20;
 
-/// The maximum size of a message, in bytes. The largest ones are records in base64 and lists of keys.
-const MAX_MESSAGE: usize = 128 << 20;
+/// The maximum size of a message, in bytes. A server allows no higher `max_payload`.
+const MAX_MESSAGE: usize = 64 << 20;
 
 /// The maximum number of queued notifications. A listener with so many has to read the records anyway.
 const MAX_NOTIFICATIONS: usize = 10_000;
@@ -405,7 +405,10 @@ impl Connection {
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {
         let mut queued = std::mem::take(&mut self.notifications);
-        while !self.broken && self.buffered.stream.wire().is_readable(Duration::ZERO) {
+        while !self.broken
+            && queued.len() < MAX_NOTIFICATIONS
+            && self.buffered.stream.wire().is_readable(Duration::ZERO)
+        {
             match self.next_notification(BootInstant::now()) {
                 Ok(Some(notification)) => queued.push_back(notification),
                 Ok(None) => {}

@@ -97,11 +97,19 @@ impl Folder {
     }
 
     pub(super) fn read(&self, name: &str) -> nix::Result<String> {
-        let mut file = self.open_file(name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?.take(MAX_RECORD);
+        let file = self.open_file(name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?;
+        if file.metadata().map_err(errno)?.len() > MAX_RECORD {
+            return Err(Errno::EFBIG);
+        }
+        let mut file = file.take(MAX_RECORD);
         let mut bytes = Vec::new();
         let mut buffer = vec![0; READ_SIZE];
         while let length @ 1.. = file.read(&mut buffer).map_err(errno)? {
             bytes.extend_from_slice(&buffer[..length]);
+            // No record has a zero. The rest would only be escaped for the reply, at six times its size.
+            if buffer[..length].contains(&0) {
+                break;
+            }
         }
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }

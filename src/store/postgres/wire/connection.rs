@@ -14,6 +14,7 @@ use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 
 use crate::clock::BootInstant;
+use crate::store::net::budget::Budget;
 use crate::store::net::into_text;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
@@ -21,10 +22,10 @@ use crate::store::net::stream::Stream;
 use crate::store::postgres::error::{RequestError, ServerError, SqlError};
 
 /// The maximum size of one message, in bytes. A record with 10,000 waiters has some 4 MiB.
-const MAX_MESSAGE: usize = 64 << 20;
+const MAX_MESSAGE: u32 = 64 << 20;
 
-/// The maximum size of all rows in one round trip, in bytes. The largest results are the records of very many keys.
-const MAX_ROUND_TRIP: usize = 512 << 20;
+/// The maximum size of the channel and the payload of a notification, in bytes. A server allows 8000 for the payload.
+const MAX_NOTIFICATION: usize = 8192;
 
 /// The maximum number of queued notifications. A listener with so many has to read the records anyway.
 const MAX_NOTIFICATIONS: usize = 10_000;
@@ -141,20 +142,21 @@ impl Connection {
         let mut results = Vec::with_capacity(statements.len());
         let mut current = QueryResult::default();
         let mut error = None;
-        let mut size = 0;
+        let mut budget = Budget::for_answer();
         loop {
             match self.receive(until) {
                 Ok(Message::DataRow(row)) => {
                     let bytes = row.buffer();
-                    size += bytes.len();
-                    if size > MAX_ROUND_TRIP {
-                        self.state = UNUSABLE;
-                        return Err(RequestError::Protocol);
-                    }
+                    let cells = row.ranges().size_hint().0;
+                    budget.spend_on_row(cells, bytes.len()).inspect_err(|_| self.state = UNUSABLE)?;
                     let text =
                         |range: Option<std::ops::Range<usize>>| range.map(|range| into_text(bytes[range].to_vec()));
                     let cells = row.ranges().map(|range| Ok(text(range))).collect();
                     current.rows.push(cells.map_err(|_| RequestError::Protocol)?);
+                }
+                Ok(Message::CommandComplete(_) | Message::EmptyQueryResponse) if results.len() == statements.len() => {
+                    self.state = UNUSABLE;
+                    return Err(RequestError::Protocol);
                 }
                 Ok(Message::CommandComplete(body)) => {
                     body.tag().map_err(|_| RequestError::Protocol)?.clone_into(&mut current.tag);
@@ -264,6 +266,9 @@ impl Connection {
                 let (Ok(channel), Ok(payload)) = (body.channel(), body.message()) else {
                     return Err(RequestError::Protocol);
                 };
+                if channel.len() + payload.len() > MAX_NOTIFICATION {
+                    return Err(RequestError::Protocol);
+                }
                 if self.notifications.len() < MAX_NOTIFICATIONS {
                     self.notifications
                         .push_back(Notification { channel: channel.to_owned(), payload: payload.to_owned() });
@@ -284,9 +289,13 @@ impl Connection {
 
     fn next_message(&mut self, until: BootInstant) -> Result<Message, RequestError> {
         loop {
+            // The parser reserves the length that follows the first byte. Another kind of server sends anything there.
+            let length = self.buffer.get(1..).and_then(<[u8]>::first_chunk).map(|length| u32::from_be_bytes(*length));
+            if length > Some(MAX_MESSAGE) {
+                return Err(RequestError::Protocol);
+            }
             match Message::parse(&mut self.buffer) {
                 Ok(Some(message)) => return Ok(message),
-                Ok(None) if self.buffer.len() > MAX_MESSAGE => return Err(RequestError::Protocol),
                 Ok(None) => self.fill(until)?,
                 Err(_) => return Err(RequestError::Protocol),
             }
@@ -353,7 +362,7 @@ impl PooledConnection for Connection {
             return false;
         }
         let mut queued = std::mem::take(&mut self.notifications);
-        while self.stream.wire().is_readable(Duration::ZERO) {
+        while queued.len() < MAX_NOTIFICATIONS && self.stream.wire().is_readable(Duration::ZERO) {
             match self.next_notification(BootInstant::now()) {
                 Ok(Some(notification)) => queued.push_back(notification),
                 Ok(None) => {}
