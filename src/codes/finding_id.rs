@@ -49,6 +49,7 @@ stable_ids! {
     ClusterNode "cluster-node"
     EvictsKeys "evicts-keys"
     EvictsFreeKeys "evicts-free-keys"
+    ForeignKeys "foreign-keys"
     UnboundScripts "unbound-scripts"
     NotPersistent "not-persistent"
     NoSync "no-sync"

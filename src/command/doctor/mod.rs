@@ -180,6 +180,8 @@ impl Report {
         match Found::read(&*store, None) {
             Ok(found) => {
                 self.store_id = found.id().map(str::to_owned);
+                // Clients can notice the loss of a store that has an id.
+                self.findings.retain(|finding| finding.id != FindingId::ForeignKeys || found.id().is_none());
                 found.check_agreement(&*store)?;
                 // With the setting, that is an error.
                 self.findings.extend(found.gap().filter(|_| settings.store_id.is_none()));

@@ -106,7 +106,7 @@ pub(super) fn received_only_reads(server: &Server, besides: &[&str]) {
         ["time", "info", "config", "config|get", "client", "client|setinfo", "hello", "zrangebyscore", "hgetall"];
     // The read of the id is a script.
     let of_id = ["evalsha", "eval", "hmget", "zrange"];
-    let harmless = harmless.iter().chain(&of_id).chain(besides).copied().collect();
+    let harmless = harmless.iter().chain(&["scan"]).chain(&of_id).chain(besides).copied().collect();
     assert!(asked.is_subset(&harmless) && asked.contains("time"), "{asked:?}");
 }
 
@@ -422,5 +422,30 @@ fn doctor_finds_a_server_that_is_too_slow_for_renewals() {
         // A store may take a fifth of the TTL.
         assert_eq!(read(&asked("4s"))["findings"], Value::Array(Vec::new()));
         finds(&asked("2s"), "warning", &["some responses of the store take ", "only safe with up to 400.0ms"]);
+    });
+}
+
+#[test(quick(redis))]
+fn the_keys_of_an_application_get_a_note_until_the_store_has_an_id() {
+    on_each(&[], |server| {
+        for prefix in ["dlock", "other:team"] {
+            let store = Store::new().at_url(&format!("{}?prefix={prefix}", server.url()));
+            store.run(&["run", "k", "--", "true"]).is(0, "", "");
+        }
+        server.ask(&["EVAL", "redis.call('SELECT', 1); redis.call('SET', 'elsewhere', 1)", "0"]);
+        let has_no_finding = |url: &str| assert_eq!(read(&doctor(url))["findings"], Value::Array(Vec::new()));
+        has_no_finding(&server.url());
+
+        server.ask(&["EVAL", "for n = 1, 20000 do redis.call('SET', 'session:' .. n, 'private') end", "0"]);
+        let scans = server.calls("scan");
+        let done = doctor(&server.url());
+        finds(&done, "note", &["keys of another program", "no id"]);
+        assert!(!done.stdout.contains("session:") && !done.stdout.contains("private"), "{done:#?}");
+        assert_eq!(server.calls("scan"), scans + 1);
+
+        server.ask(&["ACL", "SETUSER", "blind", "on", ">word", "~*", "&*", "+@all", "-scan"]);
+        has_no_finding(&server.url().replace("://", "://blind:word@"));
+        Store::new().at_url(&server.url()).run(&["setup"]).store_id();
+        has_no_finding(&server.url());
     });
 }

@@ -129,3 +129,19 @@ fn doctor_finds_problems_of_quorum_nodes() {
     let report = read(&done);
     assert!(has_finding(&report, "warning", &format!("node 1 ({}): connection refused", nodes.name(0))), "{report:#}");
 }
+
+#[test(all(redis))]
+fn doctor_names_the_node_that_has_the_keys_of_an_application() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 3, &SOUND);
+    nodes.0[1].ask(&["SET", "session:1", "private"]);
+    for kind in ["quorum", "ring"] {
+        let url = format!("{}?prefix={kind}", nodes.url(kind, &[0, 1, 2]));
+        let note = format!("node 2 ({}): the database has keys of another program", nodes.name(1));
+        assert!(has_finding(&read(&doctor(&url)), "note", &note), "{kind}");
+        Store::new().at(&url).run(&["setup"]).store_id();
+        is_sound(&url);
+    }
+}

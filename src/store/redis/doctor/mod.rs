@@ -5,6 +5,7 @@
 
 mod clocks;
 mod cluster;
+mod foreign_keys;
 mod sentinel;
 mod server;
 

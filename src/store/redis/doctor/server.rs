@@ -105,11 +105,16 @@ impl RedisStore {
             found.findings.extend(CHECKS.iter().filter_map(|check| check(server_info)));
         }
         found.findings.extend(self.check_open_access(server, slot)?);
+        found.findings.extend(self.check_foreign_keys(server));
         Ok((found, server_info))
     }
 
     /// Sends commands that the server may refuse. In that case, the inner result has the text of its error.
-    fn ask_about(&self, server: &Endpoint, commands: &[Cmd]) -> Result<Result<Vec<Value>, String>, RequestError> {
+    pub(super) fn ask_about(
+        &self,
+        server: &Endpoint,
+        commands: &[Cmd],
+    ) -> Result<Result<Vec<Value>, String>, RequestError> {
         let until = BootInstant::now().after(self.timeout);
         let (replies, _) = self.router.ask_many_at(server, commands, RequestOptions::until(until))?;
         let refusal = replies.iter().find_map(|reply| match reply {
