@@ -161,6 +161,12 @@ pub trait RecordBackend: Send + Sync {
         None
     }
 
+    /// See [`Store::foresee_creation`].
+    #[doc(hidden)]
+    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+        Ok(None)
+    }
+
     /// See [`Store::list`].
     ///
     /// # Errors

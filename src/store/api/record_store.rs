@@ -239,6 +239,10 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.set_up_script()
     }
 
+    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+        self.0.foresee_creation()
+    }
+
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
         Ok(Listing { keys: self.0.keys(scope)?, unseen: Vec::new() })
     }

@@ -260,6 +260,15 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// Returns what the store lacks and the first lock would create, such as `table 'dlock'`. Changes nothing.
+    ///
+    /// # Errors
+    /// The [`StoreError`] with which that lock would fail.
+    #[doc(hidden)]
+    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+        Ok(None)
+    }
+
     /// Returns the keys that have a record.
     ///
     /// With [`Scope::Live`], keys that are neither held nor waited for may be missing.

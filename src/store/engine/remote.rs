@@ -95,6 +95,11 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
         None
     }
 
+    /// Returns what the first lock would create, or the error with which it would fail to. Changes nothing.
+    fn foresee_creation(&self, _until: BootInstant) -> Result<Option<String>, Failure<Self>> {
+        Ok(None)
+    }
+
     /// Returns an observer of one key, or of all keys.
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
         Ok(Box::new(PollingObserver::new(key)))
@@ -249,6 +254,10 @@ impl<B: Operations> RecordBackend for B {
 
     fn set_up_script(&self) -> Option<String> {
         Remote::set_up_script(self)
+    }
+
+    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+        Remote::foresee_creation(self, self.until()).map_err(|failure| self.error(failure))
     }
 
     fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {

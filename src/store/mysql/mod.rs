@@ -16,6 +16,7 @@ mod presence;
 mod read;
 mod replication;
 mod schema;
+mod tables;
 mod transact;
 mod url;
 mod wait;
@@ -156,6 +157,11 @@ impl Remote for MysqlBackend {
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         self.create_tables(until).map(|()| SetupOutcome::Ready)
+    }
+
+    fn foresee_creation(&self, until: BootInstant) -> Result<Option<String>, RequestError> {
+        let is_missing = self.with_connection(until, |connection| self.would_create_tables(connection, until))?;
+        Ok(is_missing.then(|| format!("table '{}'", self.address.table.prefix())))
     }
 
     fn set_up_script(&self) -> Option<String> {

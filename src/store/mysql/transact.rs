@@ -15,14 +15,13 @@ use super::error::{RequestError, ServerError};
 use super::presence::evicted;
 use super::read::outwait_lock;
 use super::replication::execute_commit;
-use super::schema::{self, READ_ONLY, USUAL_TIMEOUT, leave_turnstile};
+use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
 use super::{MysqlBackend, Version};
 use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::os::send_time;
-use crate::store::api::error::shown;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 
 /// How long the server usually waits for the next statement in a transaction.
@@ -205,29 +204,6 @@ impl MysqlBackend {
             Err(failure) if !failure.is_locked_out() && !failure.is_collision() => Err(failure.at_commit()),
             // Another client has changed the row or keeps it locked. The usual way finds out more.
             _ => Ok(Swapped::Again),
-        }
-    }
-
-    /// Creates the tables if they do not exist.
-    pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
-        let table = &self.address.table;
-        let look = format!("SELECT 1 FROM {}, {} LIMIT 0", table.records(), table.liveness());
-        match self.execute(&[look], until) {
-            Err(failure) if failure.is_missing_store() => {}
-            looked => return looked.map(drop),
-        }
-        let create = |connection: &mut Connection| {
-            if !session::takes_writes(&connection.execute(&[format!("SELECT {READ_ONLY}")], until)?[0], 0) {
-                return Err(RequestError::Server(ServerError::Replica).unchanged());
-            }
-            connection.execute(&schema::creation(table), until)
-        };
-        match self.with_connection(until, create) {
-            Err(failure) if failure.is_denied() => {
-                let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
-                Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())
-            }
-            created => created.map(drop),
         }
     }
 }

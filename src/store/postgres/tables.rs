@@ -127,6 +127,28 @@ impl PostgresBackend {
         Ok(results.iter().flat_map(names).next())
     }
 
+    /// Returns whether the first lock would create the tables. Fails as that lock would if it could not.
+    pub(super) fn would_create_tables(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let found = self.find_tables(connection, until)?;
+        if found.has_records && found.has_liveness {
+            return Ok(false);
+        }
+        found.check()?;
+        if let Some(publication) = self.publication(connection, until)? {
+            return Err(RequestError::Server(ServerError::Published(publication)));
+        }
+        let schema = found.target.ok_or(RequestError::Server(ServerError::NoSchema))?;
+        if !ask(connection, with("SELECT has_schema_privilege($1::text, 'CREATE')", [schema.clone()]), until)? {
+            let reason = format!("the user lacks CREATE on schema '{}'", shown(&schema));
+            return Err(RequestError::Server(ServerError::Unprepared(reason)));
+        }
+        Ok(true)
+    }
+
     /// Creates the tables if they do not exist.
     pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
         match self.with_connection(until, |connection| self.create_on(connection, until)) {

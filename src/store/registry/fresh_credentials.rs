@@ -272,6 +272,10 @@ impl Store for RefreshingStore {
         self.store.set_up_script()
     }
 
+    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+        self.request(|store| store.foresee_creation())
+    }
+
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
         self.request(|store| store.list(scope))
     }

@@ -69,7 +69,11 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
         records.iter().find(|record| record.key == plan.options.request.key).expect("each named key has a record");
     plan.find_job(Some(main))?;
     let outlook = keys::outlook(plan, store, &records)?;
-    Ok(ask_job(plan, store, main, &outlook)?.unwrap_or_else(|| outlook.describe(plan)))
+    let verdict = ask_job(plan, store, main, &outlook)?.unwrap_or_else(|| outlook.describe(plan));
+    Ok(match retry(&plan.settings, store, || store.foresee_creation())? {
+        Some(missing) => format!("{verdict}; there is no {missing} yet, and dlock may create it"),
+        None => verdict,
+    })
 }
 
 /// Returns what the run would do, or `None` if its job leaves that to its keys. Prints the warnings of the job.

@@ -216,3 +216,41 @@ fn more_waiters_than_connections_all_get_the_key(kind: &str) {
         run.finish().is(0, "", "");
     }
 }
+
+#[test(ci(postgres, mysql))]
+fn a_dry_run_tells_whether_the_missing_table_can_be_created(kind: &str) {
+    let Some(store) = shared_store(kind) else { return };
+    let dry_run = |store: &Store| store.run(&["run", "--dry-run", "k", "--", "true"]);
+    let limited = Store::new().at_url(&if kind == "mysql" {
+        let user = format!("d_{}", store.mysql_table());
+        store.mysql_sql(&format!("CREATE USER {user} IDENTIFIED BY 'x'"));
+        store.mysql_sql(&format!("GRANT SELECT, INSERT, UPDATE, DELETE ON locks.* TO {user}"));
+        store.url().replace("dlock:pass%20word", &format!("{user}:x"))
+    } else {
+        let user = format!("d_{}", store.prefix_of_tables());
+        store.sql(&format!("CREATE ROLE {user} LOGIN"));
+        store.url().replace(&format!("//{}@", postgres::ADMIN), &format!("//{user}@"))
+    });
+    let refused = dry_run(&limited);
+    for done in [&refused, &limited.run(&["run", "k", "--", "true"])] {
+        done.says(78, &["it has no table", "dlock may not create it", "'dlock setup'"]);
+    }
+    assert!(refused.stdout.contains("would not start"), "{refused:#?}");
+
+    let allowed = dry_run(&store);
+    assert!(allowed.status.success() && allowed.stdout.contains("would start; there is no table"), "{allowed:#?}");
+    assert!(store.is_untouched());
+    store.run(&["run", "other", "--", "true"]).is(0, "", "");
+    assert!(dry_run(&store).stdout.contains("would start\n"));
+}
+
+#[test(all(postgres, mysql))]
+fn more_keys_than_one_statement_reads_are_all_found(kind: &str) {
+    let Some(store) = shared_store(kind) else { return };
+    let _holders = [store.hold("k0000"), store.hold("k4999")];
+    let keys: Vec<String> = (0..5000).map(|number| format!("k{number:04}")).collect();
+    let done = crate::support::finish(store.dlock(&["status", "--json"]).args(&keys));
+    let status: serde_json::Value = serde_json::from_str(&done.stdout).expect("status prints JSON");
+    let is_held = |key: &&serde_json::Value| !key["holders"][0].is_null();
+    assert_eq!(status["keys"].as_array().into_iter().flatten().filter(is_held).count(), 2);
+}
