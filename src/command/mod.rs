@@ -105,7 +105,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         });
     }
     // These verbs load the zones of stored schedules.
-    if reads_many_keys {
+    if matches!(cli.verb, Subcommand::Jobs(_) | Subcommand::History(_)) {
         zone_files::check_directory().map_err(|why| ExitError::new(Code::Config, why))?;
     }
     let is_check = matches!(cli.verb, Subcommand::Doctor(_));
