@@ -303,7 +303,18 @@ mod tests {
         let is_equal = |own: [&str; 2], [expression, zone]: [&str; 2], utc_offset| {
             let (expression, zone, host) = (expression.into(), zone.into(), String::new());
             let (limits, unknown) = Default::default();
-            let stored = Schedule { expression, zone, utc_offset, due: at, at, host, earlier: None, limits, unknown };
+            let stored = Schedule {
+                expression,
+                zone,
+                utc_offset,
+                due: at,
+                at,
+                host,
+                is_by_hand: false,
+                earlier: None,
+                limits,
+                unknown,
+            };
             calendar(own[0], own[1]).equals(&stored)
         };
         assert!(is_equal(["@daily", "UTC"], ["0 0 * * *", "Etc/UTC"], 0));

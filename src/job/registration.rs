@@ -1,6 +1,6 @@
 //! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
 
-use super::{Calendar, Check, JobState, Timetable};
+use super::{Calendar, Check, JobState, OnBusy, Timetable};
 use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 
 /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
@@ -10,7 +10,11 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
     let Timetable { calendar, limits } = timetable;
     let job = check.job();
     let due = due(job, timetable, latest, present);
+    // A line that does not wait is a pasted line of a crontab.
+    let is_pasted = check.line.is_catch_up || check.line.is_watched && check.line.on_busy == OnBusy::GiveUp;
+    let is_by_hand = is_pasted && job.schedule().is_none_or(|stored| stored.is_by_hand);
     if let Some(stored) = job.schedule()
+        && stored.is_by_hand == is_by_hand
         && stored.due == due
         && job.due() == Some(due)
         && stored.limits == *limits
@@ -26,6 +30,7 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
         due,
         at: job.now,
         host: check.line.info.host.clone(),
+        is_by_hand,
         earlier: earlier(job, timetable, due, first_possible(timetable, latest, present).min(present)),
         limits: *limits,
         unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),

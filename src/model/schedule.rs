@@ -24,7 +24,10 @@ pub struct Schedule {
     pub(crate) at: Timestamp,
     /// The host that stored it.
     pub(crate) host: String,
-    /// The schedule under which the job has become due, if that is not this one.
+    /// Whether only runs by hand have stored a schedule. The crontabs may then use another store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_by_hand: bool,
+    /// The schedule before this one. It stays through further changes while the job has not succeeded for its times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) earlier: Option<Box<EarlierSchedule>>,
     #[serde(flatten)]

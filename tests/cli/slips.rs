@@ -116,7 +116,20 @@ fn a_catch_up_says_before_its_command_that_the_store_does_not_know_the_job(store
     let mut run = store.holding("k", &["-q", "--catch-up", &yearly()], "echo ready; cat; exit 3");
     run.await_message(&format!("{} does not know the job 'k'", store.identity()));
     assert_eq!(run.finish().status.code(), Some(3));
-    store.run(&["run", "k", "--catch-up", &yearly(), "--", "sleep", "0"]).is(0, "", "");
+    let catch_up = || store.run(&["run", "k", "--catch-up", &yearly(), "--", "false"]);
+    catch_up().says(1, &["does not know the job 'k'"]);
+    store.run(&["run", "k", "--cron", &yearly(), "--", "false"]).is(1, "", "");
+    catch_up().is(1, "", "");
+}
+
+#[test]
+fn a_line_that_is_first_pasted_without_catch_up_does_not_make_the_job_known() {
+    let store = Store::new();
+    let line = |more: &[&str]| {
+        store.dlock(&[&["run", "--cron", "k", &yearly(), "--start-within=1h"], more, &["--", "false"]].concat())
+    };
+    assert!(at_terminal(&store, &mut line(&[])).contains("add '--catch-up'"));
+    finish(&mut line(&["--catch-up"])).says(1, &["does not know the job 'k'"]);
 }
 
 #[test]

@@ -72,8 +72,8 @@ pub(super) fn warn_of_plain_run(key: &Key) {
 /// Warns, even with `-q`, of a run with `--catch-up` for a job that no crontab has stored. The shell may have another store.
 pub(super) fn warn_of_unknown_job(key: &Key, settings: &Settings) {
     let message = format!(
-        "{} does not know the job '{key}'; if its crontab names another store, this run neither counts there nor keeps \
-         other runs out, so use that store",
+        "{} does not know the job '{key}' from a crontab; if that names another store, this run neither counts there nor \
+         keeps other runs out, so use that store",
         settings.store.value.identity()
     );
     output::print_always(Level::Warn, MessageCode::UnknownJob, &message);
