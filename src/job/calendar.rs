@@ -121,6 +121,11 @@ impl Calendar {
         iter::successors(first, |time| self.next_after(*time)).take_while(move |time| *time < span.end)
     }
 
+    /// Returns whether both times of an occurrence follow each other in this schedule.
+    pub(super) fn has(&self, Occurrence { time, next }: Occurrence) -> bool {
+        self.times_in(time..next.moved(1)).take(3).eq([time, next])
+    }
+
     /// Returns whether a matching time of the wall clock counts at this moment. A repeated one counts only once.
     fn counts(&self, moment: Instant) -> bool {
         let rules = &self.zone.rules;

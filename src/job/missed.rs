@@ -17,20 +17,35 @@ pub(crate) struct Missed {
     open_end: Timestamp,
     /// The spans in which no time of the present schedule had a success, and which a later run has ended.
     gaps: Vec<Range<Timestamp>>,
+    /// The same for the earlier schedule.
+    earlier: Option<(Calendar, Vec<Range<Timestamp>>)>,
 }
 
 impl Missed {
     /// Returns the times that no success has followed yet, or `None` if the key has no schedule. This reads no events.
     pub(super) fn since_last_success(job: JobState) -> Option<Self> {
         let open = OpenTimes::stored(job)?;
-        Some(Self { open_end: end_of_missed(job, &open), open, gaps: Vec::new() })
+        Some(Self { open_end: end_of_missed(job, &open), open, gaps: Vec::new(), earlier: None })
     }
 
     /// Adds the gaps between the successes in the events, if their first times are `confirmed` as missed.
     pub(super) fn with_gaps(mut self, job: JobState, confirmed: impl Fn(Timestamp) -> bool) -> Self {
-        let calendar = &self.open.calendar;
-        self.gaps = closed_gaps(job, calendar);
-        self.gaps.retain(|gap| calendar.times_in(gap.clone()).next().is_some_and(&confirmed));
+        let retain = |mut gaps: Vec<Range<Timestamp>>, calendar: &Calendar| {
+            gaps.retain(|gap| calendar.times_in(gap.clone()).next().is_some_and(&confirmed));
+            gaps
+        };
+        self.gaps = retain(closed_gaps(job, &self.open.calendar), &self.open.calendar);
+        if let Some(earlier) = job.schedule().and_then(|schedule| schedule.earlier.as_deref())
+            && let Some(calendar) = Calendar::of_earlier(earlier)
+        {
+            let mut gaps = gaps_between_successes(job, &calendar);
+            // The first run of the new schedule may have made up for the last old time.
+            let last = earlier.last.time;
+            gaps.extend([earlier.first..last, last.max(earlier.first)..last.moved(1)]);
+            gaps.retain(|gap| gap.start < self.open.first);
+            let gaps = retain(gaps, &calendar);
+            self.earlier = Some((calendar, gaps));
+        }
         self
     }
 
@@ -42,8 +57,12 @@ impl Missed {
 
     /// Returns the first missed time that is not before `from`.
     pub(crate) fn first_from(&self, from: Timestamp) -> Option<Timestamp> {
-        let first_in = |gap: &Range<Timestamp>| self.open.calendar.times_in(from.max(gap.start)..gap.end).next();
-        self.gaps.iter().filter_map(first_in).chain(self.open.times_in(from..self.open_end).next()).min()
+        let first_in = |calendar: &Calendar, gaps: &[Range<Timestamp>]| {
+            gaps.iter().filter_map(|gap| calendar.times_in(from.max(gap.start)..gap.end).next()).min()
+        };
+        let old = self.earlier.as_ref().and_then(|(calendar, gaps)| first_in(calendar, gaps));
+        let open = self.open.times_in(from..self.open_end).next();
+        [old, first_in(&self.open.calendar, &self.gaps), open].into_iter().flatten().min()
     }
 }
 
@@ -72,42 +91,62 @@ pub(super) fn count(job: JobState, open: &OpenTimes, end: Timestamp) -> Option<M
 
 /// Returns the spans without a success that a later run has ended. Those of another schedule are left out.
 fn closed_gaps(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
-    let occurrence = |end: &Event| end.ending.as_ref()?.details().occurrence;
-    let is_own = |run: &Occurrence| calendar.times_in(run.time..run.next.moved(1)).take(3).eq([run.time, run.next]);
-    let ends = || job.record.events.iter().filter(|event| event.ends_attempt());
-    let mut successes: Vec<Occurrence> = ends().filter(|end| end.is_success()).filter_map(occurrence).collect();
-    successes.retain(|done| !job.is_far_ahead(done.time));
-    successes.sort_by_key(|done| done.time);
-    let mut gaps = Vec::new();
-    // Without the success before it, only the last start knows how many times it has passed over.
+    let mut gaps = gaps_between_successes(job, calendar);
+    // Without a success of this schedule before it, only the last start knows how many times it has passed over.
     if let Some(starts) = job.starts()
-        && starts.neighbours().is_none_or(|neighbours| is_own(&neighbours.occurrence))
-        && job.schedule().is_some_and(|schedule| schedule.earlier.is_none())
-        && successes.iter().all(|done| done.time >= starts.time)
+        && starts.neighbours().is_none_or(|neighbours| calendar.has(neighbours.occurrence))
+        && successes(job).iter().all(|done| done.time >= starts.time || !calendar.has(*done))
     {
-        let earlier = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.moved(-1))?.time));
+        let changed = job.schedule().and_then(|schedule| Some(schedule.earlier.as_ref()?.until));
+        let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.moved(-1))?.time));
         let count = usize::try_from(starts.passed_over).unwrap_or(usize::MAX).min(MAX_PASSED_OVER);
-        gaps.extend(earlier.take(count + 1).last().map(|first| first..starts.time));
+        gaps.extend(times.take(count + 1).last().max(changed).map(|first| first..starts.time));
     }
+    gaps
+}
+
+/// Returns the spans between the successes in the events, if both of their ends belong to this `calendar`.
+fn gaps_between_successes(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
     // The holder of a lease that has expired could not note its time.
-    let first = ends().next().and_then(|end| occurrence(end).or_else(|| calendar.occurrence_at(end.began())));
-    let mut open = first.filter(is_own).map(|first| first.time);
-    for done in successes {
-        let done = Some(done).filter(is_own);
+    let first = job.record.events.iter().find(|event| event.ends_attempt());
+    let first = first.and_then(|end| occurrence_of(end).or_else(|| calendar.occurrence_at(end.began())));
+    let mut open = first.filter(|first| calendar.has(*first)).map(|first| first.time);
+    let mut gaps = Vec::new();
+    for done in successes(job) {
+        let done = Some(done).filter(|done| calendar.has(*done));
         gaps.extend(open.zip(done).map(|(start, done)| start..done.time));
         open = done.map(|done| done.next);
     }
     gaps
 }
 
-/// Returns the end of the open times that count as missed. The latest one may still have its grace, and so may a running attempt.
+/// Returns the scheduled times of the successes in the events, oldest first.
+fn successes(job: JobState) -> Vec<Occurrence> {
+    let ends = job.record.events.iter().filter(|event| event.ends_attempt() && event.is_success());
+    let mut successes: Vec<Occurrence> = ends.filter_map(occurrence_of).collect();
+    successes.retain(|done| !job.is_far_ahead(done.time));
+    successes.sort_by_key(|done| done.time);
+    successes
+}
+
+fn occurrence_of(end: &Event) -> Option<Occurrence> {
+    end.ending.as_ref()?.details().occurrence
+}
+
+/// Returns the end of the open times that count as missed.
 fn end_of_missed(job: JobState, open: &OpenTimes) -> Timestamp {
     if open.first > job.now {
         return open.first;
     }
-    let running = job.running_attempt().and(job.open_starts()).map(|starts| open.end_before(starts.time));
-    let mut undecided = running.into_iter().chain([open.latest(job.now)]);
-    undecided.find(|time| !job.has_missed(*time)).unwrap_or(job.now.moved(1))
+    // A running attempt may still succeed for its time, although later times have come.
+    if let Some(starts) = job.open_starts().filter(|_| job.running_attempt().is_some()) {
+        let time = open.end_before(starts.time);
+        if !job.has_missed(time) {
+            return time;
+        }
+    }
+    let latest = open.latest(job.now);
+    if job.has_missed(latest) { latest.moved(1) } else { latest }
 }
 
 impl JobState<'_> {

@@ -37,21 +37,19 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
     }
 }
 
-/// Returns the schedule under which the job has become `due`, if that is another one. The new one counts from `until` on.
-///
-/// After a further change before the next success, the first schedule stays.
+/// Returns the schedule before that of the `timetable`, whose times count from `until` on.
 fn earlier(job: JobState, timetable: &Timetable, due: Timestamp, until: Timestamp) -> Option<Box<EarlierSchedule>> {
-    // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
-    let first = job.due().filter(|first| due <= job.now && (*first == due || *first < due && due < until))?;
     let stored = job.schedule()?;
-    let known = stored.earlier.as_ref().filter(|earlier| earlier.has_open_time(due));
-    if known.is_some() || timetable.calendar.equals(stored) {
-        return known.cloned();
+    let is_still_needed = stored.earlier.as_ref().is_some_and(|earlier| earlier.has_open_time(due));
+    if is_still_needed || timetable.calendar.equals(stored) {
+        return stored.earlier.clone();
     }
     let Schedule { expression, zone, utc_offset, .. } = stored.clone();
     let last = Calendar::of(stored)?.occurrence_at(job.now)?;
+    // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
+    let is_excused = |old_due: Timestamp| old_due != due && due >= until;
+    let first = job.due().filter(|old_due| !is_excused(*old_due)).unwrap_or(last.next);
     Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
-        .filter(|earlier| earlier.has_open_time(due))
 }
 
 /// Returns the first time for which a run can still start.

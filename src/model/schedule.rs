@@ -36,14 +36,15 @@ pub struct Schedule {
     pub(crate) unknown: Unknown,
 }
 
-/// A schedule that was replaced while its job was due. It tells which times the job has missed before the change.
+/// A schedule that was replaced. It tells which times the job has missed before the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EarlierSchedule {
     pub(crate) expression: String,
     pub(crate) zone: String,
     pub(crate) utc_offset: i32,
-    /// Its oldest time without a success, and its last time before the change.
+    /// Its oldest time without a success. That is after `last` if the job has missed none.
     pub(crate) first: Timestamp,
+    /// Its last time before the change.
     pub(crate) last: Occurrence,
     /// The time from which on the times of the next schedule count.
     pub(crate) until: Timestamp,
@@ -52,7 +53,7 @@ pub(crate) struct EarlierSchedule {
 impl EarlierSchedule {
     /// Returns whether it has a time without a success, for a job that is `due` at this time.
     pub(crate) fn has_open_time(&self, due: Timestamp) -> bool {
-        due <= self.last.time
+        (self.first..=self.last.time).contains(&due)
     }
 }
 

@@ -149,11 +149,7 @@ fn times_that_were_missed_before_a_change_stay_those_of_the_old_schedule() {
         run("03-01 03:00", "0_3_*_*_*").is(0, "", "");
         assert!(run("03-04 12:00", new).stderr.contains(&format!("has missed {times} scheduled times")));
         let (columns, _) = night.line(" --since 4d");
-        assert_eq!(
-            columns.split(|symbol| symbol != '!').filter(|mark| !mark.is_empty()).count() as u64,
-            times,
-            "{columns}"
-        );
+        assert_eq!(columns.matches('!').count() as u64, times, "{columns}");
         assert_eq!(totals(&night.run("admin", "history k --daily --json")), [2, 0, 0, times]);
         assert!(
             night.run("admin", "metrics").stdout.contains(&format!("dlock_missed_times_total{{key=\"k\"}} {times}\n"))
