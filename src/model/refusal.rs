@@ -10,9 +10,12 @@ const MAX_HOSTS: usize = 8;
 impl Record {
     /// Notes that a run did not get the key. It replaces the last one of the same host.
     ///
-    /// Does nothing if the key was never held, and has neither a schedule nor a mark.
+    /// Does nothing if the key was never held, and has neither a schedule nor a mark. A run that a further key has kept out is
+    /// always noted, or a new job would be missing from all lists.
     pub fn note_refusal(&mut self, clock: &dyn Clock, run: &RefusedRun) {
-        if self.fence.is_none() && self.holders.is_empty() && self.schedule.is_none() && self.marks.is_empty() {
+        let is_unused =
+            self.fence.is_none() && self.holders.is_empty() && self.schedule.is_none() && self.marks.is_empty();
+        if is_unused && !run.is_at_further_key() {
             return;
         }
         let (at, count, grants) = (clock.now(), self.refusals() + 1, self.counters.grants);

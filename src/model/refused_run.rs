@@ -48,6 +48,11 @@ impl RefusedRun {
         SkipReason::parse(&self.reason)
     }
 
+    /// Returns whether the run did not get a key of `--also`, and this is the note at its own key.
+    pub(crate) fn is_at_further_key(&self) -> bool {
+        self.info.details().busy_key.is_some()
+    }
+
     /// Returns whether the refusal kept the run from work that was due. The others are the routine of a schedule.
     pub(crate) fn is_setback(&self) -> bool {
         !matches!(self.skip_reason(), SkipReason::Done | SkipReason::Turn | SkipReason::Attempts | SkipReason::Late)

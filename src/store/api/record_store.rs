@@ -155,13 +155,17 @@ impl<R: RecordBackend> Store for RecordStore<R> {
                 .is_some_and(|last| now.since(last.at) < interval && last.at.since(now) < interval)
         };
         // A read delays no other client.
-        if !interval.is_zero() && self.0.read_head(key)?.is_none_or(|record| is_recent(&record, self.0.now())) {
+        let is_needless = |record: Option<Record>| match record {
+            Some(record) => is_recent(&record, self.0.now()),
+            None => !run.is_at_further_key(),
+        };
+        if !interval.is_zero() && is_needless(self.0.read_head(key)?) {
             return Ok(());
         }
         let mut is_first = true;
         self.0.transact(key, None, Some(within), |record, clock| {
-            // Another client was faster. Its change is more important than this one.
-            if std::mem::take(&mut is_first) {
+            // Another client was faster. Its change is more important than this one. A directory calls again to create a record.
+            if std::mem::take(&mut is_first) || record.fence.is_none() {
                 record.note_refusal(clock, run);
             }
         })

@@ -136,8 +136,14 @@ table.sort(holds, function(one, other) return tonumber(one.fence) < tonumber(oth
 -- Notes that a run did not get the key, and how often that has happened since the last grant. This changes nothing that
 -- others wait for.
 if op == 'refuse' then
-  if #raw > 0 then
-    local reason, host, info, by = unpack(ARGV, 4)
+  local reason, host, info, by = unpack(ARGV, 4)
+  -- The job of a key that was never held or paused is listed, too, if a further key keeps it out.
+  local is_new = not (fields.fence or fields.pauses_seen or elsewhere) and info:find('"busy_key":', 1, true)
+  if is_new then
+    call('ZADD', index, int(now), key)
+    call('EXPIRE', index, KEPT)
+  end
+  if #raw > 0 or is_new then
     local runs, grants = cjson.decode(fields.refused or '[]'), tonumber(fields.grants or 0)
     local last = runs[#runs]
     local count = last and last.grants == grants and last.count or 0
@@ -147,7 +153,8 @@ if op == 'refuse' then
     runs[#runs + 1] = {at = int(now), reason = reason, info = info, by = by ~= '' and by or nil, count = count + 1,
       grants = grants}
     if #runs > MAX_HOSTS then table.remove(runs, 1) end
-    call('HSET', record, 'refused', cjson.encode(runs))
+    call('HSET', record, 'refused', cjson.encode(runs), 'layout', int(layout))
+    if #raw == 0 then call('EXPIRE', record, KEPT) end
   end
   return elsewhere or {'noted'}
 end

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "1c976765647596ff1c0c129a895d194d000253c8";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "13f7a0591ed78ae36c13aecba08207c2f5c5e8ba";
 
 #[cfg(test)]
 mod tests {

@@ -110,3 +110,17 @@ fn a_failure_stays_the_last_run_while_other_jobs_use_the_key(store: &Store) {
     let table = store.run(&["jobs", "k"]).stdout;
     assert!(table.contains("k    failed") && table.contains(" exit 1 ") && !table.contains('?'), "{table}");
 }
+
+#[test(quick(file, redis), ci(each_kind, quorum), all(every_store))]
+fn a_new_job_that_a_further_key_keeps_out_is_skipped_in_either_order_of_its_keys(store: &Store) {
+    let holder = store.hold("m");
+    for key in ["a", "z"] {
+        store.run(&["run", "--cron", key, "--also", "m", "--", "false"]).is(0, "", "");
+        assert!(store.run(&["history", key]).stdout.contains(", at the key 'm'"), "{key}");
+    }
+    let states = || assert_schema("jobs", &store.run(&["jobs", "--json", "a*", "z*"]).stdout)["jobs"].clone();
+    assert!(states()[0]["state"] == "skipped" && states()[1]["state"] == "skipped", "{}", states());
+    holder.finish().is(0, "", "");
+    store.run(&["run", "--cron", "z", "--also", "m", "--", "true"]).is(0, "", "");
+    assert_eq!(states()[1]["state"], "ok");
+}
