@@ -19,6 +19,7 @@ pub(super) fn expand(run: &mut Run, global: &mut Global) {
     if run.cron {
         run.terms.conflict_exit_code.get_or_insert(0);
         global.quiet |= !global.verbose;
+        global.given.extend(["nonblock", "quiet", "conflict_exit_code"].map(String::from));
     }
 }
 

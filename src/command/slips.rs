@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use nix::sys::signal::Signal;
 
+use crate::codes::log_info;
 use crate::config::slips::Slip;
 use crate::event_loop::EventLoop;
 use crate::holder::REQUEST_TIMEOUT;
@@ -31,20 +32,34 @@ pub(super) fn show_once(
     limit: &mut WaitLimit,
     events: &mut EventLoop,
 ) -> Result<ControlFlow<Signal>, StoreError> {
-    for slip in slips {
-        let key = key.clone();
-        let mark =
-            JobNote::Mark(Mark { name: format!("slip {:08x}", crc32fast::hash(slip.message.as_bytes())), rank: 1 });
-        // Most runs find the mark, and so need no write.
-        let raise = move |store: &dyn Store| store.note_job(&key, &mark, REQUEST_TIMEOUT);
-        match wait::look(store, limit, events, raise)? {
-            Answer::Found(false) => {}
-            Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-            // In doubt, the user rather gets a warning twice.
-            _ => print(&slip),
-        }
+    if slips.is_empty() {
+        return Ok(ControlFlow::Continue(()));
+    }
+    let key = key.clone();
+    match wait::look(store, limit, events, move |store| raise_marks(&slips, &key, store))? {
+        Answer::Found(new) => new.iter().for_each(print),
+        Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
+        // The time is over, so the next run warns.
+        _ => {}
     }
     Ok(ControlFlow::Continue(()))
+}
+
+/// Returns the slips whose marks this run is the first to raise. A store that takes no write does not end the run here.
+fn raise_marks(slips: &[Slip], key: &Key, store: &dyn Store) -> Result<Vec<Slip>, StoreError> {
+    let record = store.inspect_head(key)?;
+    let is_new = |slip: &&Slip| {
+        let mark = Mark { name: format!("slip {:08x}", crc32fast::hash(slip.subject.as_bytes())), rank: 1 };
+        if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
+            return false;
+        }
+        store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).unwrap_or_else(|error| {
+            log_info!(NotNotified, "cannot leave a note for the next run of '{key}': {error}");
+            // In doubt, the user rather gets a warning twice.
+            true
+        })
+    };
+    Ok(slips.iter().filter(is_new).cloned().collect())
 }
 
 fn print(slip: &Slip) {

@@ -216,7 +216,7 @@ impl WatchView {
         let before = std::mem::replace(&mut self.records, read);
         let waited = std::mem::replace(&mut self.waiting, WaitingHolders::find(self.records.values(), |_| None));
         let differs = |record: &&Record| {
-            before.get(&record.key).is_none_or(|before| record.looks_other_than(before))
+            before.get(&record.key).is_none_or(|before| record.differs_visibly_from(before))
                 || record.holders.iter().any(|hold| waited.awaited_by(hold) != self.waiting.awaited_by(hold))
         };
         let changed: Vec<Record> = self.records.values().filter(differs).cloned().collect();

@@ -2,7 +2,7 @@
 //!
 //! Such a line may be right, and cron may run it each minute. So the caller decides how often a slip is reported.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use super::settings::Settings;
@@ -10,42 +10,54 @@ use super::{confusable_name, directory, duration, variables};
 use crate::cli::args;
 use crate::codes::MessageCode;
 
-/// A warning about a line. Its message must be the same in each run of that line.
+/// A warning about a line.
 #[derive(Clone)]
 pub(crate) struct Slip {
     pub(crate) code: MessageCode,
+    /// What the warning is about. A key gets one warning for each subject.
+    pub(crate) subject: String,
     pub(crate) message: String,
+}
+
+impl Slip {
+    fn new(code: MessageCode, message: String) -> Self {
+        Self { code, subject: message.clone(), message }
+    }
 }
 
 /// Returns the slips in the store's URL and in the variables.
 pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Slip> {
-    let url = odd_url(settings).map(|message| Slip { code: MessageCode::OddUrl, message });
-    let unread = variables::named_after_options(global);
-    url.into_iter().chain(unread.map(|message| Slip { code: MessageCode::UnknownVariable, message })).collect()
+    let url = odd_url(settings).map(|message| Slip::new(MessageCode::OddUrl, message));
+    let unread = variables::named_after_options(global).map(|message| Slip::new(MessageCode::UnknownVariable, message));
+    url.into_iter().chain(unread).collect()
 }
 
 /// Returns all slips of a run.
 pub(crate) fn of_run(run: &args::Run, global: &args::Global, settings: &Settings) -> Vec<Slip> {
     let mut slips = of_line(global, settings);
     for (option, value) in [("--start-within", &run.start_within), ("--max-run", &run.max_run)] {
-        if let Some(text) = value.as_deref().map(str::trim)
-            && duration::lacks_unit(text)
-        {
+        if let Some(text) = value.as_deref().map(str::trim).filter(|text| duration::lacks_unit(text)) {
             let message =
                 format!("{option} '{text}' is in seconds; add a unit, such as '{text}h', '{text}m' or '{text}s'");
-            slips.push(Slip { code: MessageCode::AmbiguousDuration, message });
+            // A script may compute another number for each run.
+            slips.push(Slip { code: MessageCode::AmbiguousDuration, subject: option.into(), message });
         }
     }
-    if let [shell, option, line, ..] = &run.command[..]
-        && Path::new(shell).file_name().is_some_and(|name| name == "sh" || name == "dash")
-        && option == "-c"
-        && redirects_like_bash(line)
-    {
+    if line_for_sh(&run.command).is_some_and(redirects_like_bash) {
         let message = "the command has '&>', at which /bin/sh may start the job in the background, outside the lock; write \
                        '>FILE 2>&1' or '>>FILE 2>&1'";
-        slips.push(Slip { code: MessageCode::OddCommand, message: message.into() });
+        slips.push(Slip::new(MessageCode::OddCommand, message.into()));
     }
     slips
+}
+
+/// Returns the string after `sh -c` in a command, also behind a wrapper such as `nice`, and after options such as `-e`.
+fn line_for_sh(command: &[OsString]) -> Option<&OsStr> {
+    let is_sh = |word: &OsString| Path::new(word).file_name().is_some_and(|name| name == "sh" || name == "dash");
+    let arguments = &command[command.iter().position(is_sh)? + 1..];
+    let line = arguments.iter().position(|word| !word.as_encoded_bytes().starts_with(b"-"))?;
+    let has_c = arguments[..line].iter().any(|option| option.as_encoded_bytes().contains(&b'c'));
+    has_c.then(|| arguments[line].as_os_str())
 }
 
 /// Returns a warning if a part of the URL that selects the locks has a placeholder or a stray character.

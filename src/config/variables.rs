@@ -106,7 +106,7 @@ pub(super) fn named_after_options(global: &args::Global) -> Option<String> {
         [name] => format!("variable {name} is"),
         _ => format!("variables {} are", names.join(", ")),
     };
-    Some(format!("the {variables} not read; add {} to the line", options.join(", ")))
+    Some(format!("the {variables} not read; dlock takes that only from {}", options.join(", ")))
 }
 
 /// Returns the variable that `name` may be a misspelling of.

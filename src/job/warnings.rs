@@ -82,7 +82,8 @@ pub(super) fn window_not_met<'a>(
         return None;
     }
     let was_late_since = |time: Timestamp| check.new_mark(LATE, time.micros()).is_none();
-    if !was_late_since(last_start.unwrap_or_default().moved(1)) {
+    let after_start = last_start.unwrap_or_default().moved(1);
+    if !was_late_since(after_start) {
         writes.late = check.new_mark(LATE, own.time.micros());
         return None;
     }
@@ -90,7 +91,11 @@ pub(super) fn window_not_met<'a>(
         return None;
     }
     let problem = Problem::WindowNotMet(late.window);
-    if check.line.is_watched { Some(always(problem)) } else { once(check, problem, "window not met", 1) }
+    if check.line.is_watched {
+        Some(always(problem))
+    } else {
+        once(check, problem, "window not met", after_start.micros())
+    }
 }
 
 /// Returns a warning if the shell has emptied the file with the output of the `success`.

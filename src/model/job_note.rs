@@ -111,7 +111,7 @@ impl Record {
     }
 
     /// Returns whether the records differ in more than their expiry times and their marks, which no output shows.
-    pub(crate) fn looks_other_than(&self, other: &Self) -> bool {
+    pub(crate) fn differs_visibly_from(&self, other: &Self) -> bool {
         Self { marks: other.marks.clone(), last_ticket: other.last_ticket, ..self.clone() }.differs_from(other)
     }
 

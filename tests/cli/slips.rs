@@ -38,6 +38,8 @@ fn only_a_short_limit_without_a_unit_is_a_slip() {
     let store = Store::new();
     let run = |option: &str, value: &str| store.run(&["run", "--cron", value, &yearly(), option, value, "--", "true"]);
     run("--start-within", "3").says(0, &["--start-within '3' is in seconds"]);
+    let limited = |seconds: &str| store.run(&["run", "k", "--max-run", seconds, "--", "true"]).stderr.is_empty();
+    assert_eq!(["59", "58"].map(limited), [false, true]);
     for value in ["3s", "60", "3h"] {
         run("--start-within", value).is(0, "", "");
     }
@@ -47,7 +49,9 @@ fn only_a_short_limit_without_a_unit_is_a_slip() {
 fn a_redirection_that_only_bash_knows_is_a_slip() {
     let store = Store::new();
     store.run(&["run", "--cron", "a", "-c", "true &>/dev/null"]).says(0, &["the command has '&>'", "'>FILE 2>&1'"]);
-    store.run(&["run", "--cron", "b", "--", "sh", "-c", "true &>>/dev/null"]).says(0, &["the command has '&>'"]);
+    store
+        .run(&["run", "--cron", "b", "--", "nice", "sh", "-e", "-uc", "true &>>/dev/null"])
+        .says(0, &["the command has '&>'"]);
     store.run(&["run", "c", "-c", "echo '&>' >/dev/null 2>&1"]).is(0, "", "");
     store.run(&["run", "c", "--", "bash", "-c", "true &>/dev/null"]).is(0, "", "");
 }
@@ -62,12 +66,13 @@ fn a_variable_that_is_named_after_an_option_is_a_slip_unless_the_line_has_that_o
     };
     let run = |variables: &[&str], line: &str| finish(&mut with(variables, line));
     run(&["DLOCK_TIME_ZONE"], "run a -- true")
-        .says(0, &["the variable DLOCK_TIME_ZONE is not read; add '--time-zone'"]);
+        .says(0, &["the variable DLOCK_TIME_ZONE is not read; dlock takes that only from '--time-zone'"]);
     run(&["DLOCK_TTL", "DLOCK_STORE_TIMEOUT", "DLOCK_TIMEOUT", "DLOCK_MAXRUN"], "run -q b -- true")
         .says(0, &["DLOCK_MAXRUN, DLOCK_STORE_TIMEOUT, DLOCK_TIMEOUT, DLOCK_TTL are not read"]);
     run(&["DLOCK_TTL", "DLOCK_STORE_TIMEOUT", "DLOCK_TIMEOUT"], "--store-timeout 1m run c --ttl=1m -w 1m -- true")
         .is(0, "", "");
     run(&["DLOCK_VERSION", "DLOCK_COMMAND", "DLOCK_GRACE", "DLOCK_SLOT"], "run d -- true").is(0, "", "");
+    run(&["DLOCK_QUIET"], "run --cron d -- true").is(0, "", "");
     let warns = || run(&["DLOCK_TTL"], "acquire e --shared").stderr.contains("DLOCK_TTL is not read");
     assert_eq!([warns(), warns()], [true, false]);
     // The alarm has no key that could remember the warning.
@@ -145,7 +150,7 @@ fn jobs_that_share_a_key_are_told_to_share_a_further_key() {
 fn a_window_is_reported_once_if_no_run_meets_it_twice_in_a_row() {
     let night = Night::new();
     let line = "run --cron k --schedule 0_3_*_*_* --start-within 3m -c true";
-    let warning = "'k' does not run, because no run comes within 3m after its scheduled time";
+    let warning = "'k' has not run, because no run came within 3m after its last scheduled times";
     let warns = |time: &str, line: &str| night.at(time).run("web1", line).stderr.contains(warning);
     // The line is installed at noon. Later the hosts are down for two nights.
     for time in
@@ -156,4 +161,17 @@ fn a_window_is_reported_once_if_no_run_meets_it_twice_in_a_row() {
     assert_eq!(["03-07 03:05", "03-07 03:15", "03-08 03:05"].map(|time| warns(time, line)), [true, false, false]);
     assert!(warns("03-08 03:15", &line.replace("run", "run --dry-run")));
     assert!(night.at_terminal(line, 300, &[]).screen().contains(warning));
+    assert_eq!(["03-09 03:00", "03-10 03:05", "03-11 03:05"].map(|time| warns(time, line)), [false, false, true]);
+}
+
+#[test(quick(redis))]
+#[cfg(feature = "redis")]
+fn a_slip_does_not_fail_a_skipped_run_while_the_store_takes_no_writes() {
+    use crate::support::redis::{REDIS, Server};
+
+    let store = Store::on(Server::start(REDIS, &[]));
+    let run = || store.run(&["run", "--cron", "k", "--once-per", "1h", "--max-run", "30", "--", "true"]);
+    run().says(0, &["is in seconds"]);
+    store.server().ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    run().is(0, "", "");
 }

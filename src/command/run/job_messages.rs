@@ -11,8 +11,7 @@ use crate::model::{Key, Occurrence, SkipReason, Timestamp};
 use crate::output::{self, Level};
 
 /// The advice for jobs that share a key, as they have shared a lock file.
-const OWN_KEYS: &str =
-    "give each job a key of its own, and add a common '--also KEY' if they must not run at the same time";
+const OWN_KEYS: &str = "give each job a key of its own, and use a common '--also KEY' to keep them apart";
 
 /// The messages about one job.
 pub(super) struct JobMessages<'a> {
@@ -135,8 +134,8 @@ impl JobMessages<'_> {
             ),
             Problem::WindowNotMet(window) => {
                 let message = format!(
-                    "'{key}' does not run, because no run comes within {} after its scheduled time; start dlock at that \
-                     time or more often, or raise '--start-within'",
+                    "'{key}' has not run, because no run came within {} after its last scheduled times; unless the hosts \
+                     were down, start dlock more often, or raise '--start-within'",
                     messages::span(window)
                 );
                 output::print_always(Level::Warn, MessageCode::WindowClosed, &message);
