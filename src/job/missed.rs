@@ -39,9 +39,14 @@ impl Missed {
             && let Some(calendar) = Calendar::of_earlier(earlier)
         {
             let mut gaps = gaps_between_successes(job, &calendar);
-            // The first run of the new schedule may have made up for the last old time.
-            let last = earlier.last.time;
-            gaps.extend([earlier.first..last, last.max(earlier.first)..last.moved(1)]);
+            // Only the events tell whether a host with the old line has succeeded after the change.
+            if job.record.history_is_cut_at().is_none_or(|oldest| oldest <= earlier.first) {
+                let old_success = successes(job).into_iter().rfind(|done| calendar.has(*done));
+                let first = old_success.map_or(earlier.first, |done| done.next.max(earlier.first));
+                // The first run of the new schedule may have made up for the last old time.
+                let last = earlier.last.time;
+                gaps.extend([first..last, last.max(first)..last.moved(1)]);
+            }
             gaps.retain(|gap| gap.start < self.open.first);
             let gaps = retain(gaps, &calendar);
             self.earlier = Some((calendar, gaps));
