@@ -9,6 +9,7 @@ use super::settings::Settings;
 use super::{confusable_name, directory, duration, variables};
 use crate::cli::args;
 use crate::codes::MessageCode;
+use crate::output;
 
 /// A warning about a line.
 #[derive(Clone)]
@@ -62,8 +63,8 @@ fn line_for_sh(command: &[OsString]) -> Option<&OsStr> {
 
 /// Returns a warning if a part of the URL that selects the locks has a placeholder or a stray character.
 fn odd_url(settings: &Settings) -> Option<String> {
-    // The identity has just these parts, and no password.
-    let identity = settings.store.value.identity();
+    // The identity has just these parts. But after an '&' in place of the '?', the database takes in the password.
+    let identity = Some(settings.store.value.identity()).filter(|identity| output::secrets(identity).is_empty())?;
     let (scheme, parts) = identity.split_once(':')?;
     let is_directory = ["file", "nfs"].contains(&scheme);
     let (part, mistake) = parts.split(['/', '?', '&', '=', ',']).find_map(|part| {
@@ -90,7 +91,7 @@ fn visible_mistake(part: &str) -> Option<&'static str> {
 
 /// Returns the name of a character that a reader does not see, or takes for a blank.
 fn invisible_name(character: char) -> Option<&'static str> {
-    let is_invisible = crate::output::is_misleading(character) || character.is_whitespace();
+    let is_invisible = output::is_misleading(character) || character.is_whitespace();
     if !is_invisible && !matches!(character, '\u{200c}' | '\u{200d}') || character.is_ascii() {
         return None;
     }

@@ -113,7 +113,9 @@ fn an_invisible_character_in_a_directory_is_a_slip_and_a_password_is_none() {
             .stderr
     };
     assert!(dry_run(&format!("{}\u{2060}x", store.url())).contains("U+2060"));
-    assert!(!dry_run("redis://:$ecret;@127.0.0.1:1").contains("in the store's URL"));
+    for url in ["redis://:$ecret;@127.0.0.1:1", "mysql://u@127.0.0.1:1/d&password=$ecret"] {
+        assert!(!dry_run(url).contains("ecret"), "{url}");
+    }
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]
