@@ -66,6 +66,7 @@ stable_ids! {
     OddKey "odd-key"
     OddUrl "odd-url"
     OddCommand "odd-command"
+    OddZone "odd-zone"
     UnreadableConfig "unreadable-config"
     HiddenStore "hidden-store"
     ReadableSecret "readable-secret"

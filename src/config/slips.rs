@@ -6,9 +6,10 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use super::settings::Settings;
-use super::{confusable_name, directory, duration, variables};
+use super::{confusable_name, directory, duration, variables, zone_hint};
 use crate::cli::args;
 use crate::codes::MessageCode;
+use crate::job::Rule;
 use crate::output;
 
 /// A warning about a line.
@@ -34,8 +35,12 @@ pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Slip> {
 }
 
 /// Returns all slips of a run.
-pub(crate) fn of_run(run: &args::Run, global: &args::Global, settings: &Settings) -> Vec<Slip> {
+pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global, settings: &Settings) -> Vec<Slip> {
     let mut slips = of_line(global, settings);
+    if let Some(Rule::Scheduled(timetable)) = rule {
+        let warning = zone_hint::reversed_rule(timetable.calendar.zone());
+        slips.extend(warning.map(|message| Slip::new(MessageCode::OddZone, message)));
+    }
     for (option, value) in [("--start-within", &run.start_within), ("--max-run", &run.max_run)] {
         if let Some(text) = value.as_deref().map(str::trim).filter(|text| duration::lacks_unit(text)) {
             let message =

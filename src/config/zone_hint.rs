@@ -13,6 +13,15 @@ pub(super) fn hint(name: &str) -> String {
     hint.unwrap_or_else(|| "use a name such as 'Europe/Berlin' or 'UTC'".into())
 }
 
+/// Returns a warning if a zone of `TZ` or `CRON_TZ` looks like an offset. POSIX gives it the opposite sign.
+pub(super) fn reversed_rule(name: &str) -> Option<String> {
+    let hours = hours_ahead(name).filter(|hours| *hours != 0)?;
+    Some(format!(
+        "the time zone '{name}' is {:+03}:00, because POSIX reverses the sign; use a name such as 'Europe/Berlin'",
+        -hours
+    ))
+}
+
 fn for_place(name: &str) -> Option<String> {
     let known: Vec<String> = tz::db().available().map(|known| known.to_string()).collect();
     let places = || known.iter().map(String::as_str).filter(|known| !known.contains("GMT+") && !known.contains("GMT-"));

@@ -177,3 +177,11 @@ fn a_slip_does_not_fail_a_skipped_run_while_the_store_takes_no_writes() {
     store.server().ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     run().is(0, "", "");
 }
+
+#[test]
+fn an_offset_whose_sign_posix_reverses_is_a_slip() {
+    let store = Store::new();
+    let run = |zone: &str| finish(store.dlock(&["run", "--cron", zone, &yearly(), "--", "true"]).env("CRON_TZ", zone));
+    run("GMT+2").says(0, &["the time zone 'GMT+2' is -02:00"]);
+    run("JST-9").is(0, "", "");
+}

@@ -58,7 +58,7 @@ impl Plan {
         }
         let replace = args.replace;
         let is_dry_run = args.dry_run;
-        let slips = config::slips::of_run(&args, global, &settings);
+        let slips = config::slips::of_run(&args, rule.as_ref(), global, &settings);
         let mut options = RunOptions::from_args(args, &settings)?;
         let slips = slips::show(slips, is_dry_run);
         options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
