@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT, SIGTERM};
 
+use super::relay::SAME_SENDER;
 use crate::clock::{BootInstant, Deadline};
 use crate::event::{ChildEvent, Event, NOT_IN_TIME, Status};
 use crate::joint_deadline::{JointDeadline, LeaseNumber};
@@ -91,8 +92,8 @@ pub(super) struct State {
     deadlines: JointDeadline,
     /// When a process tree that is being stopped must be gone, because a lease ends soon afterwards.
     tree_deadline: Option<BootInstant>,
-    /// How often the user has asked the command to end.
-    end_requests: u32,
+    /// The last signal by which the user has asked the command to end, and its time.
+    end_request: Option<(Signal, BootInstant)>,
     pub(super) stop_reason: Option<StopReason>,
     pub(super) status: Option<Status>,
     /// The `errno` of a command that could not be started.
@@ -111,7 +112,7 @@ impl State {
             max_run_at,
             deadlines,
             tree_deadline,
-            end_requests: 0,
+            end_request: None,
             stop_reason: None,
             status: None,
             failed: None,
@@ -182,10 +183,12 @@ impl State {
     /// Forwards a signal to the command, which decides itself whether to end.
     ///
     /// If the command is already being stopped and the user has asked more than once for its end, it is killed at once.
+    /// timeout(1) signals dlock and then its group, and that is one request.
     fn signal(&mut self, now: BootInstant, signal: Signal) -> Vec<Action> {
-        if matches!(signal, SIGINT | SIGTERM | SIGQUIT) {
-            self.end_requests += 1;
-            if self.end_requests > 1 && matches!(self.phase, Phase::Stopping(_)) {
+        let is_copy = self.end_request.is_some_and(|(last, at)| last == signal && now.since(at) < SAME_SENDER);
+        if matches!(signal, SIGINT | SIGTERM | SIGQUIT) && !is_copy {
+            let is_repeated = self.end_request.replace((signal, now)).is_some();
+            if is_repeated && matches!(self.phase, Phase::Stopping(_)) {
                 self.phase = Phase::Stopping(now.after(GUARDIAN_TIMEOUT));
                 return vec![Action::Kill];
             }
@@ -300,6 +303,15 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_of_a_signal_is_no_second_request() {
+        let mut state = state(true, None);
+        state.next(START, Event::Signal(SIGTERM));
+        assert_eq!(state.next(START, child(ChildEvent::Ended(Status::Killed(15)))), [Action::Stop(KILL_AFTER)]);
+        assert_eq!(state.next(START, Event::Signal(SIGTERM)), [Action::Forward(SIGTERM)]);
+        assert_eq!(state.next(after(1), Event::Signal(SIGTERM)), [Action::Kill]);
+    }
+
+    #[test]
     fn forwarded_signals_alone_never_stop_the_command() {
         let mut state = state(true, None);
         for signal in [SIGTERM, SIGINT, SIGTERM, SIGWINCH] {
@@ -361,7 +373,7 @@ mod tests {
         assert_eq!(state.next(START, Event::Signal(SIGINT)), [Action::Forward(SIGINT)]);
         let _ = state.next(START, Event::Revoked(*LEASE, None));
         assert_eq!(state.next(START, Event::Signal(SIGWINCH)), [Action::Forward(SIGWINCH)]);
-        assert_eq!(state.next(START, Event::Signal(SIGINT)), [Action::Kill]);
+        assert_eq!(state.next(after(1), Event::Signal(SIGINT)), [Action::Kill]);
     }
 
     #[test]
