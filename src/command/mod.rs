@@ -106,7 +106,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
     }
     // These verbs load the zones of stored schedules.
     if matches!(cli.verb, Subcommand::Jobs(_) | Subcommand::History(_)) {
-        zone_files::check_directory().map_err(|why| ExitError::new(Code::Config, why))?;
+        zone_files::check_directory(|_| false).map_err(|why| ExitError::new(Code::Config, why))?;
     }
     let is_check = matches!(cli.verb, Subcommand::Doctor(_));
     // These verbs acquire no key that could remember a warning.

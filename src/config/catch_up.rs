@@ -54,7 +54,7 @@ impl CatchUp {
             return Ok(Timetable { calendar: Calendar::new(expression, zone), limits: self.limits });
         };
         let has = format!("'{key}' has the schedule '{}' in {}", stored.expression, stored.zone);
-        zone_files::check_directory().map_err(config)?;
+        zone_files::check_directory(|name| stored.zone.ends_with(&*name.to_string_lossy())).map_err(config)?;
         let calendar = Calendar::of(stored).ok_or_else(|| config(format!("{has}, which only a newer dlock knows")))?;
         if self.expression.is_some() || self.zone.is_some() {
             let named = calendar.clone().with(self.expression, self.zone);

@@ -24,6 +24,9 @@ use crate::process::ProcessIdentity;
 /// The longest note in bytes. The notes of all waiters are stored in one record.
 const MAX_NOTE: usize = 1000;
 
+/// The longest name of a program, in characters.
+const MAX_PROGRAM: usize = 255;
+
 /// The maximum number of keys of a run.
 const MAX_KEYS: usize = MAX_SIGNS_OF_LIFE;
 
@@ -139,7 +142,8 @@ impl RunOptions {
         let program_name = Path::new(&program.name).file_name().unwrap_or(&program.name);
         let ttl = settings.ttl(run.terms.ttl.as_deref())?;
         let kill_after = settings.kill_after(run.kill_after.as_deref(), &ttl)?.value;
-        let program_name = Some(program_name.to_string_lossy().into_owned());
+        // A longer name cannot be started, but would fill the record.
+        let program_name = Some(program_name.to_string_lossy().chars().take(MAX_PROGRAM).collect());
         let request = RequestOptions::with_ttl(key, run.terms, ttl.value, program_name, settings)?;
         Ok(Self {
             request,

@@ -27,7 +27,9 @@ pub(super) fn of_crontab() -> Option<Setting<String>> {
 /// # Errors
 /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
 pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitError> {
-    zone_files::check_directory().map_err(config)?;
+    let wanted = named.map(|named| named.value.clone()).or_else(|| env::var("TZ").ok()).unwrap_or_default();
+    let file = wanted.rsplit(['/', ':']).next().unwrap_or_default();
+    zone_files::check_directory(|name| name.eq_ignore_ascii_case(file)).map_err(config)?;
     let Some(Setting { value: name, from }) = named else { return local() };
     let found = if matches!(from, Origin::Variable(_)) { Zone::named_or_rule(name) } else { Zone::named(name) };
     if let Some(zone) = found {
@@ -38,6 +40,8 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
             "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
         )));
     }
+    // The hint reads all files.
+    zone_files::check_directory(|_| true).map_err(config)?;
     let message = format!("unknown time zone '{name}' ({from}); {}", zone_hint::hint(name));
     Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
 }

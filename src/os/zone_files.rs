@@ -21,11 +21,11 @@ pub(crate) fn check_local() -> Result<(), String> {
     check_file(Path::new(path))
 }
 
-/// Checks the directory that `TZDIR` names, if it is set. `jiff` lists all of it, and opens each file to suggest a name.
+/// Checks the directory that `TZDIR` names, if it is set, and the files whose names `will_be_read`. `jiff` lists all of it.
 ///
 /// # Errors
 /// A message that says why it is no directory of zone files.
-pub(crate) fn check_directory() -> Result<(), String> {
+pub(crate) fn check_directory(will_be_read: impl Fn(&OsStr) -> bool) -> Result<(), String> {
     let Some(top) = env::var_os("TZDIR").map(PathBuf::from) else { return Ok(()) };
     let unfit = |why: String| {
         format!("TZDIR='{}' is not a directory of zone files: {why}; correct or unset TZDIR", top.display())
@@ -41,7 +41,7 @@ pub(crate) fn check_directory() -> Result<(), String> {
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push(entry.path());
-            } else {
+            } else if will_be_read(&entry.file_name()) {
                 check_file(&entry.path()).map_err(unfit)?;
             }
         }

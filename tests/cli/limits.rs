@@ -54,10 +54,11 @@ fn a_device_a_pipe_or_a_huge_file_is_not_read_as_a_time_zone() {
     for (zone, why) in [(":/dev/zero", "not a regular file"), ("pipe", "not a regular file"), ("huge", "1 MiB")] {
         finish(confined(&store, &job).env("TZ", zone)).says(78, &[why, "'--time-zone'"]);
     }
-    for args in [&job[..], &["jobs"]] {
-        let done = finish(confined(&store, args).env("TZ", "Home").env("TZDIR", "zones"));
-        done.says(78, &["'zones/Home' is not a regular file", "unset TZDIR"]);
-    }
+    let in_zone = |zone: &str| finish(confined(&store, &job).env("TZ", zone).env("TZDIR", "zones"));
+    in_zone("Home").says(78, &["'zones/Home' is not a regular file", "unset TZDIR"]);
+    // Another file of the directory does not matter.
+    in_zone("UTC").is(0, "", "");
+    store.run(&["forget", "k", "--yes"]).is(0, "", "");
     finish(confined(&store, &job).env("TZ", "Asia/Tokyo").env("TZDIR", "/usr/share/zoneinfo")).is(0, "", "");
 }
 
@@ -185,4 +186,13 @@ fn the_settings_of_a_large_company_are_within_the_limits() {
         let done = run_at(&store, url, &[("KUBECONFIG", "kube"), ("AWS_CONFIG_FILE", "aws"), ("AWS_PROFILE", "p9999")]);
         done.says(69, &[&address]);
     }
+}
+
+#[test]
+fn the_long_name_of_a_program_does_not_fill_the_record() {
+    let store = Store::new();
+    for _ in 0..6 {
+        assert_eq!(store.run(&["run", "k", "--", &"x".repeat(120_000)]).status.code(), Some(126));
+    }
+    assert!(store.run(&["history", "k"]).stdout.len() < 5000);
 }

@@ -115,7 +115,7 @@ impl Plan {
     }
 
     /// Forgets the enclosing runs that have finished, and calls [`Self::refuse_nested_job`]. This is for a dry run, which has no wait.
-    pub(super) fn check_nesting(&mut self, store: &dyn Store) -> Result<(), ExitError> {
+    pub(super) fn resolve_nesting_for_dry_run(&mut self, store: &dyn Store) -> Result<(), ExitError> {
         for (key, lease) in self.enclosing_leases(store) {
             if retry(&self.settings, store, || Fate::read(store, &key, lease))? == Fate::Finished {
                 self.enclosing.forget(lease);

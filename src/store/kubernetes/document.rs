@@ -11,8 +11,8 @@ use crate::store::net::budget::{Budget, TooLarge};
 /// The deepest nesting.
 const MAX_DEPTH: usize = 64;
 
-/// The characters that can begin or end a value inside brackets (YAML 1.2, "Indicator Characters").
-const INDICATORS: &[u8] = b",[]{}:?&*!#'\"";
+/// The characters that can begin or end a value inside brackets (YAML 1.2, "Indicator Characters"). Quotes need one of them.
+const INDICATORS: &[u8] = b",[]{}:?&*!#";
 
 /// How many settings take the memory of a mapping without its values.
 const MAPPING_WEIGHT: usize = 2;

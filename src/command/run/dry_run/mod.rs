@@ -57,7 +57,7 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
     if let Some(directory) = plan.settings.store.value.directory() {
         FileBackend::check_rights(directory)?;
     }
-    plan.check_nesting(store)?;
+    plan.resolve_nesting_for_dry_run(store)?;
     acquire::check_mode(&plan.options.request, store)?;
     let keys: Vec<Key> = match &plan.pool {
         Some(pool) => pool.keys.clone(),
