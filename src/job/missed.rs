@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::open_times::OpenTimes;
 use super::{Calendar, JobState};
-use crate::model::{Event, MissedTimes, Occurrence, Period, Periods, Timestamp, Unit};
+use crate::model::{EarlierSchedule, Event, MissedTimes, Occurrence, Period, Periods, Timestamp, Unit};
 
 /// How many of the times that a run has passed over are computed. Each step back takes a search.
 const MAX_PASSED_OVER: usize = 100;
@@ -15,60 +15,67 @@ pub(crate) struct Missed {
     open: OpenTimes,
     /// The end of the open times that are missed.
     open_end: Timestamp,
-    /// The spans in which no time of the present schedule had a success, and which a later run has ended.
-    gaps: Vec<Range<Timestamp>>,
-    /// The same for the earlier schedule.
-    earlier: Option<(Calendar, Vec<Range<Timestamp>>)>,
+    /// The times before the last success.
+    gaps: Gaps,
 }
 
-impl Missed {
-    /// Returns the times that no success has followed yet, or `None` if the key has no schedule. This reads no events.
-    pub(super) fn since_last_success(job: JobState) -> Option<Self> {
-        let open = OpenTimes::stored(job)?;
-        Some(Self { open_end: end_of_missed(job, &open), open, gaps: Vec::new(), earlier: None })
-    }
+/// The spans without a success that a later run has ended, for the present schedule and for the one before it.
+#[derive(Default)]
+pub(super) struct Gaps(Vec<(Calendar, Vec<Range<Timestamp>>)>);
 
-    /// Adds the gaps between the successes in the events, if their first times are `confirmed` as missed.
-    pub(super) fn with_gaps(mut self, job: JobState, confirmed: impl Fn(Timestamp) -> bool) -> Self {
-        let retain = |mut gaps: Vec<Range<Timestamp>>, calendar: &Calendar| {
-            gaps.retain(|gap| calendar.times_in(gap.clone()).next().is_some_and(&confirmed));
-            gaps
-        };
-        self.gaps = retain(closed_gaps(job, &self.open.calendar), &self.open.calendar);
-        if let Some(earlier) = job.schedule().and_then(|schedule| schedule.earlier.as_deref())
-            && let Some(calendar) = Calendar::of_earlier(earlier)
-        {
-            let mut gaps = gaps_between_successes(job, &calendar);
-            // Only the events tell whether a host with the old line has succeeded after the change.
-            if job.record.history_is_cut_at().is_none_or(|oldest| oldest <= earlier.first) {
-                let old_success = successes(job).into_iter().rfind(|done| calendar.has(*done));
-                let first = old_success.map_or(earlier.first, |done| done.next.max(earlier.first));
-                // The first run of the new schedule may have made up for the last old time.
-                let last = earlier.last.time;
-                gaps.extend([first..last, last.max(first)..last.moved(1)]);
-            }
-            gaps.retain(|gap| gap.start < self.open.first);
-            let gaps = retain(gaps, &calendar);
-            self.earlier = Some((calendar, gaps));
-        }
-        self
+impl Missed {
+    /// Returns the times in the `gaps`, and those that no success has followed yet. Returns `None` if the key has no schedule.
+    pub(super) fn new(job: JobState, gaps: Gaps) -> Option<Self> {
+        let open = OpenTimes::stored(job)?;
+        Some(Self { open_end: end_of_missed(job, &open), open, gaps })
     }
 
     /// Returns the number of missed times in a span, but at most `limit`.
     pub(crate) fn count_in(&self, span: Range<Timestamp>, limit: u64) -> u64 {
-        let times = iter::successors(self.first_from(span.start), |time| self.first_from(time.moved(1)));
-        (0..limit).zip(times).take_while(|(_, time)| *time < span.end).count() as u64
+        count_in(span, limit, |from| self.first_from(from))
     }
 
     /// Returns the first missed time that is not before `from`.
     pub(crate) fn first_from(&self, from: Timestamp) -> Option<Timestamp> {
-        let first_in = |calendar: &Calendar, gaps: &[Range<Timestamp>]| {
-            gaps.iter().filter_map(|gap| calendar.times_in(from.max(gap.start)..gap.end).next()).min()
-        };
-        let old = self.earlier.as_ref().and_then(|(calendar, gaps)| first_in(calendar, gaps));
-        let open = self.open.times_in(from..self.open_end).next();
-        [old, first_in(&self.open.calendar, &self.gaps), open].into_iter().flatten().min()
+        self.gaps.first_from(from).into_iter().chain(self.open.times_in(from..self.open_end).next()).min()
     }
+}
+
+impl Gaps {
+    /// Finds the gaps in the events.
+    pub(super) fn of(job: JobState) -> Self {
+        let Some(present) = job.schedule().and_then(Calendar::of) else { return Self::default() };
+        let earlier = earlier_of(job).and_then(|earlier| {
+            let calendar = Calendar::of_earlier(earlier)?;
+            let mut gaps = gaps_between_successes(job, &calendar);
+            gaps.extend(gaps_at_change(job, earlier, &calendar, &present));
+            Some((calendar, gaps))
+        });
+        let mut gaps = gaps_between_successes(job, &present);
+        gaps.extend(passed_over(job, &present));
+        Self(earlier.into_iter().chain([(present, gaps)]).collect())
+    }
+
+    /// Removes the gaps that have times in a span, if they have more of them than the `counted` ones.
+    pub(super) fn limit(&mut self, span: &Range<Timestamp>, counted: u64) {
+        if count_in(span.clone(), counted.saturating_add(1), |from| self.first_from(from)) <= counted {
+            return;
+        }
+        for (calendar, gaps) in &mut self.0 {
+            gaps.retain(|gap| calendar.times_in(gap.start.max(span.start)..gap.end.min(span.end)).next().is_none());
+        }
+    }
+
+    fn first_from(&self, from: Timestamp) -> Option<Timestamp> {
+        let all = self.0.iter().flat_map(|(calendar, gaps)| gaps.iter().map(move |gap| (calendar, gap)));
+        all.filter_map(|(calendar, gap)| calendar.times_in(from.max(gap.start)..gap.end).next()).min()
+    }
+}
+
+/// Counts the times in a span, up to `limit`. `first_from` returns the first time that is not before its argument.
+fn count_in(span: Range<Timestamp>, limit: u64, first_from: impl Fn(Timestamp) -> Option<Timestamp>) -> u64 {
+    let times = iter::successors(first_from(span.start), |time| first_from(time.moved(1)));
+    (0..limit).zip(times).take_while(|(_, time)| *time < span.end).count() as u64
 }
 
 impl MissedTimes {
@@ -94,27 +101,41 @@ pub(super) fn count(job: JobState, open: &OpenTimes, end: Timestamp) -> Option<M
     Some(missed)
 }
 
-/// Returns the spans without a success that a later run has ended. Those of another schedule are left out.
-fn closed_gaps(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
-    let mut gaps = gaps_between_successes(job, calendar);
-    // Without a success of this schedule before it, only the last start knows how many times it has passed over.
-    if let Some(starts) = job.starts()
-        && starts.neighbours().is_none_or(|neighbours| calendar.has(neighbours.occurrence))
-        && successes(job).iter().all(|done| done.time >= starts.time || !calendar.has(*done))
-    {
-        let changed = job.schedule().and_then(|schedule| Some(schedule.earlier.as_ref()?.until));
-        let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.moved(-1))?.time));
-        let count = usize::try_from(starts.passed_over).unwrap_or(usize::MAX).min(MAX_PASSED_OVER);
-        gaps.extend(times.take(count + 1).last().max(changed).map(|first| first..starts.time));
+/// Returns the span that the last start has passed over, unless the events have the success before it.
+fn passed_over(job: JobState, calendar: &Calendar) -> Option<Range<Timestamp>> {
+    let starts = job.starts().filter(|starts| starts.neighbours().is_none_or(|own| calendar.has(own.occurrence)))?;
+    if successes(job).iter().any(|done| done.time < starts.time && calendar.has(*done)) {
+        return None;
     }
-    gaps
+    let changed = earlier_of(job).map(|earlier| earlier.until.max(calendar.counts_for(earlier.last).moved(1)));
+    let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.moved(-1))?.time));
+    let count = usize::try_from(starts.passed_over).unwrap_or(usize::MAX).min(MAX_PASSED_OVER);
+    times.take(count + 1).last().max(changed).map(|first| first..starts.time)
+}
+
+/// Returns the times of the `earlier` schedule that were open when the `present` one has replaced it.
+fn gaps_at_change(
+    job: JobState,
+    earlier: &EarlierSchedule,
+    calendar: &Calendar,
+    present: &Calendar,
+) -> Vec<Range<Timestamp>> {
+    // Only the events tell whether a host with the old line has succeeded after the change.
+    let is_cut = job.record.history_is_cut_at().is_some_and(|oldest| oldest > earlier.first);
+    if is_cut || job.due().is_some_and(|due| earlier.has_open_time(due)) {
+        return Vec::new();
+    }
+    let old_success = successes(job).into_iter().rfind(|done| calendar.has(*done));
+    let first = old_success.map_or(earlier.first, |done| done.next.max(earlier.first));
+    // The last old time is a gap of its own, because a run of the new schedule may have made up for it.
+    let last = earlier.last.time;
+    let end = if present.counts_for(earlier.last) > last { last } else { last.moved(1) };
+    vec![first..last, last.max(first)..end]
 }
 
 /// Returns the spans between the successes in the events, if both of their ends belong to this `calendar`.
 fn gaps_between_successes(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
-    // The holder of a lease that has expired could not note its time.
-    let first = job.record.events.iter().find(|event| event.ends_attempt());
-    let first = first.and_then(|end| occurrence_of(end).or_else(|| calendar.occurrence_at(end.began())));
+    let first = job.record.events.iter().find_map(occurrence_of);
     let mut open = first.filter(|first| calendar.has(*first)).map(|first| first.time);
     let mut gaps = Vec::new();
     for done in successes(job) {
@@ -132,6 +153,10 @@ fn successes(job: JobState) -> Vec<Occurrence> {
     successes.retain(|done| !job.is_far_ahead(done.time));
     successes.sort_by_key(|done| done.time);
     successes
+}
+
+fn earlier_of(job: JobState<'_>) -> Option<&EarlierSchedule> {
+    job.schedule()?.earlier.as_deref()
 }
 
 fn occurrence_of(end: &Event) -> Option<Occurrence> {

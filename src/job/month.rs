@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
+use super::missed::Gaps;
 use super::{JobState, Missed};
 use crate::model::{Counts, Failure, Period, Tally, Timestamp, Unit};
 
@@ -53,11 +54,11 @@ impl<'a> Month<'a> {
         let has_changed = self.job.schedule().is_some_and(|schedule| schedule.earlier.is_some());
         if self.job.due().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
             let start = stored.map_or(span.start, |stored| stored.until.max(span.start));
-            let open = self.missed_since_success.get_or_init(|| Missed::since_last_success(self.job));
+            let open = self.missed_since_success.get_or_init(|| Missed::new(self.job, Gaps::default()));
             missed = missed.saturating_add(count(open, start..span.end));
         }
         if self.counted(period).is_partial {
-            let in_events = || Some(Missed::since_last_success(self.job)?.with_gaps(self.job, |_| true));
+            let in_events = || Missed::new(self.job, Gaps::of(self.job));
             missed = missed.max(count(self.missed_in_events.get_or_init(in_events), span));
         }
         missed
@@ -65,12 +66,14 @@ impl<'a> Month<'a> {
 
     /// Returns the missed times that are known exactly, or `None` if the key has no schedule. [`Self::missed`] counts them, too.
     pub(crate) fn exactly_missed(&self) -> Option<Missed> {
-        let first_hour = Unit::Hour.last(Unit::Hour.kept(), self.job.now).next()?;
-        let is_counted = |time| {
-            let unit = if time < first_hour.start() { Unit::Day } else { Unit::Hour };
-            self.missed(unit.period_at(time), 1) > 0
-        };
-        Some(Missed::since_last_success(self.job)?.with_gaps(self.job, is_counted))
+        let mut gaps = Gaps::of(self.job);
+        // The events do not tell whether the job has had yet another schedule in a gap.
+        for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(unit.kept(), self.job.now)) {
+            if !self.counted(period).is_partial {
+                gaps.limit(&period.span(), self.missed(period, 0));
+            }
+        }
+        Missed::new(self.job, gaps)
     }
 
     /// Returns about when the first lease that was counted has begun. A fence is a time of the store.
