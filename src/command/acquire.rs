@@ -3,10 +3,10 @@
 //! The lease outlives dlock and expires unless it is renewed, on every store. The script renews and releases it by its
 //! id.
 
-use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::SystemTime;
+use std::{io, mem};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
@@ -32,26 +32,14 @@ use crate::store::{OpenMode, Store};
 use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
-pub(super) fn acquire(acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
+pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let settings = &Settings::from_args(global)?;
     let unreported = slips::show(config::slips::of_line(global, settings), false);
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
-    config::warn_of_lock_file(&acquire.key, &settings.store.value);
-    config::warn_of_descriptor(&acquire.key);
-    let (caller, program) = caller();
     let ttl = acquire.terms.ttl.clone();
-    let mut options = RequestOptions::from_args(config::key(&acquire.key)?, acquire.terms, program, settings)?;
-    if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
-        options.requester.pid = pid.unsigned_abs();
-    }
-    if acquire.replace {
-        replace::demand(&mut options)?;
-    }
-    // The lease belongs to no process, so no later one has to recognise its holder.
-    options.requester.process = None;
-    options.details.is_resource = true;
+    let mut options = read_options(&mut acquire, settings)?;
     let enclosing = EnclosingLeases::read()?;
     let keeper = match acquire.while_pid.map(|pid| Keeper::fork(pid, ttl.as_deref(), settings)).transpose()? {
         Some(Forked::Parent(status)) => return Ok(status),
@@ -141,6 +129,25 @@ pub(super) fn acquire(acquire: args::Acquire, global: &args::Global) -> Result<E
         _ => {}
     }
     failure.unwrap_or(Ok(ExitStatus::OK))
+}
+
+/// Returns the options of the request, in the name of the calling process. Takes the terms out of `acquire`.
+fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<RequestOptions, ExitError> {
+    config::warn_of_lock_file(&acquire.key, &settings.store.value);
+    config::warn_of_descriptor(&acquire.key);
+    let (caller, program) = caller();
+    let terms = mem::take(&mut acquire.terms);
+    let mut options = RequestOptions::from_args(config::key(&acquire.key)?, terms, program, settings)?;
+    if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
+        options.requester.pid = pid.unsigned_abs();
+    }
+    if acquire.replace {
+        replace::demand(&mut options)?;
+    }
+    // The lease belongs to no process, so no later one has to recognise its holder.
+    options.requester.process = None;
+    options.details.is_resource = true;
+    Ok(options)
 }
 
 /// Returns why an enclosing run keeps this process from the key, unless a signal arrives first.

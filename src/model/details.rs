@@ -14,6 +14,7 @@ pub(super) const TERMS_START: &str = r#""terms":{"#;
 
 /// What a request says besides its host, process and user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct Details {
     pub(crate) terms: Terms,
     /// Whether the request is that of a scheduled run for the key of its job.

@@ -31,7 +31,7 @@ pub(super) fn wrong_day(month: &Month, log: &Log) -> Option<Timestamp> {
             let range = least.max(drawn)..=possibly_missed.range(day.span()).count();
             !usize::try_from(shown.missed(*day, u64::MAX)).is_ok_and(|count| range.contains(&count))
         };
-        Unit::Day.last(Unit::Day.kept(), *now).find(is_wrong).map(|day| day.start())
+        Unit::Day.last(Unit::Day.kept(), *now).find(is_wrong).map(Period::start)
     })
 }
 

@@ -214,7 +214,9 @@ fn each_view_tells_what_has_happened_to_each_job() {
     assert!(night.at("03-01 00:30").run("ci", "acquire staging --ttl 500ms").status.success());
     night.run("ci", "wait -q staging").is(0, "", "");
     for day in 0..jobs[0].fates.len() {
-        jobs.iter().for_each(|job| job.play(&night, day));
+        for job in &jobs {
+            job.play(&night, day);
+        }
         night.at(&format!("03-{:02} 08:00", day + 1));
         let morning = Morning { night: &night, day, grace_hours: [1, 12][below(2)] };
         for job in &jobs {
