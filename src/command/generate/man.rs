@@ -29,11 +29,11 @@ pub(super) const DLOCK: Page = Page {
 
 const RUN: Page = Page {
     about: &[
-        "Acquires the lock KEY, runs CMD, and releases the lock when CMD ends. Only -c starts a shell. CMD uses \
-         dlock's stdin, stdout and stderr. CMD finds the name of the lock, the id of its lease and its fencing token \
-         in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. A dlock run of the same KEY inside CMD does not wait: it enters \
-         the lock again. The options -x, -e, -o, --exclusive, --close, --nb, --nonblocking and --timeout of flock(1) \
-         are accepted, too.",
+        "Acquires the lock KEY, runs CMD, and releases the lock when CMD ends. Only -c starts a shell, which is \
+         /bin/sh whatever SHELL says. CMD uses dlock's stdin, stdout and stderr. CMD finds the name of the lock, the id \
+         of its lease and its fencing token in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. A dlock run of the same KEY \
+         inside CMD does not wait: it enters the lock again. The options -x, -e, -o, --exclusive, --close, --nb, \
+         --nonblocking and --timeout of flock(1) are accepted, too.",
         "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, dlock \
          stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. If \
          dlock itself is killed, these processes are killed before another holder gets KEY. Background processes that \
@@ -154,8 +154,8 @@ const WAIT: Page = Page {
 const JOBS: Page = Page {
     about: &[
         "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each \
-         of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, paused, \
-         due, running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it. A new \
+         of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, skipped, \
+         paused, due, running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it. A new \
          job waits for its first scheduled time.",
         "With --json it prints one object with a list 'jobs', whose field names never change.",
     ],
