@@ -315,7 +315,7 @@ mod tests {
                 due: at,
                 at,
                 host,
-                is_by_hand: false,
+                by_hand_at: None,
                 earlier: None,
                 limits,
                 unknown,

@@ -33,6 +33,8 @@ pub(crate) struct Line {
     pub(crate) is_catch_up: bool,
     /// Whether a user reads the messages at once: stderr is a terminal, or this is a dry run.
     pub(crate) is_watched: bool,
+    /// Whether stdin is a terminal. A line of a crontab often redirects its output.
+    pub(crate) is_typed: bool,
     pub(crate) max_run: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,

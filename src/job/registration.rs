@@ -11,10 +11,10 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
     let job = check.job();
     let due = due(job, timetable, latest, present);
     // A line that does not wait is a pasted line of a crontab.
-    let is_pasted = check.line.is_catch_up || check.line.is_watched && check.line.on_busy == OnBusy::GiveUp;
-    let is_by_hand = is_pasted && job.schedule().is_none_or(|stored| stored.is_by_hand);
+    let is_pasted = check.line.is_catch_up || check.line.is_typed && check.line.on_busy == OnBusy::GiveUp;
+    let is_by_hand = is_pasted && job.schedule().is_none_or(Schedule::is_by_hand);
     if let Some(stored) = job.schedule()
-        && stored.is_by_hand == is_by_hand
+        && stored.is_by_hand() == is_by_hand
         && stored.due == due
         && job.due() == Some(due)
         && stored.limits == *limits
@@ -30,7 +30,7 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
         due,
         at: job.now,
         host: check.line.info.host.clone(),
-        is_by_hand,
+        by_hand_at: is_by_hand.then_some(job.now),
         earlier: earlier(job, timetable, due, first_possible(timetable, latest, present).min(present)),
         limits: *limits,
         unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),

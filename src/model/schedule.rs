@@ -24,9 +24,9 @@ pub struct Schedule {
     pub(crate) at: Timestamp,
     /// The host that stored it.
     pub(crate) host: String,
-    /// Whether only runs by hand have stored a schedule. The crontabs may then use another store.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_by_hand: bool,
+    /// The same as `at`, if only runs by hand have stored a schedule. Older versions keep it when they change `at`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) by_hand_at: Option<Timestamp>,
     /// The schedule before this one. It stays through further changes while the job has not succeeded for its times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) earlier: Option<Box<EarlierSchedule>>,
@@ -34,6 +34,13 @@ pub struct Schedule {
     pub(crate) limits: Limits,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+impl Schedule {
+    /// Returns whether only runs by hand have stored a schedule. The crontabs may then use another store.
+    pub(crate) fn is_by_hand(&self) -> bool {
+        self.by_hand_at == Some(self.at)
+    }
 }
 
 /// A schedule that was replaced. It tells which times the job has missed before the change.

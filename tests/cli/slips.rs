@@ -185,3 +185,11 @@ fn an_offset_whose_sign_posix_reverses_is_a_slip() {
     run("GMT+2").says(0, &["the time zone 'GMT+2' is -02:00"]);
     run("JST-9").is(0, "", "");
 }
+
+#[test]
+fn a_pasted_line_that_redirects_its_output_does_not_make_the_job_known_either() {
+    let store = Store::new();
+    let line = format!("'{}' run --cron k '{}' -- false >/dev/null 2>&1", crate::support::DLOCK, yearly());
+    at_terminal(&store, &mut store.dlock_of("sh", &["-c", &line]));
+    store.run(&["run", "--catch-up", "k", "--", "false"]).says(1, &["does not know the job 'k'"]);
+}

@@ -70,6 +70,7 @@ impl Job {
             on_busy,
             is_catch_up,
             is_watched: is_dry_run || io::stderr().is_terminal(),
+            is_typed: io::stdin().is_terminal(),
             max_run: plan.policy.max_run,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,

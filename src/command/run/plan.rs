@@ -13,7 +13,7 @@ use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
 use crate::job::Rule;
 use crate::job::programs::is_placeholder;
-use crate::model::{Key, LeaseId, Record};
+use crate::model::{Key, LeaseId, Record, Schedule};
 use crate::store::Store;
 
 /// What a run is going to do.
@@ -90,7 +90,7 @@ impl Plan {
         if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
             let stored = record.and_then(|record| record.schedule.as_deref());
             let timetable = catch_up.timetable(&self.options.request.key, stored, &self.settings)?;
-            if stored.is_none_or(|stored| stored.is_by_hand) && !is_placeholder(&self.options.request.requester) {
+            if stored.is_none_or(Schedule::is_by_hand) && !is_placeholder(&self.options.request.requester) {
                 advice::warn_of_unknown_job(&self.options.request.key, &self.settings);
             }
             self.job = Some(Job::new(Rule::Scheduled(Box::new(timetable)), &self.options, job_options));

@@ -320,6 +320,7 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
             on_busy: OnBusy::GiveUp,
             is_catch_up: false,
             is_watched: false,
+            is_typed: false,
             max_run: None,
             programs: None,
             emptied_file: None,
