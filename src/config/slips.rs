@@ -68,8 +68,8 @@ fn line_for_sh(command: &[OsString]) -> Option<&OsStr> {
 
 /// Returns a warning if a part of the URL that selects the locks has a placeholder or a stray character.
 fn odd_url(settings: &Settings) -> Option<String> {
-    // The identity has just these parts. But after an '&' in place of the '?', the database takes in the password.
-    let identity = Some(settings.store.value.identity()).filter(|identity| output::secrets(identity).is_empty())?;
+    // The identity has just these parts.
+    let identity = settings.store.value.identity();
     let (scheme, parts) = identity.split_once(':')?;
     let is_directory = ["file", "nfs"].contains(&scheme);
     let (part, mistake) = parts.split(['/', '?', '&', '=', ',']).find_map(|part| {
@@ -78,8 +78,10 @@ fn odd_url(settings: &Settings) -> Option<String> {
         let visible = if is_directory { None } else { visible_mistake(part) };
         Some((part, hidden.or(visible.map(String::from))?))
     })?;
+    // After an '&' or a ';' in place of the '?', the part may be a password.
+    let part = if output::secrets(&identity).is_empty() { format!("'{part}'") } else { "a part".into() };
     Some(format!(
-        "{}: '{part}' in the store's URL {mistake}; jobs that spell it in another way use other locks, so check the URL",
+        "{}: {part} in the store's URL {mistake}; jobs that spell it in another way use other locks, so check the URL",
         settings.store.from
     ))
 }

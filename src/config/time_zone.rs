@@ -41,8 +41,8 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
         )));
     }
     // The hint reads all files.
-    zone_files::check_directory(|_| true).map_err(config)?;
-    let message = format!("unknown time zone '{name}' ({from}); {}", zone_hint::hint(name));
+    let hint = zone_files::check_directory(|_| true).map_or_else(|why| why, |()| zone_hint::hint(name));
+    let message = format!("unknown time zone '{name}' ({from}); {hint}");
     Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
 }
 

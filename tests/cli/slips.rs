@@ -116,6 +116,7 @@ fn an_invisible_character_in_a_directory_is_a_slip_and_a_password_is_none() {
     for url in ["redis://:$ecret;@127.0.0.1:1", "mysql://u@127.0.0.1:1/d&password=$ecret"] {
         assert!(!dry_run(url).contains("ecret"), "{url}");
     }
+    assert!(dry_run("redis://127.0.0.1:1?prefix=a;password=x").contains("a part in the store's URL has a ';'"));
 }
 
 #[test(quick(file, redis), all(each_kind, quorum))]
