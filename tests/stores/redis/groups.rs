@@ -11,10 +11,11 @@ fn a_store_on_a_shared_group_sees_only_its_own_keys() {
     let see = |make: fn() -> Store, server: fn(&str) -> &'static Server| {
         let (one, other) = (make(), make());
         let name = |part: &str| format!("{}:{{k}}:{part}", one.prefix());
-        for part in ["record", "rest"] {
+        // With any other part, `dlock doctor` would find a foreign key in the tests that share these servers.
+        for part in ["record", "queue"] {
             server(&name(part)).ask(&["SET", &name(part), "1"]);
         }
-        assert!(one.keeps("k") && !one.is_untouched() && one.leftovers() == [name("rest")]);
+        assert!(one.keeps("k") && !one.is_untouched() && one.leftovers() == [name("queue")]);
         assert!(!other.keeps("k") && other.is_untouched() && other.leftovers() == [""; 0]);
     };
     see(Store::on_sentinels, |_| shared_sentinels().master());
