@@ -1,6 +1,6 @@
 //! The warning that dlock has killed processes after `--kill-after`.
 
-use nix::sys::signal::Signal::{SIGKILL, SIGSTOP, SIGTERM};
+use nix::sys::signal::Signal::{SIGINT, SIGKILL, SIGSTOP, SIGTERM};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
@@ -56,7 +56,8 @@ fn a_kill_that_the_user_demands_does_not_warn() {
     let mut dlock = store.holding("k", &["--ttl", "5m", "-k", "3m"], script);
     dlock.signal(SIGTERM);
     dlock.await_line("asked");
-    dlock.signal(SIGTERM);
+    // Another SIGTERM so soon would count as a copy of the first.
+    dlock.signal(SIGINT);
     assert_eq!(dlock.finish().stderr, "");
 }
 
