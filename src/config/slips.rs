@@ -70,6 +70,10 @@ fn line_for_sh(command: &[OsString]) -> Option<&OsStr> {
 fn odd_url(settings: &Settings) -> Option<String> {
     // The identity has just these parts.
     let identity = settings.store.value.identity();
+    // The checks would take a twentieth of a short run.
+    if identity.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/?&=,:.-_+".contains(&byte)) {
+        return None;
+    }
     let (scheme, parts) = identity.split_once(':')?;
     let is_directory = ["file", "nfs"].contains(&scheme);
     let (part, mistake) = parts.split(['/', '?', '&', '=', ',']).find_map(|part| {

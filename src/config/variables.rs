@@ -72,7 +72,7 @@ pub(super) fn warn_about_misspellings(global: &args::Global) {
     let is_used = |value: &OsStr, intended: &str| {
         flags.into_iter().flatten().any(|flag| flag == value) || env::var_os(intended).as_deref() == Some(value)
     };
-    for (name, value) in sys::variables() {
+    for (name, value) in sys::variables(b"Dd") {
         let Some(name) = name.to_str() else { continue };
         if let Some(intended) = intended(name).filter(|intended| !is_used(value, intended)) {
             log_warn!(UnknownVariable, "the variable {name} is not read; did you mean {intended}?");
@@ -85,8 +85,9 @@ pub(super) fn warn_about_misspellings(global: &args::Global) {
 /// A line that has the option may have taken its value from the variable.
 pub(super) fn named_after_options(global: &args::Global) -> Option<String> {
     let is_own = |name: &str| FOR_COMMANDS.contains(&name) || VARIABLES.iter().any(|(known, _)| *known == name);
-    let names =
-        sys::variables().filter(|(_, value)| !value.is_empty()).filter_map(|(name, _)| name.to_str().map(String::from));
+    let names = sys::variables(b"D")
+        .filter(|(_, value)| !value.is_empty())
+        .filter_map(|(name, _)| name.to_str().map(String::from));
     let mut names: Vec<String> =
         names.filter(|name| name.starts_with("DLOCK_") && !is_own(name) && intended(name).is_none()).collect();
     // To define the options takes time.
