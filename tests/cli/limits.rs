@@ -74,6 +74,14 @@ fn the_authorities_in_the_variables_of_openssl_have_a_limit() {
     }
 }
 
+/// The image of a container may set the variable, and lack the package.
+#[test(quick, crowd)]
+fn a_variable_that_names_no_authorities_gets_all_remedies() {
+    let (store, server) = (Store::new(), stranger());
+    run_at(&store, &format!("rediss://{}", server.address()), &[("SSL_CERT_FILE", "none")])
+        .says(78, &["'none' (SSL_CERT_FILE)", "correct the variable", "install the package ca-certificates", "?ca="]);
+}
+
 #[test(quick, crowd)]
 fn a_kubeconfig_that_grows_when_it_is_parsed_is_refused() {
     let store = Store::new();

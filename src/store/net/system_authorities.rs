@@ -42,12 +42,10 @@ pub(super) fn read() -> Result<RootCertStore, String> {
     if !roots.is_empty() {
         return Ok(roots);
     }
-    let remedy = "or name a file with '?ca=' or '?sslrootcert='";
+    let remedy = "install the package ca-certificates, or name a file with '?ca=' or '?sslrootcert='";
     Err(match faults.first() {
         Some(fault) => format!("{fault}; correct the variable, {remedy}"),
-        None => {
-            format!("this system has no trusted certificate authorities; install the package ca-certificates, {remedy}")
-        }
+        None => format!("this system has no trusted certificate authorities; {remedy}"),
     })
 }
 
