@@ -38,7 +38,7 @@ use crate::config::settings::Settings;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
-use crate::os::{forced_exit, progress, zone_files};
+use crate::os::{forced_exit, progress};
 use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
 #[cfg(feature = "nfs")]
@@ -103,10 +103,6 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         progress::show_with(|text| {
             output::live::draw(Stream::Stderr, &Vec::from_iter(text.map(|text| text.to_owned().into())));
         });
-    }
-    // These verbs load the zones of stored schedules.
-    if matches!(cli.verb, Subcommand::Jobs(_) | Subcommand::History(_)) {
-        zone_files::check_directory(|_| false).map_err(|why| ExitError::new(Code::Config, why))?;
     }
     let is_check = matches!(cli.verb, Subcommand::Doctor(_));
     // These verbs acquire no key that could remember a warning.

@@ -6,7 +6,6 @@ use crate::cli::args;
 use crate::exit::ExitError;
 use crate::job::{Calendar, Expression, Timetable, Zone};
 use crate::model::{Key, Limits, Schedule};
-use crate::os::zone_files;
 
 /// What the options of such a run say about its job.
 pub(crate) struct CatchUp {
@@ -54,7 +53,6 @@ impl CatchUp {
             return Ok(Timetable { calendar: Calendar::new(expression, zone), limits: self.limits });
         };
         let has = format!("'{key}' has the schedule '{}' in {}", stored.expression, stored.zone);
-        zone_files::check_directory(|name| stored.zone.ends_with(&*name.to_string_lossy())).map_err(config)?;
         let calendar = Calendar::of(stored).ok_or_else(|| config(format!("{has}, which only a newer dlock knows")))?;
         if self.expression.is_some() || self.zone.is_some() {
             let named = calendar.clone().with(self.expression, self.zone);

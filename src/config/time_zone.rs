@@ -28,8 +28,7 @@ pub(super) fn of_crontab() -> Option<Setting<String>> {
 /// An [`ExitError`] with code 64 if a flag names an unknown zone, and with 78 for all other problems.
 pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitError> {
     let wanted = named.map(|named| named.value.clone()).or_else(|| env::var("TZ").ok()).unwrap_or_default();
-    let file = wanted.rsplit(['/', ':']).next().unwrap_or_default();
-    zone_files::check_directory(|name| name.eq_ignore_ascii_case(file)).map_err(config)?;
+    zone_files::check(&wanted).map_err(config)?;
     let Some(Setting { value: name, from }) = named else { return local() };
     let found = if matches!(from, Origin::Variable(_)) { Zone::named_or_rule(name) } else { Zone::named(name) };
     if let Some(zone) = found {
@@ -41,7 +40,7 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
         )));
     }
     // The hint reads all files.
-    let hint = zone_files::check_directory(|_| true).map_or_else(|why| why, |()| zone_hint::hint(name));
+    let hint = zone_files::check_all().map_or_else(|why| why, |()| zone_hint::hint(name));
     let message = format!("unknown time zone '{name}' ({from}); {hint}");
     Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
 }

@@ -2,6 +2,8 @@
 
 use jiff::tz::{self, TimeZone};
 
+use crate::os::zone_files;
+
 /// A time zone with the name that users see.
 #[derive(Clone, Debug)]
 pub(crate) struct Zone {
@@ -14,8 +16,7 @@ impl Zone {
     pub(crate) fn named(name: &str) -> Option<Self> {
         // UTC needs no file.
         let is_utc = ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name));
-        let rules =
-            if is_utc { TimeZone::UTC } else { TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())? };
+        let rules = if is_utc { TimeZone::UTC } else { zone_files::load(name)? };
         Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
     }
 

@@ -1,9 +1,12 @@
-//! Checks the files of time zones before a library reads them. `jiff` reads any file to its end, and waits for a pipe.
+//! Loads time zones, and checks their files before that: `jiff` reads any file to its end, and waits for a pipe.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::{env, fs};
+
+use jiff::tz::TimeZone;
 
 /// The size of the largest zone file, in mebibytes. Real ones have a few kibibytes.
 const MAX_FILE_MIB: u64 = 1;
@@ -21,32 +24,56 @@ pub(crate) fn check_local() -> Result<(), String> {
     check_file(Path::new(path))
 }
 
-/// Checks the directory that `TZDIR` names, if it is set, and the files whose names `will_be_read`. `jiff` lists all of it.
+/// Loads the zone with this name. Returns `None` if this machine does not have it, or if it does not pass [`check`].
+pub(crate) fn load(name: &str) -> Option<TimeZone> {
+    check(name).ok()?;
+    TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())
+}
+
+/// Checks the directory that `TZDIR` names, if it is set, and the file of the zone with this name in it.
 ///
 /// # Errors
 /// A message that says why it is no directory of zone files.
-pub(crate) fn check_directory(will_be_read: impl Fn(&OsStr) -> bool) -> Result<(), String> {
-    let Some(top) = env::var_os("TZDIR").map(PathBuf::from) else { return Ok(()) };
-    let unfit = |why: String| {
-        format!("TZDIR='{}' is not a directory of zone files: {why}; correct or unset TZDIR", top.display())
-    };
-    let mut directories = vec![top.clone()];
-    let mut count = 0;
+pub(crate) fn check(name: &str) -> Result<(), String> {
+    let file = name.rsplit(['/', ':']).next().unwrap_or_default();
+    let is_wanted = |path: &&PathBuf| path.file_name().is_some_and(|name| name.eq_ignore_ascii_case(file));
+    files()?.iter().filter(is_wanted).try_for_each(|path| check_file(path)).map_err(|why| unfit(&why))
+}
+
+/// Does a [`check`] of all zones.
+///
+/// # Errors
+/// As for [`check`].
+pub(crate) fn check_all() -> Result<(), String> {
+    files()?.iter().try_for_each(|path| check_file(path)).map_err(|why| unfit(&why))
+}
+
+fn unfit(why: &str) -> String {
+    let directory = env::var_os("TZDIR").unwrap_or_default();
+    format!("TZDIR='{}' is not a directory of zone files: {why}; correct or unset TZDIR", directory.display())
+}
+
+/// Returns the files below `TZDIR`. `jiff` lists them, too, but without a limit.
+fn files() -> Result<&'static [PathBuf], String> {
+    static FILES: LazyLock<Option<Vec<PathBuf>>> = LazyLock::new(list);
+    FILES.as_deref().ok_or_else(|| unfit(&format!("it has more than {MAX_ENTRIES} entries")))
+}
+
+fn list() -> Option<Vec<PathBuf>> {
+    let mut directories = Vec::from_iter(env::var_os("TZDIR").map(PathBuf::from));
+    let (mut files, mut count) = (Vec::new(), 0);
     while let Some(directory) = directories.pop() {
         // `jiff` also skips what it cannot list.
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             count += 1;
             if count > MAX_ENTRIES {
-                return Err(unfit(format!("it has more than {MAX_ENTRIES} entries")));
+                return None;
             }
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                directories.push(entry.path());
-            } else if will_be_read(&entry.file_name()) {
-                check_file(&entry.path()).map_err(unfit)?;
-            }
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_directory { &mut directories } else { &mut files }.push(entry.path());
         }
     }
-    Ok(())
+    Some(files)
 }
 
 fn check_file(path: &Path) -> Result<(), String> {

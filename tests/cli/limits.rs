@@ -62,6 +62,25 @@ fn a_device_a_pipe_or_a_huge_file_is_not_read_as_a_time_zone() {
     finish(confined(&store, &job).env("TZ", "Asia/Tokyo").env("TZDIR", "/usr/share/zoneinfo")).is(0, "", "");
 }
 
+#[test]
+fn a_stored_zone_whose_file_is_a_device_counts_as_unknown() {
+    let store = Store::new();
+    fs::create_dir_all(store.path("zones/Asia")).expect("it can be made");
+    symlink("/dev/zero", store.path("zones/Asia/Tokyo")).expect("it can be made");
+    store.run(&["run", "--schedule", "@yearly", "--time-zone", "Asia/Tokyo", "k", "--", "true"]).is(0, "", "");
+    let next_time = || {
+        let jobs = finish(confined(&store, &["jobs", "--json"]).env("TZDIR", "zones"));
+        assert!(jobs.status.success() && jobs.stdout.contains("12-31T15:00:00"), "{jobs:#?}");
+    };
+    next_time();
+    mkfifo(&store.path("pipe"), Mode::S_IRWXU).expect("it can be made");
+    fs::rename(store.path("pipe"), store.path("zones/Asia/Tokyo")).expect("it can be moved");
+    next_time();
+    let job = ["run", "--schedule", "@yearly", "--time-zone", "UTC", "k", "--", "true"];
+    let run = finish(confined(&store, &job).env("TZDIR", "zones"));
+    assert!(run.status.code() == Some(75) && run.stderr.contains("has succeeded"), "{run:#?}");
+}
+
 #[test(quick, crowd)]
 fn the_authorities_in_the_variables_of_openssl_have_a_limit() {
     let (store, server) = (Store::new(), stranger());
