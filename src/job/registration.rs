@@ -31,7 +31,7 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
         at: job.now,
         host: check.line.info.host.clone(),
         by_hand_at: is_by_hand.then_some(job.now),
-        earlier: earlier(job, timetable, due, first_possible(timetable, latest, present).min(present)),
+        earlier: earlier(job, timetable, due, limits.first_possible(latest, present).min(present)),
         limits: *limits,
         unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
     }
@@ -52,11 +52,6 @@ fn earlier(job: JobState, timetable: &Timetable, due: Timestamp, until: Timestam
     Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
 }
 
-/// Returns the first time for which a run can still start.
-fn first_possible(timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
-    if timetable.limits.is_closed(latest.time, present) { latest.next } else { latest.time }
-}
-
 /// Returns the oldest time without a success.
 ///
 /// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
@@ -72,7 +67,7 @@ fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timest
     {
         return failed;
     }
-    let first_possible = first_possible(timetable, latest, present);
+    let first_possible = timetable.limits.first_possible(latest, present);
     known.map_or(first_possible, |known| known.min(first_possible)).max(not_before)
 }
 

@@ -1,9 +1,11 @@
 //! The state of a job with a schedule: when it is due, how its last attempt has ended, and whether it is overdue.
 //!
-//! The run of a job computes all times and stores them. So this needs neither the expression nor the zone.
+//! The run of a job computes all times and stores them. So this needs the expression and the zone only if
+//! the schedule has changed during a run.
 
 use std::time::Duration;
 
+use super::Calendar;
 use super::change::covers;
 use crate::model::{
     Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
@@ -32,6 +34,19 @@ pub(crate) struct Success<'a> {
     pub(crate) end: &'a Event,
     /// The scheduled time that the run was for.
     pub(crate) occurrence: Occurrence,
+}
+
+impl Success<'_> {
+    /// Returns the next time of a `schedule` that was stored while the run went on, and before the run's own next time.
+    fn next_after_change(self, schedule: &Schedule) -> Option<Timestamp> {
+        let Self { end, occurrence: done } = self;
+        if schedule.at <= end.began() || schedule.at >= end.at.min(done.next) {
+            return None;
+        }
+        let calendar = Calendar::of(schedule)?;
+        let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
+        Some(calendar.next_after(calendar.counts_for(done))?.max(first_possible))
+    }
 }
 
 /// The last attempt to run a job for its schedule.
@@ -109,11 +124,11 @@ impl<'a> JobState<'a> {
     pub(crate) fn due(self) -> Option<Timestamp> {
         let schedule = self.schedule()?;
         let is_valid = !self.is_far_ahead(schedule.at);
-        if let Some(Success { end, occurrence: done }) = self.success() {
+        if let Some(success @ Success { end, occurrence: done }) = self.success() {
             // A host with another time or zone has stored its schedule while the run went on.
             let is_shifted = end.at > schedule.at && covers(done, schedule.due, self.starts());
             if done.time >= schedule.due || is_shifted || !is_valid {
-                return Some(done.next);
+                return Some(success.next_after_change(schedule).unwrap_or(done.next));
             }
         }
         (is_valid || schedule.due <= self.now).then_some(schedule.due)

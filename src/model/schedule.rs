@@ -89,6 +89,11 @@ impl Limits {
     pub(crate) fn is_closed(self, time: Timestamp, now: Timestamp) -> bool {
         self.start_within().is_some_and(|window| now.since(time) > window)
     }
+
+    /// Returns the first time for which a run can still start. `latest` is the latest scheduled time at `now`.
+    pub(crate) fn first_possible(self, latest: Occurrence, now: Timestamp) -> Timestamp {
+        if self.is_closed(latest.time, now) { latest.next } else { latest.time }
+    }
 }
 
 /// The scheduled time that a run is for, and the one after it.

@@ -1,8 +1,8 @@
 //! A change of the schedule neither skips a run nor repeats one.
 
 use super::run_at;
-use crate::support::wall_clock::WallClock;
-use crate::support::{Done, Store};
+use crate::support::wall_clock::{WallClock, shift_to};
+use crate::support::{Done, Running, Store};
 
 /// A job whose line changes, in March 2025.
 struct Job {
@@ -42,6 +42,22 @@ fn a_time_that_both_schedules_have_gets_its_run() {
             assert!(job.starts(last, old, code) && job.starts(next, new, 0), "{old} with {code}");
         }
     }
+}
+
+#[test]
+fn a_run_that_outlasts_a_change_makes_the_job_due_at_a_time_of_the_new_schedule() {
+    let job = Job::new();
+    let shift = shift_to("2025-03-04T03:01Z".parse().expect("a time"));
+    let start = |schedule| {
+        let mut dlock = job.store.dlock(&["run", "-n", "k", "--schedule", schedule, "-c", "echo ready; cat"]);
+        Running::start(job.clock.shift(&mut dlock, shift))
+    };
+    let mut old = start("0 3 * * *");
+    old.await_line("ready");
+    assert_eq!(start("0 3 * * SUN").finish().status.code(), Some(75));
+    assert!(old.finish().status.success());
+    assert_eq!(job.at("05T06:00", "overdue k").status.code(), Some(0));
+    assert_eq!(job.at("09T06:00", "overdue k").status.code(), Some(1));
 }
 
 #[test]
