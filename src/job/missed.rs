@@ -17,6 +17,8 @@ pub(crate) struct Missed {
     open_end: Timestamp,
     /// The times before the last success.
     gaps: Gaps,
+    /// The spans for which only the number of missed times is known.
+    inexact: Vec<Range<Timestamp>>,
 }
 
 /// The spans without a success that a later run has ended, for the present schedule and for the one before it.
@@ -27,7 +29,7 @@ impl Missed {
     /// Returns the times in the `gaps`, and those that no success has followed yet. Returns `None` if the key has no schedule.
     pub(super) fn new(job: JobState, gaps: Gaps) -> Option<Self> {
         let open = OpenTimes::stored(job)?;
-        Some(Self { open_end: end_of_missed(job, &open), open, gaps })
+        Some(Self { open_end: end_of_missed(job, &open), open, gaps, inexact: Vec::new() })
     }
 
     /// Returns the number of missed times in a span, but at most `limit`.
@@ -37,7 +39,22 @@ impl Missed {
 
     /// Returns the first missed time that is not before `from`.
     pub(crate) fn first_from(&self, from: Timestamp) -> Option<Timestamp> {
-        self.gaps.first_from(from).into_iter().chain(self.open.times_in(from..self.open_end).next()).min()
+        let first =
+            self.gaps.first_from(from).into_iter().chain(self.open.times_in(from..self.open_end).next()).min()?;
+        self.inexact.iter().find(|span| span.contains(&first)).map_or(Some(first), |span| self.first_from(span.end))
+    }
+
+    /// Leaves out times of a period until it has no more of them than the runs have `counted`.
+    ///
+    /// The record does not tell each schedule that the job has had, but each run has counted by its own one.
+    pub(super) fn limit(&mut self, period: Period, counted: Option<&MissedTimes>) {
+        let count = counted.map_or(0, |counted| counted.get(period));
+        let mut span = period.span();
+        self.gaps.limit(&span, count);
+        span.end = span.end.min(counted.map(|counted| counted.until).unwrap_or_default());
+        if self.count_in(span.clone(), count.saturating_add(1)) > count {
+            self.inexact.push(span);
+        }
     }
 }
 
@@ -57,7 +74,7 @@ impl Gaps {
     }
 
     /// Removes the gaps that have times in a span, if they have more of them than the `counted` ones.
-    pub(super) fn limit(&mut self, span: &Range<Timestamp>, counted: u64) {
+    fn limit(&mut self, span: &Range<Timestamp>, counted: u64) {
         if count_in(span.clone(), counted.saturating_add(1), |from| self.first_from(from)) <= counted {
             return;
         }

@@ -8,7 +8,7 @@ use std::cell::OnceCell;
 
 use super::missed::Gaps;
 use super::{JobState, Missed};
-use crate::model::{Counts, Failure, Period, Tally, Timestamp, Unit};
+use crate::model::{Counts, Failure, MissedTimes, Period, Tally, Timestamp, Unit};
 
 /// The month of a key. It reads the events and the calendar only if it needs them.
 pub(crate) struct Month<'a> {
@@ -32,6 +32,10 @@ impl<'a> Month<'a> {
         self.tally.as_ref().map_or(Counts::UNKNOWN, |tally| tally.counts(period))
     }
 
+    fn counted_misses(&self) -> Option<&MissedTimes> {
+        self.job.starts()?.missed_times.as_ref()
+    }
+
     /// Returns the leases that have ended in a period.
     pub(crate) fn counts(&self, period: Period) -> Counts {
         let counted = self.counted(period);
@@ -49,7 +53,7 @@ impl<'a> Month<'a> {
     pub(crate) fn missed(&self, period: Period, enough: u64) -> u64 {
         let count = |missed: &Option<Missed>, span| missed.as_ref().map_or(0, |missed| missed.count_in(span, enough));
         let span = period.span();
-        let stored = self.job.starts().and_then(|starts| starts.missed_times.as_ref());
+        let stored = self.counted_misses();
         let mut missed = stored.map_or(0, |stored| stored.get(period));
         let has_changed = self.job.schedule().is_some_and(|schedule| schedule.earlier.is_some());
         if self.job.due().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
@@ -66,14 +70,13 @@ impl<'a> Month<'a> {
 
     /// Returns the missed times that are known exactly, or `None` if the key has no schedule. [`Self::missed`] counts them, too.
     pub(crate) fn exactly_missed(&self) -> Option<Missed> {
-        let mut gaps = Gaps::of(self.job);
-        // The events do not tell whether the job has had yet another schedule in a gap.
+        let mut missed = Missed::new(self.job, Gaps::of(self.job))?;
         for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(unit.kept(), self.job.now)) {
             if !self.counted(period).is_partial {
-                gaps.limit(&period.span(), self.missed(period, 0));
+                missed.limit(period, self.counted_misses());
             }
         }
-        Missed::new(self.job, gaps)
+        Some(missed)
     }
 
     /// Returns about when the first lease that was counted has begun. A fence is a time of the store.

@@ -14,6 +14,9 @@ pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// How far the clock of a host may be from that of the store.
+pub(super) const MAX_SKEW: Duration = Duration::from_secs(2);
+
 /// The start of 2027.
 const EPOCH: Timestamp = Timestamp::from_micros(1_798_761_600_000_000);
 
@@ -161,11 +164,12 @@ impl Times {
 impl Host {
     fn generate(dice: &mut Dice, span: &Range<Timestamp>, changes: &Range<Timestamp>, is_calm: bool) -> Self {
         let ticks: &[u32] = if is_calm { &[1, 5, 10, 10] } else { &[1, 5, 10, 10, 15, 60] };
+        let skew = u32::try_from(MAX_SKEW.as_micros()).expect("it is short");
         let has_outage = !is_calm && dice.one_in(3);
         Self {
             tick: MINUTE * dice.pick(ticks),
             delay: dice.up_to(Duration::from_secs(3)),
-            ahead: i64::from(dice.below(4_000_000)) - 2_000_000,
+            ahead: i64::from(dice.below(2 * skew)) - i64::from(skew),
             is_broken: !is_calm && dice.one_in(5),
             outage: if has_outage { part_of(dice, span) } else { span.end..span.end },
             change: changes.start.after(dice.up_to(changes.end.since(changes.start))),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::iter;
 
 use super::fleet::Log;
-use super::month::{HOUR, MINUTE, Month};
+use super::month::{HOUR, MAX_SKEW, Month};
 use super::properties::{has_success, needed_times};
 use crate::job::{self, JobState};
 use crate::model::{Period, Timestamp, Unit};
@@ -25,10 +25,7 @@ pub(super) fn wrong_day(month: &Month, log: &Log) -> Option<Timestamp> {
         let settled = now.before(HOUR * 3);
         let is_wrong = |day: &Period| {
             let least = surely_missed.range(day.span()).filter(|time| **time < settled).count();
-            // While the hosts differ, each run counts by its own schedule.
-            let is_mixed = day.start() <= log.changed_at.unwrap_or(*now) && month.transition().start < day.span().end;
-            let drawn = if is_mixed && !month.transition().is_empty() { 0 } else { drawn.range(day.span()).count() };
-            let range = least.max(drawn)..=possibly_missed.range(day.span()).count();
+            let range = least.max(drawn.range(day.span()).count())..=possibly_missed.range(day.span()).count();
             !usize::try_from(shown.missed(*day, u64::MAX)).is_ok_and(|count| range.contains(&count))
         };
         Unit::Day.last(Unit::Day.kept(), *now).find(is_wrong).map(Period::start)
@@ -51,14 +48,9 @@ fn surely_missed(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
 /// Returns the times that have had no success until `now`, of a schedule that the store may have had then.
 fn possibly_missed(month: &Month, log: &Log, now: Timestamp) -> BTreeSet<Timestamp> {
     let new_since = log.known_since[1].unwrap_or(Timestamp::from_micros(u64::MAX));
-    let first_new = month.new.times.iter().rfind(|time| **time <= new_since.after(MINUTE)).copied();
-    let changed_at = log.changed_at.unwrap_or(now).after(MINUTE);
-    // The success of an attempt that outlasts the change makes the job due at its next old time.
-    let last_old = log.attempts.iter().rfind(|attempt| attempt.started < changed_at && month.old.has(attempt.time));
-    let outlasting = last_old.filter(|attempt| attempt.succeeded >= log.changed_at);
-    let old_until =
-        outlasting.and_then(|attempt| month.old.calendar.next_after(attempt.time)).unwrap_or_default().max(changed_at);
-    let old = month.old.times.iter().filter(|time| **time <= old_until);
+    let first_new = month.new.times.iter().rfind(|time| **time <= new_since.after(MAX_SKEW)).copied();
+    let changed_at = log.changed_at.unwrap_or(now).after(MAX_SKEW);
+    let old = month.old.times.iter().filter(|time| **time <= changed_at);
     let new = month.new.times.iter().filter(|time| Some(**time) >= first_new);
     let is_done = |time: Timestamp| {
         log.attempts.iter().any(|attempt| attempt.time == time && attempt.succeeded.is_some_and(|end| end < now))
