@@ -1,7 +1,8 @@
 //! Finds `DLOCK_*` variables that dlock does not read: misspelled ones, and those that are named after options.
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{CStr, OsStr};
+use std::os::unix::ffi::OsStrExt as _;
 
 use crate::cli::{args, parser};
 use crate::codes::log_warn;
@@ -72,7 +73,7 @@ pub(super) fn warn_about_misspellings(global: &args::Global) {
     let is_used = |value: &OsStr, intended: &str| {
         flags.into_iter().flatten().any(|flag| flag == value) || env::var_os(intended).as_deref() == Some(value)
     };
-    for (name, value) in sys::variables(b"Dd") {
+    for (name, value) in candidates() {
         let Some(name) = name.to_str() else { continue };
         if let Some(intended) = intended(name).filter(|intended| !is_used(value, intended)) {
             log_warn!(UnknownVariable, "the variable {name} is not read; did you mean {intended}?");
@@ -80,14 +81,22 @@ pub(super) fn warn_about_misspellings(global: &args::Global) {
     }
 }
 
+/// Returns the names and values of the variables that may be meant for dlock. To split all others would slow each run.
+fn candidates() -> impl Iterator<Item = (&'static OsStr, &'static OsStr)> {
+    let entries = sys::environment().map(CStr::to_bytes).filter(|entry| matches!(entry.first(), Some(b'D' | b'd')));
+    entries.filter_map(|entry| {
+        let mut parts = entry.splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
+        parts.next().zip(parts.next())
+    })
+}
+
 /// Returns a warning if variables are named after options that the line lacks.
 ///
 /// A line that has the option may have taken its value from the variable.
 pub(super) fn named_after_options(global: &args::Global) -> Option<String> {
     let is_own = |name: &str| FOR_COMMANDS.contains(&name) || VARIABLES.iter().any(|(known, _)| *known == name);
-    let names = sys::variables(b"D")
-        .filter(|(_, value)| !value.is_empty())
-        .filter_map(|(name, _)| name.to_str().map(String::from));
+    let names =
+        candidates().filter(|(_, value)| !value.is_empty()).filter_map(|(name, _)| name.to_str().map(String::from));
     let mut names: Vec<String> =
         names.filter(|name| name.starts_with("DLOCK_") && !is_own(name) && intended(name).is_none()).collect();
     // To define the options takes time.

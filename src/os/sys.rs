@@ -140,14 +140,6 @@ pub(crate) fn environment() -> impl Iterator<Item = &'static CStr> {
     entries.fuse()
 }
 
-/// Returns the names and values of the variables in [`environment`] whose names begin with one of the `initials`.
-pub(crate) fn variables(initials: &[u8]) -> impl Iterator<Item = (&'static OsStr, &'static OsStr)> {
-    environment().map(CStr::to_bytes).filter(|entry| initials.contains(entry.first().unwrap_or(&0))).filter_map(|it| {
-        let mut parts = it.splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
-        parts.next().zip(parts.next())
-    })
-}
-
 /// Returns whether stdout was writable when the process was started.
 #[must_use]
 pub fn has_stdout() -> bool {
