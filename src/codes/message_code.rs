@@ -96,7 +96,7 @@ impl ToValue for MessageCode {
     }
 }
 
-/// Prints a warning with a code, even with `-q`.
+/// Prints a warning with a code, even with `-q`. This is for the modules of the library that must not use `output`.
 pub(crate) fn warn_even_if_quiet(code: MessageCode, message: &str) {
     // The macros of `log` would filter it by its level.
     let fields = [("code", code)];
