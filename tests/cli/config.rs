@@ -95,7 +95,9 @@ fn the_config_file_sets_kill_after() {
     let store = Store::new();
     let start = Instant::now();
     let stubborn = ["run", "--max-run", "0.1s", "k", "--", "sh", "-c", "trap '' TERM; sleep 60 & wait; sleep 60"];
-    run_with_config(&store, "store = 'LOCKS'\nttl = 600\nkill_after = '100ms'", &stubborn).says(124, &[]);
+    run_with_config(&store, "store = 'LOCKS'\nttl = 600\nkill_after = '100ms'", &stubborn)
+        .without_kill_warning()
+        .says(124, &[]);
     // The default is five seconds.
     assert_within!(start, Duration::from_secs(4));
 }

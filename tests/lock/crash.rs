@@ -10,9 +10,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use crate::support::tree::Tree;
-use crate::support::{
-    KILL_WARNING, Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for,
-};
+use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
 
 /// The number of holders that a test kills: on the file store, and on stores where each kill costs a TTL.
 ///
@@ -155,7 +153,10 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
     next.await_all();
     tree.dlock.signal(SIGCONT);
     // The message does not blame the store.
-    tree.dlock.finish().says(76, &["lost 'k': the lease was not renewed in time: dlock was suspended"]);
+    tree.dlock
+        .finish()
+        .without_kill_warning()
+        .says(76, &["lost 'k': the lease was not renewed in time: dlock was suspended"]);
     assert_eq!(store.status("k")["holders"][0]["pid"], next.dlock.pid().as_raw());
     next.dlock.signal(SIGKILL);
 }
@@ -177,11 +178,10 @@ fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
         done.is(0, &format!("{fence}\n"), "");
         assert_rule!(fence != last, "{fence} was given twice");
         last = last.max(fence);
-        let victim = victim.finish();
+        let victim = victim.finish().without_kill_warning();
         assert!(!victim.stdout.contains("overlap"), "{victim:#?}");
         // If the command had started, the guardian reports the kill.
-        let said: String = victim.stderr.split_inclusive('\n').filter(|line| !line.contains(KILL_WARNING)).collect();
-        assert!(["", KILLED_MESSAGE].contains(&&*said), "{victim:#?}");
+        assert!(["", KILLED_MESSAGE].contains(&&*victim.stderr), "{victim:#?}");
         // Where the store does not notice the death, the victim may still wait. Two in a row would take longer.
         if store.beats() {
             store.run(&["run", "-w", &limit, "k", "--", "true"]).is(0, "", "");
@@ -227,14 +227,14 @@ fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
     waiter.await_start();
     holder.is_gone();
     waiter.await_all();
-    holder.dlock.finish().says(124, &["'k'", "ran for 300ms"]);
+    holder.dlock.finish().without_kill_warning().says(124, &["'k'", "ran for 300ms"]);
 }
 
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let start = Instant::now();
     let stubborn = ["run", "--max-run", "0.1s", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
-    store.run(&stubborn).says(124, &["ran for 100ms"]);
+    store.run(&stubborn).without_kill_warning().says(124, &["ran for 100ms"]);
     let elapsed = start.elapsed();
     assert!(elapsed >= Duration::from_millis(800), "{elapsed:?}");
     assert_shorter!(elapsed, Duration::from_secs(10));
@@ -340,7 +340,7 @@ fn a_tree_of_400_processes_is_killed_quickly() {
     let holder = store.holding("k", &options, script);
     let done = holder.finish();
     // Scanning /proc again after each process would take many seconds, and dlock would consider its guardian frozen.
-    done.says(124, &["the command ran for 4s"]);
+    done.without_kill_warning().says(124, &["the command ran for 4s"]);
 }
 
 #[test(quick(file, redis), ci(each_kind))]

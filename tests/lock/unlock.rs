@@ -49,7 +49,7 @@ fn unlock_kills_the_tree_of_a_stubborn_command_before_the_next_one_starts(store:
     store.await_waiting("k", 1);
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     next.finish().is(0, "", "");
-    holder.finish().says(76, &["unlocked by"]);
+    holder.finish().without_kill_warning().says(76, &["unlocked by"]);
 }
 
 #[test(quick(file, redis), all(each_kind, quorum, pooler))]

@@ -401,7 +401,9 @@ fn dlock_works_as_the_first_process_of_a_pid_namespace() {
         run(&["k", "--", "sh", "-c", "exit 3"]).is(3, "", "");
         run(&["k", "--", "sh", "-c", "kill -TERM $$"]).is(143, "", "");
         let stubborn = "trap '' TERM; setsid sleep 60 & sleep 60; sleep 60";
-        run(&["--max-run", "0.2s", "-k", "0.2", "k", "--", "sh", "-c", stubborn]).says(124, &["stopping it"]);
+        run(&["--max-run", "0.2s", "-k", "0.2", "k", "--", "sh", "-c", stubborn])
+            .without_kill_warning()
+            .says(124, &["stopping it"]);
         // The kernel cuts this name within a character.
         let renamed = "exec 2>&-; printf резервирование >/proc/self/comm; sleep 10 && echo survived";
         let stopping = "dlock: 'k': the command ran for 200ms; stopping it\n";

@@ -137,7 +137,10 @@ fn a_guardian_that_cannot_read_its_signals_stops_the_command() {
     kill(Pid::from_raw(guardian), SIGWINCH).expect("it runs");
     wait_for("a failed call", || injection.count() > 0);
     drop(injection);
-    holder.finish().says(71, &["the guardian cannot read its signals: out of memory; stopping the command"]);
+    holder
+        .finish()
+        .without_kill_warning()
+        .says(71, &["the guardian cannot read its signals: out of memory; stopping the command"]);
     assert_rule!(!is_alive(job));
 }
 

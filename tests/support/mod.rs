@@ -533,6 +533,14 @@ impl Done {
         Assert::new(output).code(code).stdout(stdout.to_owned()).stderr(stderr.to_owned());
     }
 
+    /// Removes one [`KILL_WARNING`], for a command that ignores SIGTERM.
+    pub(crate) fn without_kill_warning(mut self) -> Self {
+        if let Some(line) = self.stderr.split_inclusive('\n').find(|line| line.contains(KILL_WARNING)) {
+            self.stderr = self.stderr.replacen(line, "", 1);
+        }
+        self
+    }
+
     /// Checks that `dlock setup` has succeeded without a message, and returns the id that it has printed.
     #[track_caller]
     pub(crate) fn store_id(&self) -> &str {
@@ -543,14 +551,11 @@ impl Done {
     }
 
     /// Checks the exit code, and that stderr is one line that begins with `dlock: ` and contains all of `words`.
-    ///
-    /// A [`KILL_WARNING`] may follow, because each `Tree` has a process that ignores SIGTERM.
     #[track_caller]
     pub(crate) fn says(&self, code: i32, words: &[&str]) {
         self.observe(code, &self.stdout);
         assert_eq!(self.status.code(), Some(code), "{self:#?}");
-        let lines = self.stderr.lines().filter(|line| !line.contains(KILL_WARNING));
-        assert!(self.stderr.starts_with("dlock: ") && lines.count() == 1, "{self:#?}");
+        assert!(self.stderr.starts_with("dlock: ") && self.stderr.lines().count() == 1, "{self:#?}");
         for word in words {
             assert!(self.stderr.contains(word), "{word:?} is missing: {self:#?}");
         }

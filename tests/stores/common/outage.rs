@@ -21,7 +21,7 @@ fn ends_in_time(mut store: Store, cause_outage: impl FnOnce(&mut Store)) -> Stor
     let gone = tree.await_set_end(&store);
     assert!(gone < end, "the tree lived for {:?} too long", gone.duration_since(end));
     tree.is_gone();
-    tree.dlock.finish().says(76, &["lost 'k'"]);
+    tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
     store
 }
 

@@ -31,7 +31,7 @@ fn a_revoked_lease_ends_the_command_before_the_next_one_starts() {
         tree.is_gone();
         next.await_all();
         assert_shorter!(revoked.elapsed().expect("it has passed"), Duration::from_secs(11));
-        tree.dlock.finish().says(76, &["lost 'k'"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         next.dlock.signal(SIGKILL);
     });
 }
@@ -59,8 +59,8 @@ fn waiters_let_a_command_end_if_its_lease_is_revoked_after_a_renewal_or_a_hand_o
         revoke();
         third.finish().is(0, "third\n", "");
         first.await_line("first");
-        first.finish().says(76, &["lost 'k'"]);
-        second.finish().says(76, &["lost 'k'"]);
+        first.finish().without_kill_warning().says(76, &["lost 'k'"]);
+        second.finish().without_kill_warning().says(76, &["lost 'k'"]);
     });
 }
 
@@ -80,7 +80,7 @@ fn a_new_client_waits_for_the_end_of_a_revoked_lease() {
             store
                 .run(&["run", "-w", "60", "k", "--", "sh", "-c", &format!("{}; echo next", store.alone())])
                 .is(0, "next\n", "");
-            first.finish().says(76, &["lost 'k'"]);
+            first.finish().without_kill_warning().says(76, &["lost 'k'"]);
         }
     });
 }
@@ -128,7 +128,7 @@ fn leases_that_are_revoked_at_once_each_end_their_command_before_the_next_one_st
         for (tree, waiter) in trees.into_iter().zip(waiters) {
             waiter.finish().is(0, "in\n", "");
             tree.is_gone();
-            tree.dlock.finish().says(76, &["lost 'k'"]);
+            tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         }
     });
 }

@@ -59,7 +59,7 @@ fn a_holder_on_an_isolated_member_is_stopped_before_the_next_one_starts() {
         // The second command prints `overlap` if a process of the first one is still alive.
         let next = store_at(&other).waiting("k", &PATIENT, &format!("{}; echo in", near.alone()));
         store.etcd().cut_off(isolated, &proxies);
-        tree.dlock.finish().says(76, &["lost 'k'"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         let done = next.finish();
         assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");
         proxies.iter().for_each(Proxy::heal);
@@ -114,7 +114,7 @@ fn a_holder_without_a_connection_is_stopped_before_the_next_one_starts() {
     assert_shorter!(gone, Duration::from_secs(3), "the command ended late after the cut");
     next.finish().is(0, "in\n", "");
     tree.is_gone();
-    tree.dlock.finish().says(76, &["lost 'k'", "did not answer"]);
+    tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'", "did not answer"]);
 }
 
 #[test(all(etcd), calm)]

@@ -45,7 +45,7 @@ fn a_run_survives_a_restart_of_the_server_and_ends_in_time_without_one() {
     server.kill();
     let end = SystemTime::now() + Duration::from_secs(3);
     assert!(tree.await_set_end(&store) < end);
-    tree.dlock.finish().says(76, &["lost 'k'"]);
+    tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
 }
 
 #[test(all(kubernetes))]

@@ -242,6 +242,6 @@ fn a_full_server_starts_no_commands_and_ends_running_ones_in_time() {
         refused.expect("the server runs full").says(69, &["insufficient resources", full]);
         store.await_end_of_tree();
         tree.is_gone();
-        tree.dlock.finish().says(76, &["lost 'k': its lease of", full]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k': its lease of", full]);
     });
 }

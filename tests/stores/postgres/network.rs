@@ -106,5 +106,8 @@ fn a_network_failure_longer_than_a_lease_ends_the_command_before_the_lease() {
     let ended = tree.await_set_end(&far);
     assert!(ended < lease_end(&near).max(end), "the tree ends before the lease");
     waiter.finish().is(0, "in\n", "");
-    tree.dlock.finish().says(76, &["lost 'k'", "was not renewed for", "postgres at", "stopping the command"]);
+    tree.dlock
+        .finish()
+        .without_kill_warning()
+        .says(76, &["lost 'k'", "was not renewed for", "postgres at", "stopping the command"]);
 }

@@ -172,7 +172,7 @@ fn freeze_server(program: &'static str) {
             tree.dlock.signal(SIGCONT);
         }
         for tree in trees {
-            tree.dlock.finish().says(76, &["lost 'k'"]);
+            tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         }
     }
 }
@@ -264,7 +264,7 @@ fn dlock_ends_the_command_in_time_if_the_guardian_and_the_server_are_frozen() {
         store.server().freeze();
         let end = SystemTime::now() + Duration::from_secs(4);
         assert!(store.await_end_of_tree() < end, "the tree outlived its lease");
-        tree.dlock.finish().says(76, &["lost 'k'"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         store.server().thaw();
     });
 }

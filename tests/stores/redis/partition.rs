@@ -113,7 +113,7 @@ fn an_isolated_master_grants_only_leases_that_need_no_replica() {
         // either.
         next.finish().is(0, "in\n", "");
         tree.is_gone();
-        tree.dlock.finish().says(76, &["lost 'k'"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
         let refused = confirmed.run(&["run", "--store-timeout", "1", "other", "--", "echo", "in"]);
         assert_eq!((refused.status.code(), &*refused.stdout), (Some(69), ""), "{refused:#?}");
         // Without that option two clients hold a key at once, and neither notices.
@@ -137,7 +137,7 @@ fn isolate_node(reads: &str) {
     let end = (reads == "yes").then(|| replicated_lease_end(&cluster.nodes[index]).expect("it is held"));
     assert!(end.is_none_or(|end| gone < end), "{gone:?} {end:?}");
     tree.is_gone();
-    tree.dlock.finish().says(76, &["lost 'k': its lease of "]);
+    tree.dlock.finish().without_kill_warning().says(76, &["lost 'k': its lease of "]);
     let refused = store.run(&["run", "--store-timeout", "1", "k", "--", "echo", "in"]);
     assert_eq!((refused.status.code(), &*refused.stdout), (Some(69), ""), "{refused:#?}");
     others().for_each(Server::thaw);

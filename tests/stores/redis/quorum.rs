@@ -176,7 +176,7 @@ fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases
             store.run(&newcomer).says(69, &[&names[0], &names[1], words]);
             wait_for("the end of the tree", || !is_alive(tree));
             assert_within!(start, Duration::from_secs(2));
-            holder.finish().says(76, &["lost 'k'", &names[0], words]);
+            holder.finish().without_kill_warning().says(76, &["lost 'k'", &names[0], words]);
         });
     }
 }

@@ -119,7 +119,7 @@ fn a_command_ends_before_the_last_lease_that_a_replica_confirmed() {
         let gone = tree.await_set_end(&store);
         assert!(gone <= end, "the tree lived for {:?} too long", gone.duration_since(end));
         tree.is_gone();
-        tree.dlock.finish().says(76, &["lost 'k'", "0 of 1 replica acknowledged"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'", "0 of 1 replica acknowledged"]);
         // New commands do not start either, and their unconfirmed leases are released.
         let refused = store.run(&["--store-timeout", "1", "run", "other", "--", "echo", "started"]);
         refused.says(69, &["0 of 1 replica acknowledged"]);

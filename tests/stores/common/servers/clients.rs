@@ -27,7 +27,7 @@ fn check_resumed_holder(store: &Store, ttl: &str) {
     next.await_all();
     let waiting = store.waiting("k", &BOUNDED, "echo third");
     tree.dlock.signal(SIGCONT);
-    tree.dlock.finish().says(76, &["lost 'k'"]);
+    tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'"]);
     await_renewal(store);
     assert_eq!(store.status("k")["holders"][0]["pid"], next.dlock.pid().as_raw());
     assert_eq!(store.queue("k"), [waiting.pid().as_raw()]);

@@ -108,7 +108,7 @@ fn a_server_frozen_for_longer_than_a_lease_ends_the_command_before_the_lease(kin
         freeze(kind, &store);
         let end = SystemTime::now() + Duration::from_secs(3);
         assert!(tree.await_set_end(&store) < end, "the tree ends before the lease");
-        tree.dlock.finish().says(76, &["lost 'k'", "did not answer in time"]);
+        tree.dlock.finish().without_kill_warning().says(76, &["lost 'k'", "did not answer in time"]);
         // A new client does not hang on the frozen server.
         store.run(&["run", "--store-timeout", "1", "k", "--", "true"]).says(69, &["did not answer in time"]);
         assert_within!(start, Duration::from_secs(8));
