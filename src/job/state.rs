@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::Calendar;
 use super::change::covers;
+use super::{Calendar, Zone};
 use crate::model::{
     Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
 };
@@ -43,6 +43,8 @@ impl Success<'_> {
         if schedule.at <= end.began() || schedule.at >= end.at.min(done.next) {
             return None;
         }
+        // Without the zone, the run knows better when the clocks change.
+        Zone::named_or_rule(&schedule.zone)?;
         let calendar = Calendar::of(schedule)?;
         let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
         Some(calendar.next_after(calendar.counts_for(done))?.max(first_possible))

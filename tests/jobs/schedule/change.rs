@@ -1,8 +1,10 @@
 //! A change of the schedule neither skips a run nor repeats one.
 
+use std::fs;
+
 use super::run_at;
 use crate::support::wall_clock::{WallClock, shift_to};
-use crate::support::{Done, Running, Store};
+use crate::support::{Done, Running, Store, finish};
 
 /// A job whose line changes, in March 2025.
 struct Job {
@@ -28,6 +30,19 @@ impl Job {
     fn starts(&self, time: &str, schedule: &str, code: u8) -> bool {
         self.run(time, schedule, code).stdout == "ran\n"
     }
+
+    /// Lets a run with the `old` options succeed, after one with the `new` options has found it at work.
+    fn change_during_run(&self, time: &str, old: &[&str], new: &[&str]) {
+        let shift = shift_to(format!("2025-03-{time}Z").parse().expect("a time"));
+        let start = |options| {
+            let mut dlock = self.store.dlock(&["run", "-n", "k", "-c", "echo ready; cat"]);
+            Running::start(self.clock.shift(dlock.args(options), shift))
+        };
+        let mut old = start(old);
+        old.await_line("ready");
+        assert_eq!(start(new).finish().status.code(), Some(75));
+        assert!(old.finish().status.success());
+    }
 }
 
 #[test]
@@ -47,17 +62,23 @@ fn a_time_that_both_schedules_have_gets_its_run() {
 #[test]
 fn a_run_that_outlasts_a_change_makes_the_job_due_at_a_time_of_the_new_schedule() {
     let job = Job::new();
-    let shift = shift_to("2025-03-04T03:01Z".parse().expect("a time"));
-    let start = |schedule| {
-        let mut dlock = job.store.dlock(&["run", "-n", "k", "--schedule", schedule, "-c", "echo ready; cat"]);
-        Running::start(job.clock.shift(&mut dlock, shift))
-    };
-    let mut old = start("0 3 * * *");
-    old.await_line("ready");
-    assert_eq!(start("0 3 * * SUN").finish().status.code(), Some(75));
-    assert!(old.finish().status.success());
+    job.change_during_run("04T03:01", &["--schedule", "0 3 * * *"], &["--schedule", "0 3 * * SUN"]);
     assert_eq!(job.at("05T06:00", "overdue k").status.code(), Some(0));
     assert_eq!(job.at("09T06:00", "overdue k").status.code(), Some(1));
+}
+
+#[test]
+fn a_host_without_the_zone_trusts_the_next_time_of_a_run_that_outlasts_a_change() {
+    let job = Job::new();
+    let line = ["--schedule", "0 3 * * *", "--time-zone", "Europe/Berlin", "--attempts", "3"];
+    job.change_during_run("29T02:01", &line[..4], &line);
+    let zones = job.store.path("zones");
+    fs::create_dir(&zones).expect("it can be made");
+    fs::copy("/usr/share/zoneinfo/UTC", zones.join("UTC")).expect("tzdata is installed");
+    // Summer time begins in that night.
+    let mut overdue = job.store.dlock(&["overdue", "k"]);
+    let shift = shift_to("2025-03-30T02:30Z".parse().expect("a time"));
+    assert_eq!(finish(job.clock.shift(overdue.env("TZDIR", zones), shift)).status.code(), Some(1));
 }
 
 #[test]
