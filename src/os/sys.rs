@@ -166,6 +166,9 @@ pub fn words(error: &io::Error) -> String {
 /// Returns how many seconds local time is ahead of UTC, at a time in seconds since the epoch.
 #[must_use]
 pub fn utc_offset(time: i64) -> i64 {
+    if !super::zone_files::is_local_fit() {
+        return 0;
+    }
     let mut local = MaybeUninit::<libc::tm>::zeroed();
     // SAFETY: localtime_r writes to `local` only. If it fails, `local` stays zeroed, which is a valid value.
     unsafe {

@@ -14,14 +14,26 @@ const MAX_FILE_MIB: u64 = 1;
 /// The most entries below `TZDIR`. With its copies in `posix` and `right`, the database has about 2,000.
 const MAX_ENTRIES: usize = 20_000;
 
-/// Checks the file that `TZ` may name, or else `/etc/localtime`.
+/// Checks the file that `TZ` may name, or else `/etc/localtime`, and the file of that zone in `TZDIR`.
 ///
 /// # Errors
 /// Why that cannot be a zone file. A missing file is no error, because `TZ` may be a name or a rule.
 pub(crate) fn check_local() -> Result<(), String> {
     let variable = env::var_os("TZ").unwrap_or_else(|| "/etc/localtime".into());
     let path = variable.as_bytes().strip_prefix(b":").map_or(&*variable, OsStr::from_bytes);
-    check_file(Path::new(path))
+    let path = Path::new(path);
+    check_file(path)?;
+    let Some(directory) = env::var_os("TZDIR").map(PathBuf::from) else { return Ok(()) };
+    // A link to a file of the database stands for the name of that zone.
+    let target = path.read_link().unwrap_or_default();
+    let name = target.to_str().and_then(|target| target.rsplit_once("zoneinfo/"));
+    check_file(&directory.join(name.map_or(path, |(_, name)| Path::new(name))))
+}
+
+/// Returns whether the local zone passes [`check_local`], so that the C library may read it.
+pub(super) fn is_local_fit() -> bool {
+    static IS_FIT: LazyLock<bool> = LazyLock::new(|| check_local().is_ok());
+    *IS_FIT
 }
 
 /// Loads the zone with this name. Returns `None` if this machine does not have it, or if it does not pass [`check`].

@@ -63,6 +63,17 @@ fn a_device_a_pipe_or_a_huge_file_is_not_read_as_a_time_zone() {
 }
 
 #[test]
+fn a_view_shows_utc_if_the_local_zone_is_a_pipe() {
+    let store = Store::new();
+    mkfifo(&store.path("pipe"), Mode::S_IRWXU).expect("it can be made");
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    for zone in [store.path("pipe"), "pipe".into()] {
+        let history = finish(confined(&store, &["history", "k"]).env("TZ", zone).env("TZDIR", store.dir.path()));
+        assert!(history.status.success() && history.stdout.contains("+00"), "{history:#?}");
+    }
+}
+
+#[test]
 fn a_stored_zone_whose_file_is_a_device_counts_as_unknown() {
     let store = Store::new();
     fs::create_dir_all(store.path("zones/Asia")).expect("it can be made");
