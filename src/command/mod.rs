@@ -38,7 +38,8 @@ use crate::config::settings::Settings;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
-use crate::os::{forced_exit, progress};
+use crate::job::Zone;
+use crate::os::{forced_exit, progress, zone_files};
 use crate::output::{self, Level, Stream, Verbosity};
 use crate::signal::PendingSignal;
 #[cfg(feature = "nfs")]
@@ -104,6 +105,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
             output::live::draw(Stream::Stderr, &Vec::from_iter(text.map(|text| text.to_owned().into())));
         });
     }
+    Zone::check_files_with(|name| zone_files::check(name).is_ok());
     let is_check = matches!(cli.verb, Subcommand::Doctor(_));
     // These verbs acquire no key that could remember a warning.
     let settings = || {

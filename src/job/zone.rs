@@ -1,8 +1,11 @@
 //! The time zone of a schedule.
 
+use std::sync::OnceLock;
+
 use jiff::tz::{self, TimeZone};
 
-use crate::os::zone_files;
+/// Tells whether the file of the zone with a name may be read.
+static MAY_READ: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// A time zone with the name that users see.
 #[derive(Clone, Debug)]
@@ -12,11 +15,20 @@ pub(crate) struct Zone {
 }
 
 impl Zone {
+    /// Makes each zone that does not pass this check unknown. A stored schedule can name any zone.
+    pub(crate) fn check_files_with(may_read: fn(&str) -> bool) {
+        MAY_READ.get_or_init(|| may_read);
+    }
+
     /// Returns the zone with this name, or `None` if this machine does not have it.
     pub(crate) fn named(name: &str) -> Option<Self> {
         // UTC needs no file.
         let is_utc = ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name));
-        let rules = if is_utc { TimeZone::UTC } else { zone_files::load(name)? };
+        if !is_utc && MAY_READ.get().is_some_and(|may_read| !may_read(name)) {
+            return None;
+        }
+        let rules =
+            if is_utc { TimeZone::UTC } else { TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())? };
         Some(Self { name: rules.iana_name().unwrap_or(name).to_owned(), rules })
     }
 

@@ -1,12 +1,10 @@
-//! Loads time zones, and checks their files before that: `jiff` reads any file to its end, and waits for a pipe.
+//! Checks the files of time zones before a library reads them. `jiff` reads any file to its end, and waits for a pipe.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{env, fs};
-
-use jiff::tz::TimeZone;
 
 /// The size of the largest zone file, in mebibytes. Real ones have a few kibibytes.
 const MAX_FILE_MIB: u64 = 1;
@@ -34,12 +32,6 @@ pub(crate) fn check_local() -> Result<(), String> {
 pub(super) fn is_local_fit() -> bool {
     static IS_FIT: LazyLock<bool> = LazyLock::new(|| check_local().is_ok());
     *IS_FIT
-}
-
-/// Loads the zone with this name. Returns `None` if this machine does not have it, or if it does not pass [`check`].
-pub(crate) fn load(name: &str) -> Option<TimeZone> {
-    check(name).ok()?;
-    TimeZone::get(name).ok().filter(|rules| !rules.is_unknown())
 }
 
 /// Checks the directory that `TZDIR` names, if it is set, and the file of the zone with this name in it.
@@ -81,8 +73,11 @@ fn list() -> Option<Vec<PathBuf>> {
             if count > MAX_ENTRIES {
                 return None;
             }
-            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_directory { &mut directories } else { &mut files }.push(entry.path());
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(entry.path());
+            } else {
+                files.push(entry.path());
+            }
         }
     }
     Some(files)

@@ -186,11 +186,8 @@ fn only_compat_uses_the_released_command_line() {
 #[test]
 fn the_rules_of_a_job_read_no_clock_and_print_nothing() {
     for Source { path, text } in sources().into_iter().filter(|source| source.module() == "job") {
-        // A stored schedule names its zone. All zones come through the one function that checks their files.
-        let text = if path == "job/zone.rs" { text.replace("use crate::os::zone_files;", "") } else { text };
         assert!(imports(&text).iter().all(|import| ["job", "model"].contains(&&**import)), "{path} imports more");
-        for effect in ["::now()", ".elapsed()", "log::", "println!", "std::env", "std::fs", "std::io", "TimeZone::get"]
-        {
+        for effect in ["::now()", ".elapsed()", "log::", "println!", "std::env", "std::fs", "std::io"] {
             let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
             assert!(!code.any(|line| line.contains(effect)), "{path} has '{effect}'");
         }
