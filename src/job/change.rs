@@ -3,10 +3,11 @@
 //! A success or an attempt covers all times up to its own. It also counts for the next time of the new schedule, if the change
 //! has only moved its time there.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::Calendar;
-use crate::model::{Neighbours, Occurrence, Starts, Timestamp};
+use super::{Calendar, Zone};
+use crate::model::{Neighbours, Occurrence, Schedule, Starts, Timestamp};
 
 /// How far a change may move a time whose neighbours are unknown, because version 0.4.0 has stored it.
 const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
@@ -37,6 +38,20 @@ pub(super) fn covers(run: Occurrence, time: Timestamp, starts: Option<&Starts>) 
         Some(later) if later.occurrence.time == time => is_moved(run, later),
         _ => is_in_first_half(run, time) && time.since(run.time) <= MAX_SHIFT,
     }
+}
+
+/// Returns when a job is due after a successful `run`, if the `schedule` was stored in the `span` of that run.
+///
+/// Returns `None` if the next time of the run itself holds.
+pub(super) fn next_after_change(run: Occurrence, span: Range<Timestamp>, schedule: &Schedule) -> Option<Timestamp> {
+    if schedule.at <= span.start || schedule.at >= span.end.min(run.next) {
+        return None;
+    }
+    // If this host lacks the zone, the calendar is an hour off after a change of the clocks.
+    Zone::named_or_rule(&schedule.zone)?;
+    let calendar = Calendar::of(schedule)?;
+    let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
+    Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible))
 }
 
 impl Calendar {

@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-use super::change::covers;
-use super::{Calendar, Zone};
+use super::change::{covers, next_after_change};
 use crate::model::{
     Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
 };
@@ -34,21 +33,6 @@ pub(crate) struct Success<'a> {
     pub(crate) end: &'a Event,
     /// The scheduled time that the run was for.
     pub(crate) occurrence: Occurrence,
-}
-
-impl Success<'_> {
-    /// Returns the next time of a `schedule` that was stored while the run went on, and before the run's own next time.
-    fn next_after_change(self, schedule: &Schedule) -> Option<Timestamp> {
-        let Self { end, occurrence: done } = self;
-        if schedule.at <= end.began() || schedule.at >= end.at.min(done.next) {
-            return None;
-        }
-        // Without the zone, the run knows better when the clocks change.
-        Zone::named_or_rule(&schedule.zone)?;
-        let calendar = Calendar::of(schedule)?;
-        let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
-        Some(calendar.next_after(calendar.counts_for(done))?.max(first_possible))
-    }
 }
 
 /// The last attempt to run a job for its schedule.
@@ -126,11 +110,11 @@ impl<'a> JobState<'a> {
     pub(crate) fn due(self) -> Option<Timestamp> {
         let schedule = self.schedule()?;
         let is_valid = !self.is_far_ahead(schedule.at);
-        if let Some(success @ Success { end, occurrence: done }) = self.success() {
+        if let Some(Success { end, occurrence: done }) = self.success() {
             // A host with another time or zone has stored its schedule while the run went on.
             let is_shifted = end.at > schedule.at && covers(done, schedule.due, self.starts());
             if done.time >= schedule.due || is_shifted || !is_valid {
-                return Some(success.next_after_change(schedule).unwrap_or(done.next));
+                return Some(next_after_change(done, end.began()..end.at, schedule).unwrap_or(done.next));
             }
         }
         (is_valid || schedule.due <= self.now).then_some(schedule.due)
