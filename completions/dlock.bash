@@ -840,7 +840,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__run)
-            opts="-n -w -E -s -k -c -o -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --cron --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --dry-run --schedule --once-per --time-zone --done-exit-code --attempts --start-within --catch-up --replace --command --close --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -k -c -o -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --cron --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --dry-run --schedule --once-per --time-zone --done-exit-code --attempts --start-within --retry-after --catch-up --replace --command --close --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -943,6 +943,10 @@ _dlock() {
                     return 0
                     ;;
                 --start-within)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --retry-after)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

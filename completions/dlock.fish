@@ -78,6 +78,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l time-zone -d 'The zo
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l done-exit-code -d 'Exit with N if the job has succeeded already [default: as -E]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start the command at most N times for one scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l start-within -d 'Start the command no later than DUR after the scheduled time' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l retry-after -d 'After a failure, start no further attempt for DUR' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
@@ -92,7 +93,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l cron -d 'Skip silently if the lock is held: short for -n -q -E 0'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l dry-run -d 'Start nothing: check this line, and tell what it would do now'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run a job now that has failed or missed its time; ignores --attempts and --start-within'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run a job now that has failed or missed its time; ignores --attempts, --start-within and --retry-after'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive

@@ -93,7 +93,10 @@ pub(crate) struct Run {
     /// Start the command no later than DUR after the scheduled time
     #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
     pub(crate) start_within: Option<String>,
-    /// Run a job now that has failed or missed its time; ignores --attempts and --start-within
+    /// After a failure, start no further attempt for DUR
+    #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
+    pub(crate) retry_after: Option<String>,
+    /// Run a job now that has failed or missed its time; ignores --attempts, --start-within and --retry-after
     #[arg(long, help_heading = "Once", conflicts_with_all = ["shared", "slots", "or"])]
     pub(crate) catch_up: bool,
 

@@ -78,7 +78,8 @@ fn ambiguity(text: &str, duration: Duration) -> Option<String> {
 /// Returns whether a limit for a job is a plain number of seconds that is probably meant in minutes or hours.
 pub(super) fn lacks_unit(text: &str) -> bool {
     let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    // An ambiguous number has its own warning.
+    // Zero is the same in each unit, and an ambiguous number has its own warning.
+    let duration = duration.filter(|duration| !duration.is_zero());
     duration.is_some_and(|duration| duration < Duration::from_secs(60) && ambiguity(text, duration).is_none())
 }
 

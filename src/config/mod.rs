@@ -36,7 +36,7 @@ pub(crate) use self::catch_up::CatchUp;
 pub use self::duration::parse_duration;
 pub use self::enclosing::EnclosingLeases;
 pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
-pub(crate) use self::once::job_rule;
+pub(crate) use self::once::{job_rule, retry_after};
 pub use self::origin::{Origin, Setting};
 pub(crate) use self::overlooked::overlooked_files;
 pub(crate) use self::run_options::{RequestOptions, RunOptions};

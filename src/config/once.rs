@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::duration::{parse_period, positive};
+use super::duration::{parse_duration, parse_period, positive};
 use super::settings::Settings;
 use super::spelling::nearest;
 use super::{Origin, Setting, flag, load_zone};
@@ -27,8 +27,12 @@ const PERIODS: [(&str, &str); 6] = [
 /// An [`ExitError`] with code 64 if an option is invalid, and with 78 if the time zone cannot be loaded.
 pub(crate) fn job_rule(run: &args::Run, settings: &Settings) -> Result<Option<Rule>, ExitError> {
     let Some(text) = schedule(run) else {
-        let companions =
-            [("--time-zone", &run.time_zone), ("--attempts", &run.attempts), ("--start-within", &run.start_within)];
+        let companions = [
+            ("--time-zone", &run.time_zone),
+            ("--attempts", &run.attempts),
+            ("--start-within", &run.start_within),
+            ("--retry-after", &run.retry_after),
+        ];
         if let Some((option, _)) = companions.iter().find(|(_, value)| value.is_some()) {
             let message = format!("'{option}' needs '--schedule', or '--once-per' with a word such as 'day'");
             return Err(ExitError::usage(message));
@@ -65,6 +69,11 @@ pub(super) fn limits(run: &args::Run) -> Result<Limits, ExitError> {
         attempts: attempts.map(|attempts| attempts.value),
         start_within_ms: window.map(|window| window.value.as_millis().try_into().unwrap_or(u64::MAX)),
     })
+}
+
+/// Parses `--retry-after`.
+pub(crate) fn retry_after(run: &args::Run) -> Result<Option<Duration>, ExitError> {
+    run.retry_after.as_deref().map(|text| parse_duration("--retry-after", text)).transpose()
 }
 
 /// Returns the schedule that a word of `--once-per` stands for.

@@ -41,7 +41,9 @@ pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global
         let warning = zone_hint::reversed_rule(timetable.calendar.zone());
         slips.extend(warning.map(|message| Slip::new(MessageCode::OddZone, message)));
     }
-    for (option, value) in [("--start-within", &run.start_within), ("--max-run", &run.max_run)] {
+    for (option, value) in
+        [("--start-within", &run.start_within), ("--max-run", &run.max_run), ("--retry-after", &run.retry_after)]
+    {
         if let Some(text) = value.as_deref().map(str::trim).filter(|text| duration::lacks_unit(text)) {
             let message =
                 format!("{option} '{text}' is in seconds; add a unit, such as '{text}h', '{text}m' or '{text}s'");

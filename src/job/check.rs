@@ -36,6 +36,8 @@ pub(crate) struct Line {
     /// Whether stdin is a terminal. A line of a crontab often redirects its output.
     pub(crate) is_typed: bool,
     pub(crate) max_run: Option<Duration>,
+    /// For how long after a failure no further attempt may start for the same time.
+    pub(crate) retry_after: Option<Duration>,
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,
     pub(crate) emptied_file: Option<EmptiedFile>,

@@ -52,7 +52,7 @@ pub(crate) enum Cause<'a> {
     Late(Late),
     /// The job has failed on this host, and another host gets the next attempt.
     Turn,
-    /// This attempt of another host has only just failed. It keeps this host out for the time that is `left`.
+    /// This attempt has only just failed. It keeps this host out for the time that is `left`.
     JustFailed {
         failure: &'a Event,
         left: Duration,

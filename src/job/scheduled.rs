@@ -9,7 +9,7 @@ use super::{
     Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
     missed, registration, warnings,
 };
-use crate::model::{EarlierSchedule, Fence, Holder, Occurrence, Starts, Timestamp};
+use crate::model::{EarlierSchedule, Event, Fence, Holder, Occurrence, Starts, Timestamp};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
 pub(crate) const MAX_PASSED_OVER: usize = 10_000;
@@ -197,24 +197,33 @@ impl<'a> ScheduledRun<'a> {
         Some((self.occurrence.time.after(window), Late { window, is_explained }))
     }
 
-    /// Returns the cause if a failed attempt of another host keeps this run out, as if it still ran.
+    /// Returns the cause if a failed attempt for this time keeps the run out, as if it still ran.
+    fn just_failed(&self) -> Option<Cause<'a>> {
+        let Check { line, clocks, .. } = self.check;
+        let failure = self.check.job().last_failure()?;
+        if self.present_starts()?.fence != failure.fence {
+            return None;
+        }
+        // The clock of the store may have been set back, so both cases take a distance.
+        let left = match line.retry_after {
+            Some(Duration::ZERO) => Duration::ZERO,
+            Some(delay) => (delay + clocks.grain).saturating_sub(clocks.store.distance(failure.at)),
+            None => self.default_hold(failure)?.saturating_sub(clocks.store.distance(failure.began())),
+        };
+        (!left.is_zero()).then_some(Cause::JustFailed { failure, left })
+    }
+
+    /// Returns for how long after its start a `failure` keeps out a run without `--retry-after`.
     ///
     /// cron starts dlock on all hosts at once. If the job fails at once, too, they would use all its attempts in a second.
-    fn just_failed(&self) -> Option<Cause<'a>> {
+    fn default_hold(&self, failure: &Event) -> Option<Duration> {
         let Check { line, clocks, .. } = self.check;
         let (deadline, _) = self.deadline()?;
         let has_later_tick = deadline.min(self.occurrence.next).since(clocks.host) > LAST_TICK;
         if line.on_busy != OnBusy::GiveUp || self.timetable.limits.attempts.is_none() || !has_later_tick {
             return None;
         }
-        let failure = self.check.job().last_failure()?;
-        let is_for_this_time = self.present_starts()?.fence == failure.fence;
-        // The clock of the store may have been set back.
-        let left = FAILURE_HOLD.saturating_sub(clocks.store.distance(failure.began()));
-        if !is_for_this_time || left.is_zero() || failure.info.host == line.info.host {
-            return None;
-        }
-        Some(Cause::JustFailed { failure, left })
+        (failure.info.host != line.info.host).then_some(FAILURE_HOLD)
     }
 
     /// Returns whether the limits of the other hosts allow another start.

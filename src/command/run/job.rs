@@ -29,6 +29,7 @@ pub(super) struct JobOptions {
     pub(super) is_dry_run: bool,
     pub(super) emptied_file: Option<EmptiedFile>,
     pub(super) done_code: Option<u8>,
+    pub(super) retry_after: Option<Duration>,
 }
 
 /// The job of a run, and what the last check has found.
@@ -56,7 +57,7 @@ enum Checked {
 
 impl Job {
     pub(super) fn new(rule: Rule, plan: &RunOptions, options: JobOptions) -> Self {
-        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, .. } = options;
+        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, retry_after, .. } = options;
         let on_busy = match plan.request.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
             _ if plan.request.details.terms.replace => OnBusy::Replace,
@@ -72,6 +73,7 @@ impl Job {
             is_watched: is_dry_run || io::stderr().is_terminal(),
             is_typed: io::stdin().is_terminal(),
             max_run: plan.policy.max_run,
+            retry_after,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,
         };
@@ -252,7 +254,7 @@ impl Job {
     }
 
     const fn messages(&self) -> JobMessages<'_> {
-        JobMessages { key: &self.key, rule: &self.line.rule, occurrence: self.occurrence }
+        JobMessages { key: &self.key, line: &self.line, occurrence: self.occurrence }
     }
 }
 

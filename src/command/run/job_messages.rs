@@ -6,7 +6,7 @@ use crate::command::view::job_state::ending_words;
 use crate::command::view::messages;
 use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
-use crate::job::{Calendar, Cause, Check, Clocks, Late, MAX_PASSED_OVER, Problem, Rule, Start};
+use crate::job::{Calendar, Cause, Check, Clocks, Late, Line, MAX_PASSED_OVER, Problem, Rule, Start};
 use crate::model::{Key, Occurrence, SkipReason, Timestamp};
 use crate::output::{self, Level};
 
@@ -16,7 +16,7 @@ const OWN_KEYS: &str = "give each job a key of its own, and use a common '--also
 /// The messages about one job.
 pub(super) struct JobMessages<'a> {
     pub(super) key: &'a Key,
-    pub(super) rule: &'a Rule,
+    pub(super) line: &'a Line,
     /// The scheduled time that the run is for.
     pub(super) occurrence: Option<Occurrence>,
 }
@@ -84,6 +84,12 @@ impl JobMessages<'_> {
                      other host goes next"
                 )
             }
+            Cause::JustFailed { failure, left } if self.line.retry_after.is_some() => format!(
+                "'{key}' has just failed ({} on {}); '--retry-after' allows the next attempt in {}",
+                ending_words(failure),
+                failure.info.host,
+                messages::span(left)
+            ),
             Cause::JustFailed { failure, left } => format!(
                 "'{key}' has just failed ({} on {}); other hosts skip it for {} more, so that they do not use up all \
                  attempts at once",
@@ -177,7 +183,7 @@ impl JobMessages<'_> {
     }
 
     fn calendar(&self) -> Option<&Calendar> {
-        match self.rule {
+        match &self.line.rule {
             Rule::Within(_) => None,
             Rule::Scheduled(timetable) => Some(&timetable.calendar),
         }

@@ -40,6 +40,7 @@ impl Plan {
         let settings = Settings::from_args(global)?;
         let catch_up = CatchUp::read(&args)?;
         let rule = if args.catch_up { None } else { config::job_rule(&args, &settings)? };
+        let retry_after = config::retry_after(&args)?;
         let job_options = (rule.is_some() || args.catch_up).then(|| JobOptions {
             name: match &args.schedule {
                 Some(_) => "--schedule",
@@ -50,6 +51,7 @@ impl Plan {
             is_dry_run: args.dry_run,
             emptied_file: if args.dry_run { None } else { emptied_file::find() },
             done_code: args.done_exit_code,
+            retry_after,
         });
         let pool = KeyPool::read(&args)?;
         for key in [&args.key].into_iter().chain(&args.also).chain(&args.or) {

@@ -322,6 +322,7 @@ fn lines(month: &Month, host: usize) -> [Line; 2] {
             is_watched: false,
             is_typed: false,
             max_run: None,
+            retry_after: None,
             programs: None,
             emptied_file: None,
         }

@@ -273,6 +273,8 @@ fn a_bad_schedule_gets_one_line_that_names_the_field() {
         (&["--once-per", "1h", "--time-zone", "UTC"], "'--time-zone' needs"),
         (&["--once-per", "1h", "--attempts", "2"], "'--attempts' needs '--schedule'"),
         (&["--start-within", "1h"], "'--start-within' needs '--schedule'"),
+        (&["--retry-after", "1m"], "'--retry-after' needs '--schedule'"),
+        (&["--schedule", "@daily", "--retry-after", "soon"], "--retry-after 'soon' is not a span of time"),
         (&["--schedule", "@daily", "--attempts", "0"], "--attempts '0' is not a number of starts"),
         (&["--schedule", "@daily", "--attempts", "-1"], "--attempts '-1' is not a number of starts"),
         (&["--schedule", "@daily", "--start-within", "0"], "--start-within"),

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::job;
+use super::{job, set_clock, start_at};
 use crate::support::wall_clock::{WallClock, shift_to};
 use crate::support::{Running, Store, finish};
 
@@ -161,4 +161,34 @@ fn hosts_use_one_attempt_at_each_tick_and_all_at_the_last_one() {
     assert_eq!(nightly, ["web1", "web2", "web3", "web1", "web2 web3"]);
     // The next scheduled time ends the window, too.
     assert_eq!(tick("0 * * * *", "03:51"), "web1 web2 web3");
+}
+
+#[test(quick(file, redis), all(every_store))]
+fn retry_after_keeps_all_hosts_out_after_a_failure(store: &Store) {
+    let hosts = Hosts::of(store);
+    let run = |host, options: &str| finish(&mut hosts.run(host, options, "echo $DLOCK_ATTEMPT; exit 3"));
+    run("web1", "--retry-after 1h").is(3, "1\n", "");
+    for (host, options) in [("web1", "-n"), ("web2", "-w 1m"), ("web2", "--replace --done-exit-code 0")] {
+        run(host, &format!("--retry-after 1h {options}"))
+            .says(75, &["'k' has just failed (exit 3 on web1); '--retry-after' allows the next attempt in "]);
+    }
+    // It replaces the rule of 50 s, also if it is shorter.
+    run("web2", "-n --attempts 9 --start-within 400d --retry-after 0").is(3, "2\n", "");
+    run("web3", "--catch-up --retry-after 1h").is(3, "3\n", "");
+}
+
+#[test]
+fn retry_after_counts_from_the_end_of_the_attempt_and_delays_no_scheduled_time() {
+    let store = Store::new();
+    let clock = WallClock::new(&store);
+    let line = ["run", "-nq", "--once-per", "hour", "--retry-after", "20m", "k", "-c"];
+    let mut first = start_at(&store, "2025-03-01T03:00Z", store.dlock(&line).arg("echo ready; cat; exit 3"));
+    first.await_line("ready");
+    set_clock(&store, "2025-03-01T03:30Z");
+    first.finish().is(3, "", "");
+    let starts_at = |time: &str| {
+        let shift = shift_to(format!("2025-03-01T{time}Z").parse().expect("a time"));
+        finish(clock.shift(store.dlock(&line).arg("false"), shift)).status.code() == Some(1)
+    };
+    assert_eq!(["03:49", "03:52", "03:59", "04:00"].map(starts_at), [false, true, false, true]);
 }

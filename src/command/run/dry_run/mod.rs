@@ -83,7 +83,7 @@ fn ask_job(plan: &Plan, store: &dyn Store, record: &Record, outlook: &Outlook) -
     let check =
         Check { line: &job.line, record, clocks, stage: Stage::Early, is_first: true, memory: Memory::default() };
     let decision = check.predict(matches!(outlook, Outlook::Free(_)));
-    let messages = JobMessages { key: &record.key, rule: &job.line.rule, occurrence: decision.occurrence };
+    let messages = JobMessages { key: &record.key, line: &job.line, occurrence: decision.occurrence };
     for warning in decision.warnings {
         messages.warn(warning.problem, check);
     }
