@@ -51,7 +51,9 @@ pub(super) fn next_after_change(run: Occurrence, span: Range<Timestamp>, schedul
     Zone::named_or_rule(&schedule.zone)?;
     let calendar = Calendar::of(schedule)?;
     let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
-    Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible))
+    // For `dlock cron`, a time from before the change does not count even within its window.
+    let first_counted = schedule.earlier.as_ref().and_then(|earlier| calendar.next_after(earlier.until.moved(-1)));
+    Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible).max(first_counted.unwrap_or_default()))
 }
 
 impl Calendar {

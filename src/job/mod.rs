@@ -1,11 +1,13 @@
 //! The rules of a job, which has to succeed once for each time of a schedule, or once within a period.
 //!
-//! Nothing here reads a clock, uses a store or prints. There are three questions:
+//! Nothing here reads a clock, uses a store or prints. There are four questions:
 //!
 //! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
+//! - [`Agenda`] tells the loop of `dlock cron` when to start such a run.
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 //! - [`Month`] tells how its runs have ended in each of the last hours and days.
 
+mod agenda;
 mod calendar;
 mod change;
 mod check;
@@ -27,6 +29,7 @@ mod turn;
 mod warnings;
 mod zone;
 
+pub(crate) use self::agenda::{Agenda, Finding, Look, Notice};
 pub(crate) use self::calendar::Calendar;
 pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};

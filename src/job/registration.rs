@@ -7,9 +7,35 @@ use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 ///
 /// `latest` is the latest scheduled time at `present`.
 pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Schedule {
+    let first = timetable.limits.first_possible(latest, present);
+    let known = known_due(check.job(), latest, present);
+    with_times(check, timetable, Times { known, first, present })
+}
+
+/// Returns the schedule to store for a loop that has only just got it. A past time is due only if the record says so already.
+pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present: Timestamp) -> Option<Schedule> {
+    let job = check.job();
+    // A trial by hand does not show that the job was meant to run.
+    let is_known = job.schedule().is_some_and(|stored| !stored.is_by_hand());
+    let known = job.due().filter(|due| is_known && *due <= present.max(job.now));
+    let first = timetable.calendar.next_after(present)?;
+    Some(with_times(check, timetable, Times { known, first, present }))
+}
+
+/// The times that decide since when a job is due.
+#[derive(Clone, Copy)]
+struct Times {
+    /// The time at which the job was due according to the record, unless that is still to come.
+    known: Option<Timestamp>,
+    /// The first time of the line that counts even if the record does not know it.
+    first: Timestamp,
+    present: Timestamp,
+}
+
+fn with_times(check: Check, timetable: &Timetable, times: Times) -> Schedule {
     let Timetable { calendar, limits } = timetable;
     let job = check.job();
-    let due = due(job, timetable, latest, present);
+    let due = due(job, calendar, times);
     // A line that does not wait is a pasted line of a crontab.
     let is_pasted = check.line.is_catch_up || check.line.is_typed && check.line.on_busy == OnBusy::GiveUp;
     let is_by_hand = is_pasted && job.schedule().is_none_or(Schedule::is_by_hand);
@@ -31,7 +57,7 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
         at: job.now,
         host: check.line.info.host.clone(),
         by_hand_at: is_by_hand.then_some(job.now),
-        earlier: earlier(job, timetable, due, limits.first_possible(latest, present).min(present)),
+        earlier: earlier(job, timetable, due, times.first.min(times.present)),
         limits: *limits,
         unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
     }
@@ -55,9 +81,7 @@ fn earlier(job: JobState, timetable: &Timetable, due: Timestamp, until: Timestam
 /// Returns the oldest time without a success.
 ///
 /// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
-fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Timestamp {
-    let calendar = &timetable.calendar;
-    let known = known_due(job, latest, present);
+fn due(job: JobState, calendar: &Calendar, Times { known, first, .. }: Times) -> Timestamp {
     let after_success = job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence)));
     let not_before = after_success.unwrap_or_default();
     // A change of the schedule only excuses a failure if the success covers the new time that is nearest to it.
@@ -67,8 +91,7 @@ fn due(job: JobState, timetable: &Timetable, latest: Occurrence, present: Timest
     {
         return failed;
     }
-    let first_possible = timetable.limits.first_possible(latest, present);
-    known.map_or(first_possible, |known| known.min(first_possible)).max(not_before)
+    known.map_or(first, |known| known.min(first)).max(not_before)
 }
 
 /// Returns the time at which the job was due according to the record, unless that is still to come.

@@ -1,0 +1,213 @@
+//! When the loop of `dlock cron` asks for a job. Whether the job then starts is decided by its run, as for any other line.
+//!
+//! The loop first looks at the record of the job. It starts a run only if that look finds work, and learns from both.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::open_times::OpenTimes;
+use super::{
+    Calendar, Cause, Check, Clocks, Decision, JobState, Line, Memory, Rule, Stage, Timetable, Verdict, registration,
+};
+use crate::model::{Fence, Mark, Occurrence, Record, Schedule, Timestamp};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// How long a host that has passed its turn waits for another host to take it. That host may be gone.
+const TURN: Duration = Duration::from_secs(5);
+
+/// The shortest time between two looks at an attempt of another host. It is well within [`TURN`].
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What a loop remembers of one job. All times are those of its host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Agenda {
+    /// When the loop got this schedule.
+    loaded_at: Timestamp,
+    /// The latest scheduled time. The other fields are about this time.
+    latest: Option<Occurrence>,
+    /// The fence of the last attempt or success that the loop has seen.
+    seen: Option<Fence>,
+    /// When to look at the record. It is `None` once the job is done, or no start is possible.
+    next_look: Option<Timestamp>,
+}
+
+/// What a look or a run has found out about a scheduled time.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    time: Timestamp,
+    /// The fence of the last attempt or success for that time.
+    attempt: Option<Fence>,
+    next_look: Option<Timestamp>,
+}
+
+/// The result of a look at a record. The caller carries it out.
+pub(crate) struct Look {
+    pub(crate) finding: Finding,
+    /// Whether to start a run. That run makes its own writes, so there are none here.
+    pub(crate) asks: bool,
+    pub(crate) schedule: Option<Schedule>,
+    /// The mark by which the host asks for its turn.
+    pub(crate) mark: Option<Mark>,
+    pub(crate) notice: Option<Notice>,
+}
+
+/// Why the loop gives up a scheduled time that may have no success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// The store has lost an attempt or a success that the loop has seen.
+    Lost(Timestamp),
+    /// The window has closed without an attempt.
+    Missed(Timestamp),
+}
+
+impl Agenda {
+    /// Returns the agenda of a schedule that is loaded `now`. Its first look stores the schedule.
+    pub(crate) const fn new(now: Timestamp) -> Self {
+        Self { loaded_at: now, latest: None, seen: None, next_look: Some(now) }
+    }
+
+    /// Returns when to look at the record next. At the latest, that is the next scheduled time.
+    pub(crate) fn next_look(&mut self, calendar: &Calendar, now: Timestamp) -> Option<Timestamp> {
+        // The clock may have been set back.
+        self.loaded_at = self.loaded_at.min(now);
+        self.next_look = self.next_look.map(|at| if at.since(now) > MINUTE { now } else { at });
+        if !self.latest.is_some_and(|latest| (latest.time..latest.next).contains(&now)) {
+            self.latest = calendar.occurrence_at(now);
+            self.seen = None;
+            self.next_look = Some(now);
+        }
+        let next_time = self.latest?.next;
+        Some(self.next_look.map_or(next_time, |at| at.min(next_time)))
+    }
+
+    /// Plans a look for this moment, also if the job was settled.
+    pub(crate) const fn look_at(&mut self, moment: Timestamp) {
+        self.next_look = Some(moment);
+    }
+
+    /// Plans a look for the next minute. That holds if the look that begins `now` finds nothing out.
+    pub(crate) fn postpone(&mut self, now: Timestamp) {
+        self.look_at(next_minute(now));
+    }
+
+    /// Remembers a finding, unless it is about another scheduled time.
+    pub(crate) fn learn(&mut self, finding: Finding, calendar: &Calendar, now: Timestamp) {
+        self.next_look(calendar, now);
+        if self.latest.is_some_and(|latest| latest.time == finding.time) {
+            self.seen = self.seen.max(finding.attempt);
+            self.next_look = finding.next_look;
+        }
+    }
+
+    /// Decides what to do about the `record` of a job. Returns `None` if the `line` has no scheduled time yet.
+    pub(crate) fn look(mut self, line: &Line, record: &Record, clocks: Clocks) -> Option<Look> {
+        let Rule::Scheduled(timetable) = &line.rule else { return None };
+        self.next_look(&timetable.calendar, clocks.host);
+        let time = self.latest?.time;
+        let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
+        let job = check.job();
+        let decision = check.decide();
+        let finding = Finding::of(check, &decision).unwrap_or_else(|| Finding::of_wrong_clock(timetable, time, clocks));
+        let settled = Finding { next_look: None, ..finding };
+
+        let is_lost = self.seen > last_attempt(job);
+        if is_lost || time <= self.loaded_at {
+            let present = if decision.occurrence.is_some() { clocks.host } else { clocks.store };
+            let schedule = registration::schedule_from_now_on(check, timetable, present)?;
+            if is_lost || !is_open(job, timetable, &schedule, time) {
+                let is_forgotten = record.forgotten.map(|forgotten| forgotten.fence) >= self.seen;
+                let notice = (is_lost && !is_forgotten).then_some(Notice::Lost(time));
+                let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
+                return Some(Look { finding: settled, asks: false, schedule, mark: None, notice });
+            }
+        }
+        if finding.next_look.is_some() && !is_running(job, finding) {
+            return Some(Look { finding, asks: true, schedule: None, mark: None, notice: None });
+        }
+        let is_late = matches!(decision.verdict, Verdict::Skipped(Cause::Late(_)));
+        let notice = (is_late && finding.attempt.is_none()).then_some(Notice::Missed(time));
+        let schedule = decision.writes.schedule.filter(|schedule| is_news(job, timetable, schedule));
+        Some(Look { finding, asks: false, schedule, mark: decision.writes.ask, notice })
+    }
+}
+
+impl Finding {
+    /// Returns what a `check` has found. Returns `None` if the run has no scheduled time.
+    pub(crate) fn of(check: Check, decision: &Decision) -> Option<Self> {
+        let Rule::Scheduled(timetable) = &check.line.rule else { return None };
+        let Timetable { calendar, limits } = &**timetable;
+        let time = decision.occurrence?.time;
+        let job = check.job();
+        let now = check.clocks.host;
+        let starts = job.starts().filter(|starts| calendar.starts_count_for(starts) >= time);
+        let success = job.success().filter(|success| calendar.counts_for(success.occurrence) >= time);
+        let attempt = starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence));
+        let is_over = limits.are_used_up(starts.map_or(0, |starts| starts.count)) || limits.is_closed(time, now);
+        let next_look = match decision.verdict {
+            Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(now.after(left).min(next_minute(now))),
+            Verdict::Skipped(_) => None,
+            _ if is_over => None,
+            // The host has to learn of a failure before the next attempt may start, or it could not take its turn.
+            _ if attempt.is_some() || job.running_attempt().is_some() => {
+                let interval = check.line.retry_after.unwrap_or(MINUTE).max(SHORTEST_INTERVAL);
+                Some(now.after(interval).min(next_minute(now)))
+            }
+            _ => Some(next_minute(now)),
+        };
+        Some(Self { time, attempt, next_look })
+    }
+
+    /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.
+    fn of_wrong_clock(timetable: &Timetable, time: Timestamp, clocks: Clocks) -> Self {
+        let is_closed = timetable.limits.is_closed(time, clocks.host);
+        Self { time, attempt: None, next_look: (!is_closed).then(|| next_minute(clocks.host)) }
+    }
+
+    /// Returns the finding of a run that has passed its turn `now`.
+    pub(crate) fn passed(self, now: Timestamp) -> Self {
+        Self { next_look: Some(now.after(TURN)), ..self }
+    }
+
+    /// Returns the finding of a run that has recorded an attempt with this `fence`. It holds unless the attempt fails.
+    pub(crate) const fn started(self, fence: Fence) -> Self {
+        Self { attempt: Some(fence), next_look: None, ..self }
+    }
+
+    /// Returns the finding of a run whose attempt has failed `now`. The record tells whether there will be another.
+    pub(crate) const fn failed(self, now: Timestamp) -> Self {
+        Self { next_look: Some(now), ..self }
+    }
+}
+
+/// Returns the fence of the last attempt or success for any time.
+fn last_attempt(job: JobState) -> Option<Fence> {
+    job.starts().map(|starts| starts.fence).max(job.success().map(|success| success.end.fence))
+}
+
+/// Returns whether the attempt in a finding still holds the key.
+fn is_running(job: JobState, finding: Finding) -> bool {
+    job.running_attempt().is_some_and(|holder| Some(holder.fence) == finding.attempt)
+}
+
+/// Returns whether the job was due at this `time`, by the schedule that it had then. `schedule` is the one to store now.
+fn is_open(job: JobState, timetable: &Timetable, schedule: &Schedule, time: Timestamp) -> bool {
+    let open = OpenTimes::new(job, timetable.calendar.clone(), schedule.due, schedule.earlier.as_deref());
+    open.times_in(time..time.moved(1)).next().is_some()
+}
+
+/// Returns whether a `schedule` tells anything that the record does not. A start of the loop then writes nothing for most jobs.
+fn is_news(job: JobState, timetable: &Timetable, schedule: &Schedule) -> bool {
+    let Some(stored) = job.schedule() else { return true };
+    !timetable.calendar.equals(stored)
+        || stored.limits != schedule.limits
+        || stored.is_by_hand()
+        || job.is_far_ahead(stored.at)
+        || job.due() != Some(schedule.due)
+}
+
+/// Returns the start of the first minute after `now`.
+fn next_minute(now: Timestamp) -> Timestamp {
+    Timestamp::from_micros(now.micros() - now.micros() % (MINUTE.as_secs() * 1_000_000)).after(MINUTE)
+}
