@@ -96,6 +96,8 @@ pub(crate) struct Writes {
     pub(crate) excuse: Option<Mark>,
     /// The mark of the first scheduled time since the last start whose window a run has missed.
     pub(crate) late: Option<Mark>,
+    /// The mark of an attempt whose holder has died. A directory dates that death only by the next write.
+    pub(crate) death: Option<Mark>,
     /// The mark by which the host asks for its turn.
     pub(crate) ask: Option<Mark>,
     /// The mark by which the host gives another host its turn. If this run raises it, [`Cause::Turn`] replaces the verdict.
