@@ -11,16 +11,17 @@
 //! | `codes`, [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages and findings, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
 //! | `job` | the rules of a job with `--schedule` or `--once-per`, without any I/O | `model` |
+//! | `crontab` | parses the file of `dlock cron`, without any I/O | `job` |
 //! | [`store`] | stores leases: in files, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
 //! | [`child`] | runs the command and stops it with all its descendants | foundations |
 //! | [`exit`] | defines the exit codes | foundations |
 //! | [`output`] | prints messages, tables and live lines | foundations |
 //! | [`cli`] | defines and parses the arguments | `exit` |
-//! | [`config`] | resolves arguments, variables and config files into settings | all above |
-//! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `output` and `cli` |
+//! | [`config`] | resolves arguments, variables and config files into settings | all above but `crontab` |
+//! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `crontab`, `output` and `cli` |
 //! | [`command`] | implements the subcommands, one file or folder for each | all above |
-//! | `compat`: [`message_code`], and items that other modules re-export | keeps programs for released versions compiling | all but `command`; no module uses it |
+//! | `compat`: [`message_code`], and items that other modules re-export | keeps programs for released versions compiling | all but `command` and `crontab`; no module uses it |
 
 #![cfg_attr(
     not(all(
@@ -48,6 +49,7 @@ mod codes;
 pub mod command;
 mod compat;
 pub mod config;
+mod crontab;
 #[cfg(test)]
 mod damaged_input;
 mod events;

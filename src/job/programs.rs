@@ -34,6 +34,11 @@ pub(crate) fn checksum(program: &OsStr, arguments: &[OsString]) -> Option<u16> {
     Some(u16::from_be_bytes([high, low]))
 }
 
+/// Returns the names of the programs and scripts that a line of shell runs.
+pub(crate) fn in_script(script: &str) -> Vec<&str> {
+    programs(&["sh", "-c", script])
+}
+
 /// Returns the names of the programs and scripts that a command runs. Other arguments may change from run to run.
 fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let file_name = |path: &'a str| path.rsplit('/').next().unwrap_or(path);

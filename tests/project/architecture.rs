@@ -28,6 +28,7 @@ const FOUNDATIONS: &[&str] = &[
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("job", &["model"]),
+    ("crontab", &["job"]),
     ("exit", &[]),
     ("output", &[]),
     ("store", &["model"]),
@@ -36,7 +37,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("cli", &["exit"]),
     ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
-    ("command", &["cli", "config", "child", "exit", "holder", "job", "keeper", "model", "output", "store"]),
+    ("command", &["cli", "config", "child", "crontab", "exit", "holder", "job", "keeper", "model", "output", "store"]),
     ("compat", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
 ];
 
@@ -47,6 +48,7 @@ const FOLDERS: &[&str] = &[
     "codes",
     "command",
     "command/complete_keys",
+    "command/cron",
     "command/doctor",
     "command/generate",
     "command/history",
@@ -58,6 +60,7 @@ const FOLDERS: &[&str] = &[
     "compat",
     "compat/cli",
     "config",
+    "crontab",
     "events",
     "holder",
     "holder/wait",

@@ -1,0 +1,135 @@
+//! Parses a crontab of one user as Debian's cron does, with the comments that name its jobs. Nothing here reads a file.
+//!
+//! The text need not be UTF-8, because cron passes bytes on.
+
+mod line;
+mod names;
+
+use std::ffi::OsString;
+
+use self::line::Line;
+pub(crate) use self::names::add_names;
+
+/// What a crontab says.
+#[derive(Debug, Default)]
+pub(crate) struct Crontab {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) variables: Vec<Variable>,
+    /// The lines that dlock cannot run.
+    pub(crate) errors: Vec<Remark>,
+    /// The lines that are probably not meant as they are read.
+    pub(crate) warnings: Vec<Remark>,
+}
+
+/// A line with a schedule and a command.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) line: usize,
+    pub(crate) schedule: String,
+    /// The text that the shell gets.
+    pub(crate) command: OsString,
+    /// The name and the options in the comment above the line. There are none if that has an error.
+    pub(crate) words: Vec<String>,
+}
+
+/// A line that sets a variable for the jobs below it.
+#[derive(Clone, Debug)]
+pub(crate) struct Variable {
+    pub(crate) line: usize,
+    pub(crate) name: String,
+    pub(crate) value: OsString,
+}
+
+/// A message about a line. The first line has the number 1.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Remark {
+    pub(crate) line: usize,
+    pub(crate) message: String,
+}
+
+const NO_NAME: &str =
+    "the job has no name; write '# dlock: NAME' directly above it, or let '--add-names' propose names";
+
+const STRAY_NAME: &str = "this name belongs to no job; move it directly above the line of its job";
+
+impl Crontab {
+    /// Parses the text of a file. A line with an error does not hide the others.
+    pub(crate) fn parse(text: &[u8]) -> Self {
+        let mut crontab = Self::default();
+        let mut comment = None;
+        for (number, raw) in (1..).zip(line::split(text)) {
+            let line = Line::parse(raw);
+            let above = comment.take();
+            // A job that is commented out keeps its name.
+            if above.is_some() && !matches!(line, Line::Job(_) | Line::Comment) {
+                crontab.warnings.push(Remark::new(number - 1, STRAY_NAME));
+            }
+            match line {
+                Line::Blank | Line::Comment => {}
+                Line::Name(text) => comment = Some(text),
+                Line::Variable(name, _) if name == "LOGNAME" => {
+                    crontab.warnings.push(Remark::new(number, "a crontab cannot set LOGNAME; set it in the command"));
+                }
+                Line::Variable(name, value) => crontab.variables.push(Variable { line: number, name, value }),
+                Line::Job(job) => {
+                    let words = crontab.words(above, number);
+                    match job {
+                        Ok((schedule, command)) => {
+                            crontab.entries.push(Entry { line: number, schedule, command, words });
+                        }
+                        Err(message) => crontab.errors.push(Remark::new(number, message)),
+                    }
+                }
+                Line::Invalid(message) => crontab.errors.push(Remark::new(number, message)),
+            }
+        }
+        crontab
+    }
+
+    /// Returns the words of the comment above the job in a `line`, or notes an error.
+    fn words(&mut self, comment: Option<&[u8]>, line: usize) -> Vec<String> {
+        let words = match comment.map(split_words) {
+            None => Err(Remark::new(line, NO_NAME)),
+            Some(Err(message)) => Err(Remark::new(line - 1, message)),
+            Some(Ok(words)) if words.first().is_none_or(|name| name.starts_with('-')) => {
+                Err(Remark::new(line - 1, "the name of the job is missing; write '# dlock: NAME [OPTIONS]'"))
+            }
+            Some(Ok(words)) => Ok(words),
+        };
+        words.map_err(|error| self.errors.push(error)).unwrap_or_default()
+    }
+}
+
+impl Remark {
+    pub(crate) fn new(line: usize, message: impl Into<String>) -> Self {
+        Self { line, message: message.into() }
+    }
+}
+
+/// Splits a name and its options into words, with the quotes of a shell. Nothing is expanded.
+pub(crate) fn split_words(text: &[u8]) -> Result<Vec<String>, &'static str> {
+    let text = str::from_utf8(text).map_err(|_| "a name and its options must be UTF-8; save the file as UTF-8")?;
+    shlex::split(text).ok_or("a quote is not closed; close it, or write '\\' before it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Crontab;
+
+    #[test]
+    fn a_name_belongs_to_the_line_directly_below_it() {
+        let text = "# dlock: a --note 'x y' # why\n@daily one\n#dlock:old\n#@daily old\n@daily two\n# dlock: far\n\n@daily three\n";
+        let crontab = Crontab::parse(text.as_bytes());
+        let words: Vec<_> = crontab.entries.iter().map(|entry| (entry.line, entry.words.join("|"))).collect();
+        assert_eq!(words, [(2, "a|--note|x y".into()), (5, String::new()), (8, String::new())]);
+        assert_eq!(crontab.errors.iter().map(|error| error.line).collect::<Vec<_>>(), [5, 8]);
+        assert_eq!(crontab.warnings.iter().map(|warning| warning.line).collect::<Vec<_>>(), [6]);
+    }
+
+    #[test]
+    fn the_marks_of_other_editors_change_nothing() {
+        let parse = |text: &str| format!("{:?}", Crontab::parse(text.as_bytes()));
+        let plain = parse("A=b\n\n# dlock: a\n0 3 * * * job\n");
+        assert_eq!(parse("\u{feff}A=b\r\n\r\n\t#\tdlock:\ta\r\n 0\t3  *\t* *\tjob"), plain);
+    }
+}
