@@ -12,6 +12,8 @@ pub(crate) struct CatchUp {
     expression: Option<Expression>,
     zone: Option<Zone>,
     limits: Limits,
+    /// Whether the options come from a crontab. Its hosts may not have stored the newest schedule yet, so that is no error.
+    pub(crate) may_differ: bool,
 }
 
 impl CatchUp {
@@ -29,6 +31,7 @@ impl CatchUp {
             expression: once::schedule(run).map(Expression::parse).transpose().map_err(ExitError::usage)?,
             zone: once::zone_flag(run).map(|flag| load_zone(Some(&flag))).transpose()?,
             limits: once::limits(run)?,
+            may_differ: false,
         }))
     }
 
@@ -54,7 +57,7 @@ impl CatchUp {
         };
         let has = format!("'{key}' has the schedule '{}' in {}", stored.expression, stored.zone);
         let calendar = Calendar::of(stored).ok_or_else(|| config(format!("{has}, which only a newer dlock knows")))?;
-        if self.expression.is_some() || self.zone.is_some() {
+        if !self.may_differ && (self.expression.is_some() || self.zone.is_some()) {
             let named = calendar.clone().with(self.expression, self.zone);
             if !named.equals(stored) {
                 return Err(ExitError::usage(format!(

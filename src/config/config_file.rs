@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -66,17 +66,19 @@ pub(super) enum Address {
 }
 
 impl File {
-    /// Reads the file that `flag` or the environment names, else the first default file that exists.
+    /// Reads the file that the user has `named`, else the first default file that exists.
     ///
     /// If `needs_store` is false, an unreadable file in the home directory is ignored: a service may have no access to it.
     /// A file that this user may not read is also ignored if [`MACHINE`] pins the store.
     ///
     /// # Errors
     /// An [`ExitError`] with code 78 if the file cannot be read or is invalid.
-    pub(super) fn find(flag: Option<&OsStr>, current_dir: &Path, needs_store: bool) -> Result<Option<Self>, ExitError> {
-        let flag = flag.map(|path| (path.to_owned(), Origin::Flag("--config")));
-        let named = flag.or_else(|| env::var_os(VARIABLE).map(|path| (path, Origin::Variable(VARIABLE))));
-        if let Some((path, from)) = named {
+    pub(super) fn find(
+        named: Option<Setting<OsString>>,
+        current_dir: &Path,
+        needs_store: bool,
+    ) -> Result<Option<Self>, ExitError> {
+        if let Some(Setting { value: path, from }) = named {
             // A CI pipeline sets an empty variable if a secret is missing. Using the default file would then lock
             // elsewhere.
             if path.is_empty() {

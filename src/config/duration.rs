@@ -84,7 +84,7 @@ pub(super) fn lacks_unit(text: &str) -> bool {
 }
 
 /// Parses a duration that must be longer than zero.
-pub(super) fn positive(name: &str, text: &str) -> Result<Duration, String> {
+pub(crate) fn positive(name: &str, text: &str) -> Result<Duration, String> {
     let duration = parse(name, text)?;
     if duration.is_zero() { Err(format!("{name} must be more than 0")) } else { Ok(duration) }
 }

@@ -1,7 +1,7 @@
 //! Decides on the store from the config file that is in use and that of the machine, which may pin the store for all
 //! users.
 
-use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,16 +23,16 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Finds and reads the files. `flag` is the value of `--config`, and `store` the store that the user named.
+    /// Finds and reads the files. `config` and `store` are the file and the store that the user has named.
     ///
     /// # Errors
     /// An [`ExitError`] with code 78 if a file cannot be read or is invalid.
     pub(super) fn find(
-        flag: Option<&OsStr>,
+        config: Option<Setting<OsString>>,
         current_dir: &Path,
         store: Option<&Setting<StoreName>>,
     ) -> Result<Self, ExitError> {
-        let read = File::find(flag, current_dir, store.is_none_or(|store| store.value.may_be_in_config()))?;
+        let read = File::find(config, current_dir, store.is_none_or(|store| store.value.may_be_in_config()))?;
         let has_other_file = read.as_ref().is_some_and(|file| file.path.value != Path::new(MACHINE));
         let machine = if has_other_file { File::read_machine_file()? } else { None };
         let files = Self { read, machine };

@@ -5,11 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, fmt};
 
+use super::config_file::VARIABLE as CONFIG;
 use super::pinned_store::Files;
-use super::{Origin, Setting, config, config_file, duration, flag, store, store_id, time_zone, variables};
+use super::{Origin, Overrides, Setting, config, config_file, duration, flag, store, store_id, time_zone, variables};
 use crate::cli::args;
 use crate::exit::ExitError;
-use crate::store::StoreAddress;
+use crate::store::{StoreAddress, StoreUrl};
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The resolved settings.
 #[derive(Clone)]
@@ -47,32 +50,58 @@ impl Settings {
     /// # Errors
     /// An [`ExitError`] with code 64 for an invalid argument, or 78 for an invalid configuration.
     pub(crate) fn from_args(global: &args::Global) -> Result<Self, ExitError> {
-        Self::resolve(global, true)
+        Self::with_variables(global, &Overrides::default())
+    }
+
+    /// Does the same as [`Self::from_args`], with these `variables` in place of those in the environment.
+    pub(crate) fn with_variables(global: &args::Global, variables: &Overrides) -> Result<Self, ExitError> {
+        Self::resolve(global, variables, true)
+    }
+
+    /// Returns the settings without any flag, variable or file, to check options when the real ones have an error.
+    pub(crate) fn defaults() -> Self {
+        Self {
+            store: Setting::default(StoreUrl::File("/".into()).into()),
+            handed_on: [(); 4].map(|()| ("", None)),
+            store_timeout: Setting::default(STORE_TIMEOUT),
+            config: None,
+            default_by: None,
+            hidden: None,
+            accept: Vec::new(),
+            unused_stores: Vec::new(),
+            store_id: None,
+            ttl: None,
+            kill_after: None,
+            time_zone: None,
+        }
     }
 
     /// Resolves the settings for `guard`. It keeps its own records, so it may use another store than the pinned one.
     pub(super) fn read_for_guard(global: &args::Global) -> Result<Self, ExitError> {
-        Self::resolve(global, false)
+        Self::resolve(global, &Overrides::default(), false)
     }
 
-    fn resolve(global: &args::Global, must_match_pin: bool) -> Result<Self, ExitError> {
+    fn resolve(global: &args::Global, overrides: &Overrides, must_match_pin: bool) -> Result<Self, ExitError> {
         variables::warn_about_misspellings(global);
         // A deleted directory only matters if the store has a relative path. Opening that store then fails.
         let current_dir = env::current_dir().unwrap_or_default();
         let store_timeout = flag("--store-timeout", global.store_timeout.as_deref(), duration::positive)?;
-        let named = global.config.clone().or_else(|| env::var_os(config_file::VARIABLE));
-        if named.is_some_and(|path| store::is_url(&path)) {
+        let config_path = match &global.config {
+            Some(path) => Some(Setting { value: path.clone(), from: Origin::Flag("--config") }),
+            None => overrides.get(CONFIG).map(|value| Setting { value, from: Origin::Variable(CONFIG) }),
+        };
+        if config_path.as_ref().is_some_and(|path| store::is_url(&path.value)) {
             return Err(config("the config file must be a path, not a URL; use --store to name a store"));
         }
-        let named = store::named(global)?;
-        let files = Files::find(global.config.as_deref(), &current_dir, named.as_ref())?;
+        let named = store::named(global, overrides)?;
+        let files = Files::find(config_path, &current_dir, named.as_ref())?;
         let (store, handed_on) = files.store(named, &current_dir, must_match_pin)?;
         let default_by = match store.from {
             Origin::Default => Some(store::default_directory()?.1),
             _ => None,
         };
         let hidden = files.hidden(&store);
-        let store_id = store_id::find(files.read.iter().chain(files.pinning_file()))?;
+        let store_id = store_id::find(overrides, files.read.iter().chain(files.pinning_file()))?;
         let file = files.read;
         let in_file = |read: fn(&config_file::File) -> Option<Duration>| {
             let file = file.as_ref()?;
@@ -93,7 +122,7 @@ impl Settings {
         Ok(Self {
             store,
             handed_on,
-            store_timeout: store_timeout.unwrap_or_else(|| Setting::default(Duration::from_secs(10))),
+            store_timeout: store_timeout.unwrap_or_else(|| Setting::default(STORE_TIMEOUT)),
             config,
             default_by,
             hidden,
@@ -122,6 +151,18 @@ impl Settings {
     pub(crate) fn for_command(&self) -> impl Iterator<Item = (String, Option<OsString>)> {
         let resolved = store::inheritable_place(&self.store.value, &self.handed_on);
         self.handed_on.clone().into_iter().chain([resolved]).map(|(name, value)| (name.into(), value))
+    }
+
+    /// Returns the variables that give another dlock the same store, and demand the same id of it.
+    pub(crate) fn for_dlock(&self) -> impl Iterator<Item = (String, Option<OsString>)> {
+        let id = self.store_id.as_ref().map(|id| (store_id::VARIABLE.into(), Some(id.value.as_str().into())));
+        self.for_command().chain(id)
+    }
+
+    /// Returns whether the store is the default directory, also if an enclosing run has passed that on.
+    pub(crate) fn has_default_store(&self) -> bool {
+        let is_marked = |(name, value): &(&str, Option<OsString>)| *name == store::DEFAULT_VARIABLE && value.is_some();
+        self.store.from == Origin::Default || self.handed_on.iter().any(is_marked)
     }
 
     /// Returns the ttl. `arg` is the value of `--ttl`.

@@ -9,20 +9,20 @@ use nix::unistd::geteuid;
 use super::config_file::{Address, File, VARIABLE, is_name};
 use super::origin::{Origin, Setting};
 use super::spelling::hint;
-use super::{absolute, config, directory, pipe, secret_file};
+use super::{Overrides, absolute, config, directory, pipe, secret_file};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::store::{StoreAddress, StoreUrl};
 
 /// The variables that name the store: by its URL or name, or by a file that holds the URL.
-const URL_VARIABLE: &str = "DLOCK_STORE";
-const FILE_VARIABLE: &str = "DLOCK_STORE_FILE";
+pub(super) const URL_VARIABLE: &str = "DLOCK_STORE";
+pub(super) const FILE_VARIABLE: &str = "DLOCK_STORE_FILE";
 
 /// The variable that marks an inherited store as the default one of a user: the user's id, a blank, and the store.
 ///
 /// A command may change the user, for example with `runuser`. The new user has another default directory, and no access to
 /// the inherited one.
-const DEFAULT_VARIABLE: &str = "DLOCK_STORE_DEFAULT";
+pub(super) const DEFAULT_VARIABLE: &str = "DLOCK_STORE_DEFAULT";
 
 /// The variable with the server that an enclosing run has found for its URL; see [`StoreAddress::resolved`].
 const RESOLVED_VARIABLE: &str = "DLOCK_RESOLVED";
@@ -159,7 +159,7 @@ pub(super) fn check_pin(pin: &File, store: &Setting<StoreAddress>) -> Result<(),
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if flags conflict, or 78 if variables do or are invalid.
-pub(super) fn named(global: &args::Global) -> Result<Option<Setting<StoreName>>, ExitError> {
+pub(super) fn named(global: &args::Global, variables: &Overrides) -> Result<Option<Setting<StoreName>>, ExitError> {
     let text = |text, from| Ok(Some(Setting { value: StoreName::Text(text), from }));
     let file = |file: OsString, from: Origin| {
         if is_url(&file) {
@@ -176,7 +176,7 @@ pub(super) fn named(global: &args::Global) -> Result<Option<Setting<StoreName>>,
         (None, Some(path)) => return file(path.clone(), Origin::Flag("--store-file")),
         (None, None) => {}
     }
-    let set = (env::var_os(URL_VARIABLE), env::var_os(FILE_VARIABLE));
+    let set = (variables.get(URL_VARIABLE), variables.get(FILE_VARIABLE));
     for (name, value) in [(URL_VARIABLE, &set.0), (FILE_VARIABLE, &set.1)] {
         // A CI pipeline sets an empty variable if a secret is missing. The default store would then lock on this
         // machine alone.

@@ -1,17 +1,18 @@
 //! The id that the store must have: `DLOCK_STORE_ID`, or `store_id` in the config file.
 
-use std::env;
-
-use super::config;
 use super::config_file::File;
 use super::origin::{Origin, Setting};
+use super::{Overrides, config};
 use crate::exit::ExitError;
 
-const VARIABLE: &str = "DLOCK_STORE_ID";
+pub(super) const VARIABLE: &str = "DLOCK_STORE_ID";
 
 /// Returns the id in the environment, else that of the first file that has one.
-pub(super) fn find<'a>(mut files: impl Iterator<Item = &'a File>) -> Result<Option<Setting<String>>, ExitError> {
-    let Some(text) = env::var_os(VARIABLE) else {
+pub(super) fn find<'a>(
+    variables: &Overrides,
+    mut files: impl Iterator<Item = &'a File>,
+) -> Result<Option<Setting<String>>, ExitError> {
+    let Some(text) = variables.get(VARIABLE) else {
         return Ok(files.find_map(|file| Some(Setting { value: file.store_id.clone()?, from: file.origin() })));
     };
     // A CI pipeline sets an empty variable if its value is missing on this branch.

@@ -12,13 +12,17 @@ use crate::os::zone_files;
 /// What to do on a machine without zone files.
 const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
 
-const CRON_TZ: &str = "CRON_TZ";
+pub(crate) const CRON_TZ: &str = "CRON_TZ";
 
 /// Returns the zone that `CRON_TZ` names. Some cron daemons read the times of a crontab in it.
 pub(super) fn of_crontab() -> Option<Setting<String>> {
-    let value = env::var_os(CRON_TZ)?.to_string_lossy().into_owned();
+    zone_of_crontab(&env::var_os(CRON_TZ)?.to_string_lossy())
+}
+
+/// Returns the zone for a `value` of `CRON_TZ`, or `None` if that is empty.
+pub(crate) fn zone_of_crontab(value: &str) -> Option<Setting<String>> {
     // The C library allows a colon before the name.
-    let name = value.strip_prefix(':').unwrap_or(&value);
+    let name = value.strip_prefix(':').unwrap_or(value);
     (!name.is_empty()).then(|| Setting { value: name.into(), from: Origin::Variable(CRON_TZ) })
 }
 

@@ -120,7 +120,7 @@ pub(super) fn named_after_options(global: &args::Global) -> Option<String> {
 }
 
 /// Returns the variable that `name` may be a misspelling of.
-fn intended(name: &str) -> Option<&'static str> {
+pub(crate) fn intended(name: &str) -> Option<&'static str> {
     if !name.starts_with(['D', 'd']) {
         return None;
     }
