@@ -3,7 +3,7 @@
 use std::env;
 use std::ffi::{CStr, CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Pid, access};
@@ -56,14 +56,18 @@ impl Launch {
 
 /// Returns the file that execvp(3) takes for a name, or `None` if there is none that this user may execute.
 pub(crate) fn find_program(name: &OsStr) -> Option<PathBuf> {
-    places_of_program(name).into_iter().find(|file| file.is_file() && access(file, AccessFlags::X_OK).is_ok())
+    places_of_program(name, env::var_os("PATH").as_deref()).into_iter().find(|file| is_executable(file))
 }
 
-/// Returns the files that execvp(3) tries for a name.
-pub(crate) fn places_of_program(name: &OsStr) -> Vec<PathBuf> {
+pub(crate) fn is_executable(file: &Path) -> bool {
+    file.is_file() && access(file, AccessFlags::X_OK).is_ok()
+}
+
+/// Returns the files that execvp(3) tries for a name, with this value of `PATH`.
+pub(crate) fn places_of_program(name: &OsStr, path: Option<&OsStr>) -> Vec<PathBuf> {
     if name.as_bytes().contains(&b'/') {
         return vec![name.into()];
     }
-    let folders = env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/bin:/usr/bin".into());
-    env::split_paths(&folders).map(|folder| folder.join(name)).collect()
+    let folders = path.unwrap_or(OsStr::new("/usr/local/bin:/bin:/usr/bin"));
+    env::split_paths(folders).map(|folder| folder.join(name)).collect()
 }

@@ -22,14 +22,16 @@ use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::poll::PollFlags;
 use nix::sys::prctl;
-use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, shutdown, socketpair};
+use nix::sys::signal::Signal;
+use nix::sys::socket::{Shutdown, shutdown};
 use nix::sys::stat::Mode;
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
-pub(crate) use self::launch::{find_program, places_of_program};
+pub(crate) use self::launch::{find_program, is_executable, places_of_program};
 use self::message::{GuardianMessage, Report};
 pub(crate) use self::process_tree::children_of;
+pub(crate) use self::relay::SAME_SENDER;
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
 use crate::clock::{BootInstant, Deadline};
@@ -68,6 +70,8 @@ pub struct Guardian {
     /// exec.
     previous_children: Vec<Pid>,
     policy: Policy,
+    /// The signal that is not forwarded, but stops the command as a lost lease does.
+    pub(crate) stop_signal: Option<Signal>,
     /// Whether a command may be running that only the guardian can stop.
     command_may_run: AtomicBool,
     is_reaped: AtomicBool,
@@ -127,8 +131,7 @@ impl Guardian {
             io::Error::other(crate::process::missing_proc().map_or_else(unlisted, String::from))
         })?;
         prctl::set_child_subreaper(true)?;
-        let flags = SockFlag::SOCK_CLOEXEC;
-        let (own_socket, guardian_socket) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
+        let (own_socket, guardian_socket) = channel::pair()?;
         match sys::fork()? {
             ForkResult::Parent { child } => {
                 let (command_may_run, is_reaped, has_failed, background_signal) = Default::default();
@@ -138,6 +141,7 @@ impl Guardian {
                     pid,
                     previous_children,
                     policy,
+                    stop_signal: None,
                     command_may_run,
                     is_reaped,
                     has_failed,
@@ -193,6 +197,7 @@ impl Guardian {
         mut announce: impl FnMut(&StopReason),
     ) -> Outcome {
         let mut state = State::new(self.policy, deadlines, BootInstant::now());
+        state.stop_signal = self.stop_signal;
         let mut command = None;
         let mut orphaned = false;
         let mut is_refused = false;

@@ -15,7 +15,7 @@ use crate::process::{self, Stat};
 use crate::sys;
 
 /// The longest time between two signals that one sender has sent for the same request, or between their effects.
-pub(super) const SAME_SENDER: Duration = Duration::from_millis(100);
+pub(crate) const SAME_SENDER: Duration = Duration::from_millis(100);
 
 /// What the guardian knows about the signals that the command has received.
 pub(super) struct Relay {

@@ -94,6 +94,8 @@ pub(super) struct State {
     tree_deadline: Option<BootInstant>,
     /// The last signal by which the user has asked the command to end, and its time.
     end_request: Option<(Signal, BootInstant)>,
+    /// The signal that stops the command. All others are forwarded.
+    pub(super) stop_signal: Option<Signal>,
     pub(super) stop_reason: Option<StopReason>,
     pub(super) status: Option<Status>,
     /// The `errno` of a command that could not be started.
@@ -113,6 +115,7 @@ impl State {
             deadlines,
             tree_deadline,
             end_request: None,
+            stop_signal: None,
             stop_reason: None,
             status: None,
             failed: None,
@@ -193,7 +196,10 @@ impl State {
                 return vec![Action::Kill];
             }
         }
-        vec![Action::Forward(signal)]
+        if self.stop_signal != Some(signal) {
+            return vec![Action::Forward(signal)];
+        }
+        if self.is_stopping() { Vec::new() } else { vec![self.stop(now)] }
     }
 
     fn stop_for(&mut self, now: BootInstant, stop_reason: StopReason) -> Vec<Action> {

@@ -4,7 +4,10 @@ use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recv, recvmsg, sendmsg};
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recv, recvmsg, sendmsg,
+    socketpair,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,6 +18,11 @@ const MAX_MESSAGE: usize = 128 << 10;
 
 /// The maximum number of file descriptors in a message.
 pub const MAX_FDS: usize = 32;
+
+/// Returns both ends of a new channel.
+pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
+    Ok(socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?)
+}
 
 /// Sends a message without blocking, so that a frozen receiver does not freeze the sender.
 pub(crate) fn send<T: Serialize>(socket: &OwnedFd, message: &T, fds: &[OwnedFd]) -> io::Result<()> {

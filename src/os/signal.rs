@@ -63,6 +63,12 @@ fn load(number: &AtomicUsize) -> Option<Signal> {
 pub struct SignalReader(ManuallyDrop<SignalDelivery<UnixStream, SignalOnly>>);
 
 impl SignalReader {
+    fn new(signals: impl Iterator<Item = Signal>) -> io::Result<Self> {
+        let (read, write) = UnixStream::pair()?;
+        let numbers = signals.map(|signal| signal as i32);
+        Ok(Self(ManuallyDrop::new(SignalDelivery::with_pipe(read, write, SignalOnly, numbers)?)))
+    }
+
     /// Returns the signals that have arrived since the last call.
     pub fn take(&mut self) -> impl Iterator<Item = Signal> + use<> {
         self.0.pending().filter_map(|number| Signal::try_from(number).ok())
@@ -85,6 +91,14 @@ impl AsFd for SignalReader {
 /// If a signal handler cannot be installed.
 pub fn listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, SignalReader)> {
     with_signals_blocked(|| try_listen(events))
+}
+
+/// Receives just these signals, also those that were ignored when dlock started.
+pub(crate) fn receive(signals: &[Signal]) -> io::Result<SignalReader> {
+    with_signals_blocked(|| {
+        forced_exit::hand_over_signals();
+        SignalReader::new(signals.iter().copied())
+    })
 }
 
 /// Runs `operation` with all signals blocked.
@@ -131,10 +145,8 @@ fn try_listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, Signal
         ctrlc::try_set_handler(move || events.send(Event::Signal(SIGINT))).map_err(io::Error::other)?;
     }
     let is_handled = |signal: &Signal| !sys::is_ignored(*signal);
-    let (read, write) = UnixStream::pair()?;
     let readable = FORWARDED.into_iter().chain(events.is_none().then_some(SIGINT));
-    let handled = readable.filter(is_handled).map(|signal| signal as i32);
-    let reader = SignalReader(ManuallyDrop::new(SignalDelivery::with_pipe(read, write, SignalOnly, handled)?));
+    let reader = SignalReader::new(readable.filter(is_handled))?;
     // Install these handlers last, so that every signal that they note is also sent as an event.
     let pending = PendingSignal::default();
     for signal in USER_DEFINED.into_iter().filter(is_handled) {

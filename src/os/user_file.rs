@@ -39,7 +39,6 @@ impl Contents {
     }
 
     /// Returns the bytes of a file that has no fixed encoding, without a byte order mark. UTF-16 is converted to UTF-8.
-    #[cfg(feature = "remote")]
     pub(crate) fn unmarked(&self) -> Vec<u8> {
         match self.bytes.as_slice() {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => self.text().map_or_else(|_| self.bytes.clone(), String::into_bytes),
