@@ -35,6 +35,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -s v -l verbose -d 'Print more
 complete -c dlock -n "__fish_dlock_needs_command" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_needs_command" -s V -l version -d 'Print version'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "run" -d 'Run a command while holding a lock'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "cron" -d 'Run the jobs of a crontab, each on one of many hosts'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "status" -d 'Show who holds locks and who waits for them'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "jobs" -d 'Show the state of all jobs, with problems first'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "history" -d 'Show who held locks and how each run ended'
@@ -100,6 +101,21 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l run -d 'Run this job now, so that it counts for its latest scheduled time' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l stop-after -d 'After SIGTERM or SIGINT, wait at most DUR for running jobs, and then stop them [default: no limit]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l dry-run -d 'Start nothing: check the file, the store and the commands, and list the jobs'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l again -d 'With --run: repeat a job that has succeeded'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l add-names -d 'Print the file with a name above each job that has none'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l no-prefix -d 'Pass the output of the jobs on as it is, without their names'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -s q -l quiet -d 'Print only errors and important warnings'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l prefix -d 'Only locks whose names begin with PREFIX' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r

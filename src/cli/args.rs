@@ -82,6 +82,9 @@ pub(crate) enum Subcommand {
     /// Run a command while holding a lock
     #[command(after_help = help::RUN_EXAMPLES)]
     Run(Run),
+    /// Run the jobs of a crontab, each on one of many hosts
+    #[command(after_help = help::CRON_EXAMPLES)]
+    Cron(Cron),
     /// Show who holds locks and who waits for them
     Status(Status),
     /// Show the state of all jobs, with problems first
@@ -131,6 +134,32 @@ pub(crate) enum Subcommand {
     /// Print a man page
     #[command(hide = true)]
     Man(Man),
+}
+
+/// `dlock cron`.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct Cron {
+    /// The crontab, with a comment '# dlock: NAME [OPTIONS]' above each job
+    pub(crate) file: OsString,
+    /// Start nothing: check the file, the store and the commands, and list the jobs
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Run this job now, so that it counts for its latest scheduled time
+    #[arg(long, value_name = "NAME", conflicts_with = "dry_run")]
+    pub(crate) run: Option<String>,
+    /// With --run: repeat a job that has succeeded
+    #[arg(long, requires = "run")]
+    pub(crate) again: bool,
+    /// Print the file with a name above each job that has none
+    #[arg(long, conflicts_with_all = ["dry_run", "run"])]
+    pub(crate) add_names: bool,
+    /// Pass the output of the jobs on as it is, without their names
+    #[arg(long)]
+    pub(crate) no_prefix: bool,
+    /// After SIGTERM or SIGINT, wait at most DUR for running jobs, and then stop them [default: no limit]
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) stop_after: Option<String>,
 }
 
 /// `dlock status`.

@@ -32,6 +32,23 @@ Examples:
   Run that job by hand after a failure:
     dlock run --catch-up report -- report";
 
+/// The end of `dlock cron --help`.
+pub(super) const CRON_EXAMPLES: &str = "\
+Start it with the same file on any number of hosts. A crontab:
+  DLOCK_STORE=redis://redis.example
+  DLOCK_OPTIONS=--max-run 2h
+  # dlock: nightly --attempts 3 --start-within 3h
+  0 3 * * * cd /srv/app && ./import
+  # dlock: rotate@%H
+  @daily logrotate /etc/app/logrotate.conf
+
+%H is the name of the host, for a job that runs on each host.
+A job gets one attempt, and starts within ten minutes after its time.
+It takes these options of 'dlock run':
+  --attempts --start-within --retry-after --time-zone --max-run --kill-after
+  --also --replace --ignore-pause --ttl --min-hold --note --on-lost --report
+  --max-reentry --store-timeout --wait-for-background";
+
 /// Lets the help list the verbs in groups. clap itself has only one heading for all of them.
 pub(super) fn group_verbs(dlock: Command) -> Command {
     let mut lines = Vec::new();

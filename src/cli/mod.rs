@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod flock;
 mod help;
+mod job_options;
 mod lease_args;
 pub(crate) mod parser;
 mod shorthands;

@@ -303,7 +303,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Returns an error of clap about `args` in one line.
-fn one_line(error: &clap::Error, args: &[OsString]) -> String {
+pub(super) fn one_line(error: &clap::Error, args: &[OsString]) -> String {
     let text = error.render().to_string();
     let mut paragraphs = text.split("\n\n");
     let message = paragraphs.next().unwrap_or_default();

@@ -88,6 +88,17 @@ stable_ids! {
     UnknownJob "unknown-job"
     HistoryCut "history-cut"
     Advice "advice"
+    // The loop of a crontab.
+    Loaded "loaded"
+    OddLine "odd-line"
+    JobStarted "job-started"
+    JobOutput "job-output"
+    JobSucceeded "job-succeeded"
+    JobFailed "job-failed"
+    JobRemoved "job-removed"
+    RecordLost "record-lost"
+    StoreBack "store-back"
+    Stopping "stopping"
 }
 
 impl ToValue for MessageCode {

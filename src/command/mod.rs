@@ -3,6 +3,7 @@
 mod acquire;
 mod check;
 mod complete_keys;
+mod cron;
 mod doctor;
 mod fence;
 mod forget;
@@ -114,7 +115,9 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Ok::<_, ExitError>(settings)
     };
     match cli.verb {
+        Subcommand::Run(run) if cron::is_job_of_loop() => cron::run_job(run, &cli.global),
         Subcommand::Run(run) => run::run(run, &cli.global),
+        Subcommand::Cron(cron) => cron::cron(&cron, &cli.global),
         Subcommand::Status(status) => status::status(&status, &settings()?),
         Subcommand::Unlock(unlock) => unlock::unlock(&unlock, &settings()?),
         Subcommand::Pause(pause) => pause::pause(pause, &settings()?),

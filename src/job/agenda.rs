@@ -14,6 +14,9 @@ use crate::model::{Fence, Mark, Occurrence, Record, Schedule, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+/// The time after a look or a run that has got no answer.
+const RETRY: Duration = Duration::from_secs(15);
+
 /// How long a host that has passed its turn waits for another host to take it. That host may be gone.
 const TURN: Duration = Duration::from_secs(5);
 
@@ -90,6 +93,11 @@ impl Agenda {
     /// Plans a look for the next minute. That holds if the look that begins `now` finds nothing out.
     pub(crate) fn postpone(&mut self, now: Timestamp) {
         self.look_at(next_minute(now));
+    }
+
+    /// Plans a look soon, because the store was unreachable or the run has died. A job of each minute may still start.
+    pub(crate) fn retry(&mut self, now: Timestamp) {
+        self.look_at(now.after(RETRY).min(next_minute(now)));
     }
 
     /// Remembers a finding, unless it is about another scheduled time.

@@ -144,6 +144,11 @@ impl Calendar {
         time.display_with_offset(self.zone.rules.to_offset(time)).to_string()
     }
 
+    /// Returns whether both have the same expression, and the same zone with the same rules.
+    pub(crate) fn is_identical(&self, other: &Self) -> bool {
+        self.expression.text == other.expression.text && self.zone == other.zone
+    }
+
     /// Returns whether a stored schedule has the same times, although it may be written in another way.
     pub(crate) fn equals(&self, stored: &Schedule) -> bool {
         let Some(since) = instant(stored.at) else { return false };

@@ -8,7 +8,7 @@ use jiff::tz::{self, TimeZone};
 static MAY_READ: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// A time zone with the name that users see.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Zone {
     pub(crate) name: String,
     pub(crate) rules: TimeZone,

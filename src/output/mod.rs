@@ -11,6 +11,7 @@ mod terminal;
 mod text;
 
 use std::io::{self, Write as _};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -40,6 +41,9 @@ static LOGGER: StderrLogger = StderrLogger;
 
 /// Whether messages are printed as JSON.
 static JSON: AtomicBool = AtomicBool::new(false);
+
+/// The job that all messages of this process are about, if a loop of `dlock cron` has started it.
+static JOB: OnceLock<String> = OnceLock::new();
 
 /// The version of the JSON format. Existing field names never change.
 const SCHEMA: u32 = 1;
@@ -94,6 +98,11 @@ pub fn open(verbosity: Verbosity, format: Format) {
     }
 }
 
+/// Adds the key of a job to all further messages in JSON.
+pub(crate) fn set_job(key: &str) {
+    JOB.get_or_init(|| key.into());
+}
+
 /// Disables all further messages of [`log`], including errors.
 pub fn mute() {
     log::set_max_level(LevelFilter::Off);
@@ -104,7 +113,12 @@ pub fn mute() {
 /// # Errors
 /// If `text` cannot be written for any other reason.
 pub fn print(text: &str) -> io::Result<()> {
-    match write(text) {
+    print_bytes(text.as_bytes())
+}
+
+/// Does the same as [`print`] for a text that need not be UTF-8.
+pub(crate) fn print_bytes(text: &[u8]) -> io::Result<()> {
+    match write_bytes(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
@@ -115,8 +129,12 @@ pub fn print(text: &str) -> io::Result<()> {
 /// # Errors
 /// If `text` cannot be written, also because the reader has closed the pipe.
 pub fn write(text: &str) -> io::Result<()> {
+    write_bytes(text.as_bytes())
+}
+
+fn write_bytes(text: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    out.write_all(text).and_then(|()| out.flush())
 }
 
 /// Prints a message on stderr, even with `-q`.
@@ -132,17 +150,21 @@ pub(crate) fn print_line(level: Level, code: &str, reason: Option<&str>, message
     live::print_line(&line);
 }
 
-fn is_json() -> bool {
+pub(crate) fn is_json() -> bool {
     JSON.load(Ordering::Relaxed)
 }
 
-fn json_line(level: Level, code: &str, reason: Option<&str>, message: &str) -> String {
+/// Returns a message as a line of JSON.
+pub(crate) fn json_line(level: Level, code: &str, reason: Option<&str>, message: &str) -> String {
     // RFC 3339 has no years after 9999.
     let latest = Duration::from_secs(253_402_300_799);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().min(latest);
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + now).to_string();
     let level = level.as_str().to_lowercase();
     let mut object = json!({ "schema": SCHEMA, "time": time, "level": level, "code": code, "message": message });
+    if let Some(key) = JOB.get() {
+        object["key"] = key.as_str().into();
+    }
     if let Some(reason) = reason {
         object["reason"] = reason.into();
     }

@@ -7,16 +7,17 @@ use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
+use crate::os::mutex::lock;
 use crate::sys;
 use crate::url_scheme::{Scheme, is_in_scheme, split_go_login};
 
 /// The arguments that contain a secret.
 static ARGUMENTS: OnceLock<Vec<String>> = OnceLock::new();
 
-/// The words of the command, once a message may quote them.
-static COMMAND: OnceLock<Vec<String>> = OnceLock::new();
+/// Further words with secrets that a message may quote: those of the command, or of a crontab.
+static WORDS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// The text that replaces a secret.
 const REPLACEMENT: &str = "(hidden)";
@@ -55,7 +56,8 @@ pub fn hide_arguments(arguments: &[OsString]) {
 
 /// Makes [`redact`] remove the secrets in the words of a command, before a message quotes them.
 pub(crate) fn hide_command(words: &[OsString]) {
-    let _ = COMMAND.set(words.iter().map(|word| word.to_string_lossy().into_owned()).collect());
+    let words = words.iter().map(|word| word.to_string_lossy().into_owned());
+    lock(&WORDS).extend(words.filter(|word| !secrets(word).is_empty()));
 }
 
 /// Returns `message` without the secrets in dlock's arguments and variables. A message above 8 KiB also loses its middle.
@@ -63,7 +65,7 @@ pub(crate) fn hide_command(words: &[OsString]) {
 pub fn redact(message: &str) -> String {
     let variables = env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DLOCK"));
     let variables = variables.map(|(_, value)| value.to_string_lossy().into_owned());
-    let arguments = ARGUMENTS.get().into_iter().chain(COMMAND.get()).flatten().cloned();
+    let arguments = ARGUMENTS.get().into_iter().flatten().cloned().chain(lock(&WORDS).clone());
     shorten_and_hide(message, &arguments.chain(variables).flat_map(|text| secrets(&text)).collect())
 }
 

@@ -258,7 +258,7 @@ fn help_begins_with_the_daily_verbs_and_groups_the_options() {
     let groups: Vec<&str> = done.stdout.split("\n\n").filter(|part| part.starts_with("Verbs ")).collect();
     assert!(done.status.success() && groups.len() == 4, "{}", done.stdout);
     let daily: Vec<&str> = groups[0].lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
-    assert_eq!(daily, ["run", "status", "jobs", "history", "overdue"]);
+    assert_eq!(daily, ["run", "cron", "status", "jobs", "history", "overdue"]);
     assert!(done.stdout.lines().take_while(|line| *line != "Global options:").count() <= 39, "{}", done.stdout);
     let run = help(&["run", "--help"]);
     for group in ["Waiting:", "Lease:", "Command:", "Global options:"] {

@@ -46,14 +46,14 @@ const RUN: Page = Page {
         "An attempt is a start of CMD for a scheduled time. --attempts limits the attempts for one scheduled time, on \
          all hosts together. CMD finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in \
          which an attempt may start. If other hosts also run the job, a host whose attempt has failed skips its next \
-         run. By default, a skipped run exits with 75.",
+         run. --retry-after keeps all hosts from the next attempt for some time. By default, a skipped run exits with 75.",
         "--cron is short for -n -q -E 0. -w and --replace override -n, -v overrides -q, and -E sets another code. \
          At a terminal, dlock still says why \
          it skips a run. Outside the window of --start-within, it also skips the run if the store is unreachable.",
         "--dry-run starts and writes nothing. It prints the store, whether CMD would start now, and the next three \
          scheduled times. It exits with 0 if the store and CMD are usable, and otherwise with the code of the fault.",
         "--catch-up runs a job for its latest scheduled time, with the stored schedule and zone. It ignores \
-         --attempts, --start-within and --replace, and waits only with -w. It is skipped if KEY is held or paused, or \
+         --attempts, --start-within, --retry-after and --replace, and waits only with -w. It is skipped if KEY is held or paused, or \
          if the job has succeeded.",
         "With --sequence, a run is skipped if a higher number waits for KEY, holds it or has held it. With --owner, \
          it enters the lease that dlock acquire has taken for that name, if there is one. Runs with the same owner \
@@ -86,6 +86,26 @@ const RUN: Page = Page {
             "Run only if no other run has held the lock since dlock fence",
             "F=$(dlock fence state); dlock run --if-fence $F state -- ./update",
         ),
+    ],
+};
+
+const CRON: Page = Page {
+    about: &[
+        "Runs the jobs of the crontab FILE, in the foreground. Start it on any number of hosts with a common store: each \
+         job runs on one of them. Each job needs the comment '# dlock: NAME [OPTIONS]' directly above its line. NAME is its \
+         key, in which %H is the name of the host. DLOCK_STORE before the first job names the store.",
+        "OPTIONS are --attempts, --start-within, --retry-after, --time-zone, --max-run, --kill-after, --also, --replace, \
+         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
+         --wait-for-background of dlock run. DLOCK_OPTIONS gives defaults to the lines below it. Without options, a job \
+         gets one attempt within ten minutes after its time. A new job is first due at its next time.",
+        "After SIGTERM or SIGINT, dlock starts nothing more and waits for the running jobs. A second signal stops them. \
+         dlock loads a changed file within seconds, or after SIGHUP. It keeps the old jobs if the file has an error.",
+    ],
+    exit: &[("0", "a signal has ended it, or the check has passed"), ("others", "with --run, those of dlock run")],
+    examples: &[
+        ("Give names to the jobs of a crontab", "crontab -l | dlock cron - --add-names >app.crontab"),
+        ("Check the file, and list its jobs", "dlock cron app.crontab --dry-run"),
+        ("Run a job by hand after a failure", "dlock cron app.crontab --run nightly"),
     ],
 };
 
@@ -382,8 +402,9 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 19] = [
+pub(super) const VERBS: [(&str, Page); 20] = [
     ("run", RUN),
+    ("cron", CRON),
     ("status", STATUS),
     ("jobs", JOBS),
     ("history", HISTORY),

@@ -10,6 +10,7 @@ use crate::command::lease::{acquire, replace};
 use crate::command::{retry, slips};
 use crate::holder::wait::{self, Answer};
 use crate::job::{JobState, Replacement, Stage};
+use crate::model::SkipReason;
 use crate::store::Store;
 
 impl Run<'_> {
@@ -77,7 +78,13 @@ impl Run<'_> {
             }
             return Ok(());
         };
-        job.check_without_key(Ok(record), Stage::Early, request, store, self.report)
+        match job.check_without_key(Ok(record), Stage::Early, request, store, self.report) {
+            Err(Stop::Skip(skip)) if self.plan.repeats && skip.reason == SkipReason::Done => {
+                self.plan.leave_schedule();
+                Ok(())
+            }
+            checked => checked,
+        }
     }
 
     /// Lets a run with `--replace` spare the holders that it must not stop.

@@ -5,7 +5,7 @@ use crate::command::store_id;
 
 impl Run<'_> {
     /// Ends the run if something has happened during the wait that skips it.
-    pub(super) fn admit(&mut self) -> Result<(), Stop> {
+    pub(in crate::command) fn admit(&mut self) -> Result<(), Stop> {
         let Plan { options, settings, job, .. } = &mut self.plan;
         if self.supervision.limit.has_waited() {
             // The store may have lost its data.

@@ -23,7 +23,8 @@ impl Run<'_> {
         let plan = &self.plan.options;
         let Supervision { guardian, signals, .. } = &self.supervision;
         let fault = guardian.has_failed().then_some(Code::Os);
-        let exit = command_exit(plan, &outcome, fault, signals.asks_for_end());
+        self.report.was_stopped = signals.asks_for_end();
+        let exit = command_exit(plan, &outcome, fault, self.report.was_stopped);
         // A success of the command only counts for the key that names it.
         let further_exit = exit.clone().map(|exit| CommandExit { also: true, ..exit });
         let main_exit = match &self.plan.job {

@@ -12,7 +12,8 @@ use crate::config::{RequestOptions, RunOptions};
 use crate::exit::ExitError;
 use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
 use crate::job::{
-    Cause, Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, programs,
+    Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
+    programs,
 };
 use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
 use crate::store::{Inspected, Store, StoreError};
@@ -44,6 +45,7 @@ pub(super) struct Job {
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
     pub(super) replacement: Replacement,
+    finding: Option<Finding>,
     /// The attempt that the holder is about to record.
     start: Option<Box<Start>>,
 }
@@ -86,6 +88,7 @@ impl Job {
             memory: Memory::default(),
             occurrence: None,
             replacement,
+            finding: None,
             start: None,
         }
     }
@@ -144,6 +147,7 @@ impl Job {
         self.memory = decision.memory;
         self.occurrence = decision.occurrence;
         self.replacement = decision.replacement;
+        self.finding = Finding::of(check, &decision);
         if let Some(schedule) = &decision.writes.schedule {
             store.set_schedule(&self.key, schedule)?;
         }
@@ -155,10 +159,12 @@ impl Job {
                 messages.warn(warning.problem, check);
             }
         }
-        for mark in [decision.writes.excuse, decision.writes.late, decision.writes.ask].into_iter().flatten() {
+        let Writes { excuse, late, death, ask, pass, .. } = decision.writes;
+        for mark in [excuse, late, death, ask].into_iter().flatten() {
             self.raise(store, mark);
         }
-        let passes = decision.writes.pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
+        let passes = pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
+        self.finding = self.finding.map(|finding| if passes { finding.passed(host_time()) } else { finding });
         Ok(match if passes { Verdict::Skipped(Cause::Turn) } else { decision.verdict } {
             Verdict::Due => Checked::Due,
             Verdict::Start(start) => {
@@ -166,7 +172,7 @@ impl Job {
                 Checked::Due
             }
             Verdict::Skipped(cause) => Checked::Skipped(Box::new(self.skip(cause, options))),
-            Verdict::WrongClock => Checked::WrongClock(messages.wrong_clock(clocks)),
+            Verdict::WrongClock => Checked::WrongClock(self.messages().wrong_clock(clocks)),
         })
     }
 
@@ -188,6 +194,7 @@ impl Job {
         report: &mut RunReport,
     ) -> Result<(), Stop> {
         report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
+        report.finding = self.finding;
         match checked {
             Checked::Due => Ok(()),
             Checked::Skipped(skip) => Err(Stop::Skip(skip)),
@@ -210,11 +217,22 @@ impl Job {
 
     /// Returns the variables that tell the command which attempt it is.
     pub(super) fn environment(&self) -> Environment {
-        let (Some(occurrence), Some(start)) = (self.occurrence, &self.start) else { return Vec::new() };
+        let Some(occurrence) = self.occurrence else { return Vec::new() };
+        // A command that a user repeats after its success is no attempt.
+        let count = self.start.as_ref().map_or(0, |start| start.starts.count);
         vec![
             ("DLOCK_SCHEDULED".into(), Some(self.messages().format(occurrence.time).into())),
-            ("DLOCK_ATTEMPT".into(), Some(start.starts.count.to_string().into())),
+            ("DLOCK_ATTEMPT".into(), Some(count.to_string().into())),
         ]
+    }
+
+    /// Returns the end of a message that tells which attempt starts.
+    pub(super) fn describe_attempt(&self) -> Option<String> {
+        let time = self.messages().format(self.occurrence?.time);
+        Some(match self.start.as_ref()?.starts.count {
+            1 => format!(" for {time}"),
+            count => format!(" for {time}, as attempt {count}"),
+        })
     }
 
     /// Records the attempt of the holder of `lease`, if the job has a schedule.
@@ -243,6 +261,7 @@ impl Job {
             return Err(self.skip(Cause::Late(late), options).into());
         }
         report.set_attempt(start.starts.count);
+        report.finding = self.finding.map(|finding| finding.started(lease.fence()));
         Ok(())
     }
 

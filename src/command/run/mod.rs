@@ -1,7 +1,7 @@
 //! `dlock run`: holds one or several keys while a command runs.
 //!
 //! [`perform`] lists the steps, and each has a file of its name. If a step ends the run, [`Run::step`] announces a
-//! skip and releases the keys. `dlock guard` uses some of the steps, too.
+//! skip and releases the keys. `dlock guard` and `dlock cron` use some of the steps, too.
 
 mod acquire;
 mod admit;
@@ -27,10 +27,11 @@ use std::mem;
 use std::sync::Arc;
 
 use self::advice::Manner;
+pub(super) use self::dry_run::program::{Search, check as check_program};
 pub(super) use self::open::Supervision;
 use self::outage::Window;
 pub(super) use self::plan::Plan;
-pub(super) use self::report::RunReport;
+pub(super) use self::report::{RunReport, with_report};
 use super::lease::acquire::release_all;
 use super::lease::skip::Skip;
 use crate::cli::args;
@@ -46,7 +47,7 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
     let file = args.report.clone();
     let key = args.key.clone();
     let manner = Manner { is_cron: args.cron, is_catch_up: args.catch_up };
-    report::with_report(file.as_deref(), &key, |report| {
+    with_report(file.as_deref(), &key, |report| {
         let plan = Plan::read(args, global, report)?;
         let window = if manner.is_cron { Window::of(&plan) } else { None };
         let result = perform(plan, report);
@@ -64,7 +65,7 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
 }
 
 /// Takes the steps of a run that follow its plan.
-fn perform(plan: Plan, report: &mut RunReport) -> Result<ExitStatus, Stop> {
+pub(super) fn perform(plan: Plan, report: &mut RunReport) -> Result<ExitStatus, Stop> {
     let mut run = Run::open(plan, report)?;
     run.step(Run::acquire)?;
     run.step(Run::admit)?;

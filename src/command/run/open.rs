@@ -3,6 +3,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use nix::sys::signal::Signal;
+
 use super::pool::KeyPool;
 use super::{Plan, Run, RunReport, Stop};
 use crate::child::Guardian;
@@ -25,13 +27,23 @@ pub(in crate::command) struct Supervision {
     pub(super) signals: PendingSignal,
     pub(super) events: EventLoop,
     pub(super) limit: WaitLimit,
+    began: BootInstant,
 }
 
 impl<'a> Run<'a> {
     /// Starts the guardian and opens the store, unless a signal arrives first.
-    pub(super) fn open(mut plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
-        let asked = BootInstant::now();
-        let mut supervision = Supervision::start(&plan)?;
+    pub(super) fn open(plan: Plan, report: &'a mut RunReport) -> Result<Self, Stop> {
+        let supervision = Supervision::start(&plan)?;
+        Self::open_with(plan, supervision, report)
+    }
+
+    /// Opens the store for a run that has its guardian.
+    pub(in crate::command) fn open_with(
+        mut plan: Plan,
+        mut supervision: Supervision,
+        report: &'a mut RunReport,
+    ) -> Result<Self, Stop> {
+        let asked = supervision.began;
         let key = &plan.options.request.key;
         let only_key = (plan.options.also.is_empty() && plan.pool.is_none()).then_some(key);
         let Supervision { limit, events, .. } = &mut supervision;
@@ -62,8 +74,14 @@ impl<'a> Run<'a> {
 }
 
 impl Supervision {
+    /// Lets a signal stop the command with all its processes, in place of being forwarded.
+    pub(in crate::command) const fn stop_on(&mut self, signal: Signal) {
+        self.guardian.stop_signal = Some(signal);
+    }
+
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
     pub(in crate::command) fn start(Plan { options, pool, .. }: &Plan) -> Result<Self, ExitError> {
+        let began = BootInstant::now();
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
         let on_dlock_killed = |all_stopped| {
@@ -83,7 +101,7 @@ impl Supervision {
             guardian.reap_orphans(&mut events);
             forced_exit::arm();
             let limit = WaitLimit::new(options.request.limits, BootInstant::now());
-            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit })
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit, began })
         });
         started.map_err(|error| ExitError::os("cannot start the guardian", &error))
     }

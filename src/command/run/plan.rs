@@ -3,6 +3,7 @@
 use super::job::{Job, JobOptions};
 use super::pool::KeyPool;
 use super::{RunReport, advice, emptied_file};
+use crate::child::Environment;
 use crate::cli::args;
 use crate::command::lease::outlived_run::Fate;
 use crate::command::lease::replace;
@@ -32,12 +33,46 @@ pub(in crate::command) struct Plan {
     pub(super) pool: Option<KeyPool>,
     /// The slips that are reported once for the key.
     pub(super) slips: Vec<Slip>,
+    /// The changes to the environment of the command, before those of dlock.
+    pub(super) variables: Environment,
+    /// Whether a job that has succeeded runs once more, without counting for its schedule.
+    pub(in crate::command) repeats: bool,
+    /// Whether the crontab itself has named the store, so that a run by hand cannot have another one.
+    pub(in crate::command) has_store_of_crontab: bool,
 }
 
 impl Plan {
     /// Resolves the arguments of `dlock run`.
     pub(super) fn read(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<Self, ExitError> {
-        let settings = Settings::from_args(global)?;
+        Self::resolve(args, Some(global), Settings::from_args(global)?, report)
+    }
+
+    /// Resolves the arguments for a job of a crontab, whose slips `dlock cron` has reported.
+    pub(in crate::command) fn of_crontab(
+        args: args::Run,
+        settings: Settings,
+        variables: Environment,
+        report: &mut RunReport,
+    ) -> Result<Self, ExitError> {
+        let mut plan = Self::resolve(args, None, settings, report)?;
+        plan.catch_up.iter_mut().for_each(|catch_up| catch_up.may_differ = true);
+        plan.job.iter_mut().for_each(|job| job.line.emptied_file = None);
+        Ok(Self { variables, ..plan })
+    }
+
+    /// Turns the run of a job that has succeeded into a plain run.
+    pub(super) fn leave_schedule(&mut self) {
+        self.variables.extend(self.job.take().iter().flat_map(Job::environment));
+        self.options.request.details.is_scheduled = false;
+    }
+
+    /// Resolves the arguments. Looks for slips only if it gets the `global` options.
+    fn resolve(
+        args: args::Run,
+        global: Option<&args::Global>,
+        settings: Settings,
+        report: &mut RunReport,
+    ) -> Result<Self, ExitError> {
         let catch_up = CatchUp::read(&args)?;
         let rule = if args.catch_up { None } else { config::job_rule(&args, &settings)? };
         let retry_after = config::retry_after(&args)?;
@@ -60,9 +95,9 @@ impl Plan {
         }
         let replace = args.replace;
         let is_dry_run = args.dry_run;
-        let slips = config::slips::of_run(&args, rule.as_ref(), global, &settings);
+        let slips = global.map(|global| config::slips::of_run(&args, rule.as_ref(), global, &settings));
         let mut options = RunOptions::from_args(args, &settings)?;
-        let slips = slips::show(slips, is_dry_run);
+        let slips = slips::show(slips.unwrap_or_default(), is_dry_run);
         options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
         if replace {
             replace::demand(&mut options.request)?;
@@ -84,6 +119,9 @@ impl Plan {
             job_options: None,
             pool: None,
             slips: Vec::new(),
+            variables: Vec::new(),
+            repeats: false,
+            has_store_of_crontab: false,
         })
     }
 
@@ -92,7 +130,8 @@ impl Plan {
         if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
             let stored = record.and_then(|record| record.schedule.as_deref());
             let timetable = catch_up.timetable(&self.options.request.key, stored, &self.settings)?;
-            if stored.is_none_or(Schedule::is_by_hand) && !is_placeholder(&self.options.request.requester) {
+            let is_unknown = stored.is_none_or(Schedule::is_by_hand) && !self.has_store_of_crontab;
+            if is_unknown && !is_placeholder(&self.options.request.requester) {
                 advice::warn_of_unknown_job(&self.options.request.key, &self.settings);
             }
             self.job = Some(Job::new(Rule::Scheduled(Box::new(timetable)), &self.options, job_options));

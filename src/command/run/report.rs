@@ -19,6 +19,7 @@ use crate::config::{self, RunOptions};
 use crate::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
+use crate::job::Finding;
 use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, SkipReason, Timestamp};
 use crate::output;
 use crate::sys;
@@ -65,10 +66,14 @@ pub(in crate::command) struct RunReport {
     holders: Option<Vec<Value>>,
     /// Whether the job was overdue when the run began.
     pub(super) is_overdue: bool,
+    /// What the run has found out about its scheduled time.
+    pub(in crate::command) finding: Option<Finding>,
+    /// Whether a signal has asked the command to end. It has then not done its work, whatever its exit code is.
+    pub(super) was_stopped: bool,
 }
 
 /// Calls `work` to run a command under `key`, and writes a report to `file` if there is one.
-pub(super) fn with_report(
+pub(in crate::command) fn with_report(
     file: Option<&OsStr>,
     key: &OsStr,
     work: impl FnOnce(&mut RunReport) -> Result<ExitStatus, ExitError>,
@@ -154,7 +159,7 @@ impl RunReport {
     }
 
     /// Records that the command was skipped, and the message that the user saw.
-    pub(super) fn set_skipped(&mut self, skip: &Skip) {
+    pub(in crate::command) fn set_skipped(&mut self, skip: &Skip) {
         self.set_outcome(Outcome::Busy, skip.message.clone());
         self.reason = Some(skip.reason.clone());
     }
@@ -167,6 +172,16 @@ impl RunReport {
     /// Records which start of the command this is for its scheduled time.
     pub(super) fn set_attempt(&mut self, number: u32) {
         self.attempt = Some(number);
+    }
+
+    /// Returns how a command has failed whose run has this `status`, or `None` if it has succeeded.
+    pub(in crate::command) fn failure(&self, status: ExitStatus) -> Option<String> {
+        match status {
+            _ if self.was_stopped => Some("it was stopped".into()),
+            ExitStatus::OK => None,
+            ExitStatus::Code(code) => Some(format!("exit {code}")),
+            ExitStatus::Signal(number) => Some(format!("signal {number}")),
+        }
     }
 
     /// Returns the reason and the message if the run was skipped.

@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use super::job::Job;
 use super::{Plan, Run, RunReport, Stop, Supervision};
 use crate::child::Environment;
 use crate::clock::BootInstant;
@@ -11,12 +12,13 @@ use crate::command::view::messages;
 use crate::config::RequestOptions;
 use crate::event::Event;
 use crate::exit::ExitError;
+use crate::job::Finding;
 use crate::model::{Mode, SkipReason};
 use crate::os::forced_exit;
 
 impl Run<'_> {
     /// Starts the command with the variables of `dlock run`.
-    pub(super) fn start(&mut self) -> Result<(), Stop> {
+    pub(in crate::command) fn start(&mut self) -> Result<(), Stop> {
         let environment = self.environment();
         self.start_with(environment)
     }
@@ -45,16 +47,28 @@ impl Run<'_> {
         started.map_err(|error| ExitError::os("cannot start the command", &error).into())
     }
 
+    /// Returns what the run has found out about its scheduled time so far.
+    pub(in crate::command) const fn finding(&self) -> Option<Finding> {
+        self.report.finding
+    }
+
+    /// Returns a message about the attempt that has started.
+    pub(in crate::command) fn describe_start(&self) -> String {
+        let attempt = self.plan.job.as_ref().and_then(Job::describe_attempt);
+        format!("'{}' has started{}", self.plan.options.request.key, attempt.unwrap_or_default())
+    }
+
     /// Returns the variables that tell the command about its lease, its job and its store.
     fn environment(&self) -> Environment {
-        let Plan { options, settings, job, .. } = &self.plan;
+        let Plan { options, settings, job, variables, .. } = &self.plan;
         let request = &options.request;
         let lease = &self.leases[&request.key];
-        let mut environment: Environment = vec![
+        let mut environment = variables.clone();
+        environment.extend([
             ("DLOCK_KEY".into(), Some(request.key.as_str().into())),
             ("DLOCK_LEASE".into(), Some(lease.id().secret().into())),
             ("DLOCK_FENCE".into(), Some(lease.fence().to_string().into())),
-        ];
+        ]);
         if let Some(job) = job {
             environment.extend(job.environment());
         }

@@ -210,6 +210,7 @@ macro_rules! released_verbs {
             fn novelty(verb: &args::Subcommand) -> Option<&'static str> {
                 match verb {
                     args::Subcommand::Jobs(_) => Some("jobs"),
+                    args::Subcommand::Cron(_) => Some("cron"),
                     args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
                     args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
                     _ => None,
@@ -219,7 +220,7 @@ macro_rules! released_verbs {
             fn of(verb: args::Subcommand) -> Self {
                 match verb {
                     $(args::Subcommand::$verb(options) => Self::$verb($options::of(options)),)*
-                    args::Subcommand::Jobs(_) => unreachable!("the callers refuse each novelty"),
+                    args::Subcommand::Jobs(_) | args::Subcommand::Cron(_) => unreachable!("the callers refuse each novelty"),
                 }
             }
 

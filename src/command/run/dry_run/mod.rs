@@ -1,11 +1,12 @@
 //! `dlock run --dry-run`: checks a line and tells what it would do now. It starts, writes and creates nothing.
 
 mod keys;
-mod program;
+pub(super) mod program;
 
 use std::ffi::OsString;
 
 use self::keys::Outlook;
+use self::program::Search;
 use super::job_messages::JobMessages;
 use super::{Plan, RunReport, report};
 use crate::cli::args;
@@ -28,7 +29,7 @@ pub(super) fn dry_run(args: args::Run, global: &args::Global) -> Result<ExitStat
     let mut plan = Plan::read(args, global, &mut RunReport::default())?;
     let report = report_file.map_or(Ok(()), |file| report::check_file(&file));
     let verdict = ask_store(&mut plan);
-    let program = program::check(&plan.options.program);
+    let program = program::check(&plan.options.program, &Search::with(|_| None));
     let faults: Vec<_> =
         [report.as_ref().err(), verdict.as_ref().err(), program.as_ref().err()].into_iter().flatten().collect();
 

@@ -1,0 +1,103 @@
+//! Parses the options of a job in a crontab. They are options of `dlock run`.
+
+use std::ffi::OsString;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _};
+
+use super::args::{Global, Run};
+use super::suggestions;
+
+/// The options that fit a job, by their long names.
+const FITTING: [&str; 17] = [
+    "also",
+    "attempts",
+    "ignore-pause",
+    "kill-after",
+    "max-reentry",
+    "max-run",
+    "min-hold",
+    "note",
+    "on-lost",
+    "replace",
+    "report",
+    "retry-after",
+    "start-within",
+    "store-timeout",
+    "time-zone",
+    "ttl",
+    "wait-for-background",
+];
+
+/// The parser for the options of jobs. To define them takes longer than to parse a line, so all jobs share one.
+pub(crate) struct JobParser(Command);
+
+impl JobParser {
+    pub(crate) fn new() -> Self {
+        let options = Global::augment_args(Run::augment_args(Command::new("run")));
+        Self(options.args_override_self(true).disable_help_flag(true))
+    }
+
+    /// Returns the options in `words`, each as one word such as `--ttl=5s`. Of a repeated option, the last value counts.
+    ///
+    /// Only the keys of `--also` add up.
+    pub(crate) fn normalize(&mut self, words: &[String]) -> Result<Vec<String>, String> {
+        if words.iter().any(|word| word == "--") {
+            return Err("the options have '--'; the command belongs into the line with the schedule".into());
+        }
+        let line = ["run", "KEY"].into_iter().chain(words.iter().map(String::as_str)).chain(["--", "CMD"]);
+        let matches = self.matches(&line.map(OsString::from).collect::<Vec<_>>())?;
+        let is_given = |option: &&Arg| matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
+        let mut options = Vec::new();
+        for option in self.0.get_arguments().filter(is_given) {
+            let Some(name) = option.get_long() else { continue };
+            if !FITTING.contains(&name) {
+                return Err(format!("'--{name}' does not fit a job of a crontab; {}", remedy(name)));
+            }
+            let values = matches.get_raw(option.get_id().as_str()).into_iter().flatten().map(|it| it.to_string_lossy());
+            if !option.get_action().takes_values() {
+                options.push(format!("--{name}"));
+                continue;
+            }
+            for value in values {
+                // Other schedulers count in minutes.
+                if takes_duration(option) && value.trim().parse::<f64>().is_ok_and(|number| number != 0.0) {
+                    return Err(format!("--{name} '{value}' needs a unit; write '{value}h', '{value}m' or '{value}s'"));
+                }
+                options.push(format!("--{name}={value}"));
+            }
+        }
+        Ok(options)
+    }
+
+    /// Parses a line that begins with `run`.
+    pub(crate) fn parse(&mut self, line: &[OsString]) -> Result<(Run, Global), String> {
+        let matches = self.matches(line)?;
+        let parsed = Run::from_arg_matches(&matches).and_then(|run| Ok((run, Global::from_arg_matches(&matches)?)));
+        parsed.map_err(|error| explain(&error))
+    }
+
+    fn matches(&mut self, line: &[OsString]) -> Result<ArgMatches, String> {
+        self.0.try_get_matches_from_mut(line).map_err(|error| explain(&error))
+    }
+}
+
+fn explain(error: &clap::Error) -> String {
+    suggestions::one_line(error, &["dlock".into(), "cron".into()])
+}
+
+fn takes_duration(option: &Arg) -> bool {
+    option.get_value_names().is_some_and(|names| names.iter().any(|name| name == "DUR"))
+}
+
+/// Returns what to do in place of an option that does not fit.
+fn remedy(name: &str) -> &'static str {
+    match name {
+        "schedule" | "once-per" => "the line below the name has the schedule",
+        "wait" => "dlock asks each minute while a key is busy, so use '--start-within'",
+        "store" | "store-file" | "config" => "set DLOCK_STORE, DLOCK_STORE_FILE or DLOCK_CONFIG before the first job",
+        "quiet" | "verbose" | "log-format" | "dry-run" => "give it to 'dlock cron' itself",
+        "catch-up" => "use 'dlock cron FILE --run NAME'",
+        _ => "leave it out",
+    }
+}

@@ -1,0 +1,166 @@
+//! `dlock cron --dry-run`: checks the file, the store and the commands. It starts, writes and creates nothing.
+
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use super::file::CrontabFile;
+use super::jobs::{self, Job, Jobs};
+use super::probe;
+use crate::child::Program;
+use crate::cli::args;
+use crate::command::run::{Search, check_program};
+use crate::command::view::messages;
+use crate::command::{open, print, report_error, retry};
+use crate::crontab::Remark;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::host_time;
+use crate::job::{Agenda, Clocks, JobState, Timetable};
+use crate::model::{Key, Record};
+use crate::output::{self, Column, Level, Narrowing, Stream, Table, Terminal};
+use crate::store::{FileBackend, OpenMode};
+
+const COLUMNS: [Column; 7] = [
+    Column::elastic("JOB"),
+    Column::elastic("SCHEDULE"),
+    Column::elastic("ZONE"),
+    Column::fixed("ATTEMPTS"),
+    Column::fixed("WITHIN"),
+    Column::fixed("MAX RUN"),
+    Column::fixed("NEXT"),
+];
+
+const NARROWING: [Narrowing; 3] =
+    [Narrowing::Cut("SCHEDULE", 16), Narrowing::Drop("ZONE"), Narrowing::Drop("SCHEDULE")];
+
+/// Prints all errors, or else the store and the jobs. Returns the code of the first fault: in the file, the store or a command.
+pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let reading = jobs::read(&file.read()?, global, None);
+    file.report(&reading.warnings, Level::Warn);
+    let mut errors = reading.errors;
+    let mut codes = Vec::from_iter((!errors.is_empty()).then_some(Code::Config));
+    let Some(jobs) = reading.jobs else {
+        file.report(&errors, Level::Error);
+        return Ok(Code::Config.into());
+    };
+    let table = ask_store(&jobs);
+    codes.extend(table.as_ref().err().map(|error| error.code));
+    let known_errors = errors.len();
+    for job in &jobs.all {
+        // A user column has its own error.
+        if errors[..known_errors].binary_search_by_key(&job.number, |error| error.line).is_err()
+            && let Err(fault) = check_command(&jobs, job)
+        {
+            errors.push(Remark::new(job.number, fault.error.to_string()));
+            codes.push(fault.code);
+        }
+    }
+    errors.sort();
+    file.report(&errors, Level::Error);
+    match table {
+        Err(error) => drop(report_error(&error)),
+        Ok(_) if !errors.is_empty() => {}
+        Ok(table) => {
+            let store = output::escape(&output::redact(&jobs.settings.store.value.identity()));
+            print(&format!("store: {store}\n{}", table.render(Terminal::of(Stream::Stdout))))?;
+        }
+    }
+    Ok(codes.first().map_or(ExitStatus::OK, |code| (*code).into()))
+}
+
+/// Reads the records of the jobs, and returns their table.
+fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
+    let settings = &jobs.settings;
+    let store = &*open(settings, OpenMode::Look)?;
+    if let Some(directory) = settings.store.value.directory() {
+        FileBackend::check_rights(directory)?;
+    }
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
+    for part in jobs.all.chunks(probe::KEYS_AT_ONCE) {
+        let keys: Vec<Key> = part.iter().map(|job| job.key.clone()).collect();
+        let (records, clocks) = retry(settings, store, || probe::read(store, &keys))?;
+        for (job, record) in part.iter().zip(records) {
+            table.push(row(job, &record?, clocks));
+        }
+    }
+    retry(settings, store, || store.foresee_creation())?;
+    Ok(table)
+}
+
+fn row(job: &Job, record: &Record, clocks: Clocks) -> [String; COLUMNS.len()] {
+    let Timetable { calendar, limits } = job.timetable();
+    let look = Agenda::new(host_time()).look(&job.line, record, Clocks { host: host_time(), ..clocks });
+    let next = if look.as_ref().is_some_and(|look| look.asks) {
+        "now".into()
+    } else {
+        // The last success may count for the next time, too.
+        let stored = look.and_then(|look| look.schedule).map(|schedule| schedule.due);
+        let due = stored.or_else(|| JobState::of(record, clocks.store).due());
+        calendar.next_after(clocks.host).max(due).map_or_else(|| "-".into(), |time| calendar.format(time))
+    };
+    [
+        job.key.to_string(),
+        calendar.expression().into(),
+        calendar.zone().into(),
+        limits.attempts.unwrap_or_default().to_string(),
+        limits.start_within().map_or_else(|| "next time".into(), messages::span),
+        job.line.max_run.map_or_else(|| "-".into(), messages::span),
+        next,
+    ]
+}
+
+/// Fails if the shell or the first program of a job cannot be started.
+fn check_command(jobs: &Jobs, job: &Job) -> Result<(), ExitError> {
+    let variables = jobs.variables_of(job);
+    let value_of = |name: &str| variables.get(name).map(OsString::from).or_else(|| env::var_os(name));
+    let [shell, option, text] = job.command.clone();
+    let search = Search::with(value_of);
+    // Users put a whole command into quotes, which makes it the name of a program.
+    if let Some(text) = text.to_str().filter(|text| text.starts_with(['"', '\'']) && !text.contains(['$', '`']))
+        && let Some([name]) = shlex::split(text).as_deref()
+    {
+        check_program(&Program { name: name.into(), args: Vec::new() }, &search)?;
+    }
+    if text.as_encoded_bytes().starts_with(b"{{") {
+        return Err(ExitError::new(Code::NotFound, "the command begins with '{{'; fill in the template"));
+    }
+    let text = match text.to_str() {
+        Some(text) => first_command(text, &value_of)?.into(),
+        None => text,
+    };
+    check_program(&Program { name: shell, args: vec![option, text] }, &search).map(drop)
+}
+
+/// Returns a line of shell without a first `cd DIR &&`, and with the whole path of the program after that.
+fn first_command(text: &str, value_of: &dyn Fn(&str) -> Option<OsString>) -> Result<String, ExitError> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let (folder, program) = match words[..] {
+        ["cd", folder, "&&", program, ..] => (expand(folder, value_of), program),
+        [program, ..] => (Some(PathBuf::new()), program),
+        [] => (None, ""),
+    };
+    let Some(folder) = folder else { return Ok(text.into()) };
+    if !folder.as_os_str().is_empty() && !folder.is_dir() {
+        let message = format!("cannot find the directory '{}' that the command changes to", folder.display());
+        return Err(ExitError::new(Code::NotFound, message));
+    }
+    Ok(match expand(program, value_of) {
+        Some(path) if path.components().count() > 1 => folder.join(path).to_string_lossy().into_owned(),
+        Some(_) if words[0] == "cd" => words[3..].join(" "),
+        _ => text.into(),
+    })
+}
+
+/// Returns the path in a word that may begin with `~` or a variable. Returns `None` if only a shell could tell.
+fn expand(word: &str, value_of: &dyn Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let (first, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
+    let mut path = match first.strip_prefix('$') {
+        Some(name) => value_of(name.trim_matches(['{', '}']))?,
+        None if first == "~" => value_of("HOME")?,
+        None => first.into(),
+    };
+    path.push(OsStr::new(rest));
+    let is_plain =
+        |text: &str| !text.starts_with('-') && text.chars().all(|c| c.is_alphanumeric() || "_-./+".contains(c));
+    path.to_str().is_some_and(is_plain).then(|| Path::new(&path).to_owned())
+}

@@ -1,0 +1,231 @@
+//! The process that the loop starts for a job: a `dlock run` that tells the loop what it finds, and logs its start and its end.
+//!
+//! Its stdin is a channel to the loop. Once the command runs, the process no longer depends on that.
+
+use std::env;
+use std::ffi::{CStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+
+use log::LevelFilter;
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::unistd::{dup2_stdin, setsid};
+use serde::{Deserialize, Serialize};
+
+use super::job_output::JobOutput;
+use super::jobs::{Job, Jobs};
+use super::outage::Trouble;
+use super::tell;
+use crate::cli::args;
+use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error};
+use crate::command::run::{self, Plan, Run, RunReport, Stop, Supervision};
+use crate::command::view::messages;
+use crate::config;
+use crate::config::settings::Settings;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::host_time;
+use crate::job::Finding;
+use crate::os::{channel, forced_exit};
+use crate::output;
+
+/// The variable that tells a run that a loop has started it.
+pub(super) const MARKER: &str = "DLOCK_CRON_CHANNEL";
+
+/// The signal by which the loop stops a command. The process forwards all others, as each run does.
+pub(super) const STOP_SIGNAL: Signal = Signal::SIGQUIT;
+
+/// The name of the process. `pkill dlock` thus reaches only the loop, which lets its jobs finish.
+const NAME: &CStr = c"lock-job";
+
+/// The first message of the loop. It has what must not stand in the arguments, or has no option.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Order {
+    /// The identity of the loop's store.
+    pub(super) store: String,
+    pub(super) zone: Option<String>,
+    /// The variables of the crontab. They must not change what dlock itself does.
+    pub(super) variables: Vec<(String, OsString)>,
+    pub(super) has_prefix: bool,
+    pub(super) is_quiet: bool,
+}
+
+/// The only other message of the loop: the process must not start its command any more.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Halt;
+
+/// A message to the loop.
+#[derive(Serialize, Deserialize)]
+pub(super) enum News {
+    /// The command starts, unless the loop has sent [`Halt`] already.
+    Starting,
+    Found(Finding),
+    /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
+    Ended(Option<Trouble>),
+}
+
+struct JobProcess {
+    channel: OwnedFd,
+    output: Option<JobOutput>,
+    /// When the command has started.
+    started: Option<BootInstant>,
+}
+
+impl Order {
+    pub(super) fn new(jobs: &Jobs, job: &Job) -> Self {
+        let variables = jobs.variables_of(job).into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let store = jobs.settings.store.value.identity();
+        Self { store, zone: job.zone.clone(), variables, has_prefix: false, is_quiet: false }
+    }
+
+    /// Returns the plan of the run with these arguments.
+    pub(super) fn plan(
+        self,
+        args: args::Run,
+        mut settings: Settings,
+        report: &mut RunReport,
+    ) -> Result<Plan, ExitError> {
+        check_store(&self.store, &settings.store.value.identity())?;
+        settings.time_zone = self.zone.as_deref().and_then(config::zone_of_crontab);
+        let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
+        Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), report)
+    }
+}
+
+/// Fails if a file with the URL names another store than at the start of the loop. Both stores would run each job.
+pub(super) fn check_store(wanted: &str, found: &str) -> Result<(), ExitError> {
+    if wanted == found {
+        return Ok(());
+    }
+    let message = format!("the configuration names {found} in place of {wanted} now; change it back, or restart dlock");
+    Err(ExitError::new(Code::Config, message))
+}
+
+/// Returns whether a loop has started this run.
+pub(in crate::command) fn is_job_of_loop() -> bool {
+    env::var_os(MARKER).is_some()
+}
+
+/// Performs a run for the loop.
+pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let (mut process, order) = JobProcess::accept().map_err(|error| ExitError::os("cannot hear the loop", &error))?;
+    let key = args.key.to_string_lossy().into_owned();
+    output::set_job(&key);
+    let report_file = args.report.clone();
+    let mut trouble = None;
+    let mut failure = None;
+    let mut finding = None;
+    let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
+        let result = process.attempt(args, global, order, report);
+        if let Err(Stop::Skip(skip)) = &result {
+            report.set_skipped(skip);
+        }
+        let result = result.or_else(Stop::into_result);
+        trouble = result.as_ref().err().map(Trouble::of);
+        failure = result.as_ref().ok().and_then(|status| report.failure(*status));
+        let has_failed = process.started.is_some() && failure.is_some();
+        finding = report.finding.map(|finding| if has_failed { finding.failed(host_time()) } else { finding });
+        result
+    });
+    // The loop reports an error of the store once for all jobs.
+    if let (Err(error), None) = (&result, &trouble) {
+        crate::command::report_error(error);
+    }
+    if let Some(started) = process.started {
+        let took = messages::span(BootInstant::now().since(started));
+        process.output.iter_mut().for_each(JobOutput::flush);
+        match failure {
+            None => tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}")),
+            Some(how) => log_error!(JobFailed, "'{key}' has failed after {took}: {how}"),
+        }
+    }
+    process.tell_loop(finding);
+    process.end(trouble);
+    Ok(ExitStatus::OK)
+}
+
+impl JobProcess {
+    /// Leaves the session of the loop, and reads its order.
+    fn accept() -> io::Result<(Self, Order)> {
+        // Ctrl-C at a terminal must reach only the loop.
+        setsid()?;
+        prctl::set_name(NAME)?;
+        let channel = io::stdin().as_fd().try_clone_to_owned()?;
+        dup2_stdin(File::open("/dev/null")?)?;
+        let (order, _) = channel::receive(&channel)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok((Self { channel, output: None, started: None }, order))
+    }
+
+    /// Takes the steps of a run.
+    fn attempt(
+        &mut self,
+        args: args::Run,
+        global: &args::Global,
+        order: Order,
+        report: &mut RunReport,
+    ) -> Result<ExitStatus, Stop> {
+        let Order { has_prefix, is_quiet, .. } = order;
+        let name = args.key.to_string_lossy().into_owned();
+        let plan = order.plan(args, Settings::from_args(global)?, report)?;
+        let mut supervision = if has_prefix {
+            let (output, supervision) = JobOutput::capture(name, || Supervision::start(&plan))?;
+            self.output = Some(output);
+            supervision
+        } else {
+            Supervision::start(&plan)?
+        };
+        supervision.stop_on(STOP_SIGNAL);
+        let mut run = Run::open_with(plan, supervision, report)?;
+        run.step(Run::acquire)?;
+        run.step(Run::admit)?;
+        run.step(|_| self.prepare_start())?;
+        // So far the run was quiet, because the loop has printed the warnings about its line.
+        if !is_quiet {
+            log::set_max_level(log::max_level().max(LevelFilter::Warn));
+        }
+        run.step(Run::start)?;
+        self.started = Some(BootInstant::now());
+        self.tell_loop(run.finding());
+        tell(MessageCode::JobStarted, &run.describe_start());
+        self.output.iter_mut().for_each(JobOutput::begin);
+        Ok(run.finish())
+    }
+
+    /// Ends the run if the loop has been asked to end. A loop that has died asks for nothing.
+    ///
+    /// The loop sends [`Halt`] before it looks for [`News::Starting`]. So it never takes a command that starts for one that does not.
+    fn prepare_start(&mut self) -> Result<(), Stop> {
+        let _ = self.send(&News::Starting);
+        if channel::is_ready(&self.channel) && matches!(channel::receive(&self.channel), Ok(Some((Halt, _)))) {
+            return Err(Stop::Status(ExitStatus::OK));
+        }
+        Ok(self.output.as_mut().map_or(Ok(()), JobOutput::prepare)?)
+    }
+
+    /// Sends a message. That fails if the loop has died, which does no harm to a running job.
+    fn send(&self, news: &News) -> io::Result<()> {
+        channel::send(&self.channel, news, &[])
+    }
+
+    fn tell_loop(&self, finding: Option<Finding>) {
+        if let Some(finding) = finding {
+            let _ = self.send(&News::Found(finding));
+        }
+    }
+
+    /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
+    fn end(self, trouble: Option<Trouble>) {
+        if self.send(&News::Ended(trouble.clone())).is_err() {
+            trouble.inspect(|trouble| trouble.report(""));
+        }
+        drop(self.channel);
+        if let Some(output) = self.output {
+            // This process would never wait for the orphans of a daemon.
+            let _ = prctl::set_child_subreaper(false);
+            forced_exit::arm();
+            output.drain();
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Turns the lines of a crontab into lines of `dlock run`, and checks them as that verb would.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+
+use super::slips::{self, Slips};
+use crate::cli::args;
+use crate::cli::parser::JobParser;
+use crate::command::run::Search;
+use crate::config::settings::Settings;
+use crate::config::{self, CRON_TZ, Overrides, RunOptions};
+use crate::crontab::{self, Crontab, Entry, Remark, Variable};
+use crate::exit::ExitError;
+use crate::job::{Line, OnBusy, Rule, Timetable};
+use crate::model::Key;
+use crate::output;
+
+/// The variable with the default options for the jobs below it.
+pub(super) const OPTIONS: &str = "DLOCK_OPTIONS";
+
+/// The most bytes in the variables of one job. They reach its command in two messages of limited size.
+const MAX_VARIABLES: usize = 16 << 10;
+
+/// What each variable adds to that besides its name and its value.
+const VARIABLE_OVERHEAD: usize = 8;
+
+/// The jobs of a crontab, with their store.
+pub(super) struct Jobs {
+    pub(super) settings: Settings,
+    pub(super) overrides: Overrides,
+    pub(super) all: Vec<Job>,
+    pub(super) variables: Vec<Variable>,
+}
+
+/// A job of a crontab.
+pub(super) struct Job {
+    pub(super) key: Key,
+    /// The number of its line.
+    pub(super) number: usize,
+    /// The options of its runs, with the schedule.
+    options: Vec<String>,
+    /// The shell, `-c` and the text.
+    pub(super) command: [OsString; 3],
+    /// The name of the zone, unless that is the local one.
+    pub(super) zone: Option<String>,
+    pub(super) line: Line,
+}
+
+/// What a crontab has turned out to be. Errors and warnings are in the order of their lines.
+pub(super) struct Reading {
+    /// The jobs without an error, or `None` if the store is not known.
+    pub(super) jobs: Option<Jobs>,
+    pub(super) errors: Vec<Remark>,
+    pub(super) warnings: Vec<Remark>,
+}
+
+/// The state of the file at one line.
+struct Reader<'a> {
+    global: &'a args::Global,
+    settings: Settings,
+    parser: JobParser,
+    host: String,
+    variables: BTreeMap<&'a str, &'a OsStr>,
+    size_of_variables: usize,
+    /// The options of the last `DLOCK_OPTIONS`.
+    defaults: Vec<String>,
+    /// The line of each name.
+    names: BTreeMap<Key, usize>,
+    slips: Slips,
+}
+
+/// Reads the `text` of a crontab. After the first time, it must have the store of the `loaded` jobs.
+pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) -> Reading {
+    let Crontab { entries, variables, mut errors, mut warnings } = Crontab::parse(text);
+    let own_values = variables.iter().filter(|it| it.name.starts_with("DLOCK")).map(|it| it.value.clone());
+    let words = entries.iter().flat_map(|entry| &entry.words).map(OsString::from);
+    output::hide_command(&own_values.chain(words).collect::<Vec<_>>());
+    if entries.is_empty() && errors.is_empty() {
+        errors
+            .push(Remark::new(0, "the file has no jobs; add a line such as '0 3 * * * COMMAND' below '# dlock: NAME'"));
+    }
+
+    let first_job = entries.first().map_or(usize::MAX, |entry| entry.line);
+    let mut overrides = Overrides::default();
+    let mut store_line = 0;
+    for Variable { line, name, value } in variables.iter().filter(|it| Overrides::includes(&it.name)) {
+        if *line > first_job {
+            errors.push(Remark::new(*line, format!("{name} holds for all jobs; set it once, before the first job")));
+            continue;
+        }
+        overrides.set(name, value.clone());
+        store_line = if store_line == 0 { *line } else { store_line };
+    }
+    let found = find_store(global, &overrides, loaded).map_err(|why| errors.push(Remark::new(store_line, why))).ok();
+
+    // Without a store, the other settings are unknown. The defaults still find most errors in the jobs.
+    let mut reader = Reader::new(global, found.clone().unwrap_or_else(Settings::defaults));
+    let mut unread = variables.iter().peekable();
+    let mut all = Vec::new();
+    for entry in &entries {
+        while let Some(variable) = unread.next_if(|variable| variable.line < entry.line) {
+            errors.extend(reader.set(variable).err());
+        }
+        errors.extend(slips::user_column(entry, &reader.search()));
+        match reader.job(entry) {
+            Ok(job) => all.extend(job),
+            Err(error) => errors.push(error),
+        }
+    }
+    errors.extend(unread.filter_map(|variable| reader.set(variable).err()));
+    warnings.extend(reader.slips.finish(&variables));
+    errors.sort();
+    errors.dedup();
+    warnings.sort();
+    Reading { jobs: found.map(|settings| Jobs { settings, overrides, all, variables }), errors, warnings }
+}
+
+/// Returns the settings with the store for a file that has these variables.
+fn find_store(global: &args::Global, overrides: &Overrides, loaded: Option<&Jobs>) -> Result<Settings, String> {
+    // The URL may have come from a pipe, which cannot be read again.
+    if let Some(loaded) = loaded.filter(|loaded| loaded.overrides == *overrides) {
+        return Ok(loaded.settings.clone());
+    }
+    let settings = Settings::with_variables(global, overrides).map_err(words)?;
+    if settings.has_default_store() {
+        return Err("no store is named, and with its default directory each host would run each job; write \
+                    'DLOCK_STORE=URL' before the first job, or 'DLOCK_STORE=file:DIR' for a single host"
+            .into());
+    }
+    if loaded.is_some_and(|loaded| loaded.settings.store.value.identity() != settings.store.value.identity()) {
+        return Err("the file names another store now; to change the store, stop dlock on all hosts first".into());
+    }
+    Ok(settings)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn words(error: ExitError) -> String {
+    format!("{:#}", error.error)
+}
+
+impl<'a> Reader<'a> {
+    fn new(global: &'a args::Global, settings: Settings) -> Self {
+        Self {
+            global,
+            settings,
+            parser: JobParser::new(),
+            host: config::info(None, None).host,
+            variables: BTreeMap::new(),
+            size_of_variables: 0,
+            defaults: Vec::new(),
+            names: BTreeMap::new(),
+            slips: Slips::default(),
+        }
+    }
+
+    /// Lets a variable hold for the jobs below it.
+    fn set(&mut self, Variable { line, name, value }: &'a Variable) -> Result<(), Remark> {
+        let size = |value: &OsStr| name.len() + value.len() + VARIABLE_OVERHEAD;
+        let had_room = self.size_of_variables <= MAX_VARIABLES;
+        self.size_of_variables += size(value);
+        self.size_of_variables -= self.variables.insert(name, value).map_or(0, size);
+        let error = |message: String| Remark::new(*line, message);
+        if had_room && self.size_of_variables > MAX_VARIABLES {
+            return Err(error(format!("the variables take more than {MAX_VARIABLES} bytes; let the job read a file")));
+        }
+        if name == OPTIONS {
+            self.defaults.clear();
+            let words = crontab::split_words(value.as_bytes()).map_err(|why| error(why.into()))?;
+            self.defaults = self.parser.normalize(&words).map_err(error)?;
+        }
+        if name == CRON_TZ {
+            let zone = config::zone_of_crontab(&value.to_string_lossy());
+            if let Some(Err(failure)) = zone.map(|zone| config::load_zone(Some(&zone))) {
+                self.variables.remove(CRON_TZ);
+                return Err(error(words(failure)));
+            }
+        }
+        Ok(())
+    }
+
+    fn search(&self) -> Search {
+        Search::with(|name| self.variables.get(name).map(OsString::from))
+    }
+
+    /// Returns the job of a line, or `None` if it has no name.
+    fn job(&mut self, entry: &Entry) -> Result<Option<Job>, Remark> {
+        let shell = self.variables.get("SHELL").filter(|shell| !shell.is_empty());
+        let command = [shell.map_or("/bin/sh".into(), OsString::from), "-c".into(), entry.command.clone()];
+        let Some((name, own)) = entry.words.split_first() else { return Ok(None) };
+        let error = |message: String| Remark::new(entry.line - 1, message);
+        let key = config::key(self.with_host(name).as_ref()).map_err(words).map_err(error)?;
+        if let Some(first) = self.names.insert(key.clone(), entry.line - 1) {
+            return Err(error(format!("the name '{key}' is in line {first}, too; give each job a name of its own")));
+        }
+        let options = self.options(entry, own).map_err(error)?;
+        let (run, _) = self.parser.parse(&arguments(&key, &options, &[], &command)).map_err(error)?;
+
+        let mut settings = self.settings.clone();
+        let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
+        settings.time_zone = named_zone.or(settings.time_zone);
+        let rule = config::job_rule(&run, &settings).map_err(words).map_err(error)?.expect("the line has a schedule");
+        self.slips.check_job(entry, &run, config::slips::of_run(&run, Some(&rule), self.global, &settings));
+        let retry_after = config::retry_after(&run).map_err(words).map_err(error)?;
+        let resolved = RunOptions::from_args(run, &settings).map_err(words).map_err(error)?;
+        let line = Line {
+            rule,
+            info: resolved.request.info(),
+            on_busy: OnBusy::GiveUp,
+            is_catch_up: false,
+            is_watched: false,
+            is_typed: false,
+            max_run: resolved.policy.max_run,
+            retry_after,
+            programs: None,
+            emptied_file: None,
+        };
+        let zone = settings.time_zone.map(|zone| zone.value);
+        Ok(Some(Job { key, number: entry.line, options, command, zone, line }))
+    }
+
+    /// Returns the options of a job: its `own`, those of `DLOCK_OPTIONS`, and those that make it behave much as under cron.
+    fn options(&mut self, entry: &Entry, own: &[String]) -> Result<Vec<String>, String> {
+        let words: Vec<String> = self.defaults.iter().chain(own).map(|word| self.with_host(word)).collect();
+        let mut options = self.parser.normalize(&words)?;
+        let value_of = |options: &[String], name: &str| {
+            options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('=').map(String::from))
+        };
+        let has_retries = value_of(&options, "--attempts").is_some_and(|count| count.parse() != Ok(1_u32));
+        for (name, default) in [
+            ("--attempts", Some("1")),
+            ("--start-within", (!has_retries).then_some("10m")),
+            ("--retry-after", Some("1m")),
+            ("--store-timeout", self.global.store_timeout.as_deref()),
+        ] {
+            if let Some(value) = default.filter(|_| value_of(&options, name).is_none()) {
+                options.push(format!("{name}={value}"));
+            }
+        }
+        if let Some(timeout) = value_of(&options, "--store-timeout") {
+            config::positive_duration("--store-timeout", &timeout)?;
+        }
+        options.insert(0, format!("--schedule={}", entry.schedule));
+        Ok(options)
+    }
+
+    fn with_host(&self, word: &str) -> String {
+        word.replace("%H", &self.host)
+    }
+}
+
+impl Jobs {
+    /// Returns the variables of the file that hold for a job.
+    pub(super) fn variables_of(&self, job: &Job) -> BTreeMap<&str, &OsStr> {
+        let above = self.variables.iter().take_while(|variable| variable.line < job.number);
+        above.map(|variable| (&*variable.name, &*variable.value)).collect()
+    }
+}
+
+impl Job {
+    /// Returns the arguments of a run with these `further` options, beginning with `run`.
+    pub(super) fn arguments(&self, further: &[&str]) -> Vec<OsString> {
+        arguments(&self.key, &self.options, further, &self.command)
+    }
+
+    pub(super) fn replaces(&self) -> bool {
+        self.options.iter().any(|option| option == "--replace")
+    }
+
+    pub(super) fn timetable(&self) -> &Timetable {
+        match &self.line.rule {
+            Rule::Scheduled(timetable) => timetable,
+            Rule::Within(_) => unreachable!("each job of a crontab has a schedule"),
+        }
+    }
+}
+
+fn arguments(key: &Key, options: &[String], further: &[&str], command: &[OsString]) -> Vec<OsString> {
+    let own =
+        ["run", key.as_str()].into_iter().chain(options.iter().map(String::as_str)).chain(further.iter().copied());
+    own.chain(["--"]).map(OsString::from).chain(command.iter().cloned()).collect()
+}

@@ -1,0 +1,79 @@
+//! `dlock cron`: runs the jobs of a crontab, each on one of the hosts that have the file.
+//!
+//! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has two kinds of children:
+//!
+//! - A [`probe`] reads the records of all jobs that may be due, over one connection, and stores new schedules.
+//! - A [`job_process`] is a `dlock run --schedule` for one job that the probe has found due. It needs no loop once its command runs.
+
+mod by_hand;
+mod dry_run;
+mod file;
+mod job_output;
+mod job_process;
+mod jobs;
+mod outage;
+mod probe;
+mod runs;
+mod scheduler;
+mod slips;
+
+use self::file::CrontabFile;
+pub(super) use self::job_process::{is_job_of_loop, run_job};
+use self::jobs::Jobs;
+use super::run::Search;
+use super::view::messages;
+use crate::cli::args;
+use crate::codes::{MessageCode, log_warn};
+use crate::crontab::{self, Remark};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::output::{self, Level};
+
+/// Does what the options ask for with a crontab.
+pub(super) fn cron(args: &args::Cron, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let options = scheduler::Options::read(args)?;
+    let file = CrontabFile::new(&args.file)?;
+    if args.add_names {
+        return add_names(&file);
+    }
+    if args.dry_run {
+        return dry_run::dry_run(&file, global);
+    }
+    match &args.run {
+        Some(name) => by_hand::run(&file, name, args.again, global),
+        None => scheduler::run(file, options, global),
+    }
+}
+
+/// Prints the file with a name above each job.
+fn add_names(file: &CrontabFile) -> Result<ExitStatus, ExitError> {
+    let search = Search::with(|_| None);
+    let (text, count) = crontab::add_names(&file.read_any()?, &|word| slips::is_user(word, &search));
+    output::print_bytes(&text).map_err(|error| ExitError::os("cannot write to stdout", &error))?;
+    if count > 0 {
+        log_warn!(
+            Advice,
+            "named {}; each will run on only one host, so add '@%H' to the name of a job that must run on each host, and \
+             rename a job if another crontab has its name in the same store",
+            messages::count(count as u64, "job")
+        );
+    }
+    Ok(ExitStatus::OK)
+}
+
+/// Returns the jobs in the `text` of a file, and its warnings, which are printed. If it has errors, prints those and returns the exit status.
+fn load(file: &CrontabFile, text: &[u8], global: &args::Global) -> Result<(Jobs, Vec<Remark>), ExitStatus> {
+    let reading = jobs::read(text, global, None);
+    file.report(&reading.warnings, Level::Warn);
+    file.report(&reading.errors, Level::Error);
+    match reading.jobs {
+        Some(jobs) if reading.errors.is_empty() => Ok((jobs, reading.warnings)),
+        _ => Err(Code::Config.into()),
+    }
+}
+
+/// Logs the work of the loop, unless the user gave `-q`.
+fn tell(code: MessageCode, message: &str) {
+    if log::log_enabled!(Level::Warn) {
+        output::print_always(Level::Info, code, message);
+    }
+}

@@ -1,0 +1,276 @@
+//! A child of the loop that looks at the records of several jobs. It is the only one that logs in to a store that may refuse that.
+//!
+//! The child is a fork, so it has the jobs and their agendas. It ends after one look, and with it all connections.
+
+use std::collections::BTreeMap;
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::time::Duration;
+
+use nix::libc;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::unistd::{ForkResult, Pid};
+use serde::{Deserialize, Serialize};
+
+use super::job_process::check_store;
+use super::jobs::Job;
+use super::outage::Trouble;
+use super::scheduler::SIGNALS;
+use super::tell;
+use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error, log_warn};
+use crate::command::{catch_bugs, open, retry};
+use crate::config::settings::Settings;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::{REQUEST_TIMEOUT, host_time};
+use crate::job::{Agenda, Clocks, Finding, Look, Notice};
+use crate::model::{JobNote, Key, Mark, Record, Schedule};
+use crate::os::channel;
+use crate::store::{OpenMode, Store, StoreError};
+use crate::{signal, sys};
+
+/// How many records are in memory at once.
+pub(super) const KEYS_AT_ONCE: usize = 500;
+
+const NAME: &CStr = c"lock-probe";
+
+/// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
+
+/// A probe, as the loop sees it.
+pub(super) struct Probe {
+    pub(super) pid: Pid,
+    /// The channel, until the probe has closed it.
+    channel: Option<OwnedFd>,
+    pub(super) began: BootInstant,
+    last_news: BootInstant,
+}
+
+/// A job for a probe.
+pub(super) struct Question<'a> {
+    pub(super) job: &'a Job,
+    pub(super) agenda: Agenda,
+    /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
+    pub(super) had_trouble: bool,
+}
+
+/// How the loop has been doing.
+#[derive(Clone, Copy)]
+pub(super) struct Situation {
+    /// Whether no probe has opened the store yet, and printed the warnings about it.
+    pub(super) is_first: bool,
+    /// Whether the store is known to fail, so that a retry would only delay the answer.
+    pub(super) is_outage: bool,
+}
+
+/// A message of a probe.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// The store has accepted the login, and answers.
+    Connected,
+    Found {
+        key: Key,
+        finding: Option<Finding>,
+        asks: bool,
+    },
+    /// The record of this job cannot be read or written.
+    Failed(Key, Trouble),
+    /// The probe ends with this trouble, which holds for all jobs that have no answer yet.
+    Aborted(Trouble),
+}
+
+impl Probe {
+    /// Forks a probe.
+    pub(super) fn start(settings: &Settings, questions: &[Question], situation: Situation) -> io::Result<Self> {
+        let (channel, other_end) = channel::pair()?;
+        let forked = signal::with_signals_blocked(|| {
+            let forked = sys::fork()?;
+            if forked.is_child() {
+                // The handlers would wake the loop.
+                for signal in SIGNALS {
+                    sys::restore_default(signal as i32);
+                }
+            }
+            Ok(forked)
+        })?;
+        let ForkResult::Parent { child: pid } = forked else {
+            drop(channel);
+            catch_bugs(|| {
+                serve(settings, questions, situation, &other_end);
+                ExitStatus::OK
+            });
+            #[cfg(feature = "nfs")]
+            crate::store::nfs::end_helper();
+            sys::end_fork();
+        };
+        let now = BootInstant::now();
+        Ok(Self { pid, channel: Some(channel), began: now, last_news: now })
+    }
+
+    pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
+        self.channel.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Returns the next answer that has arrived. A probe that has been silent for too long is killed.
+    pub(super) fn answer(&mut self, settings: &Settings) -> Option<Answer> {
+        let channel = self.channel.as_ref()?;
+        if channel::is_ready(channel) {
+            self.last_news = BootInstant::now();
+            let answer = channel::receive(channel).ok().flatten().map(|(answer, _)| answer);
+            self.channel.take_if(|_| answer.is_none());
+            return answer;
+        }
+        if !self.last_news.after(settings.store_timeout.value + MAX_SILENCE).left().is_zero() {
+            return None;
+        }
+        self.kill();
+        Some(Answer::Aborted(Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.channel = None;
+        // The loop has not waited for this child yet, so the id is still its own.
+        let _ = sys::kill(self.pid, libc::SIGKILL);
+    }
+}
+
+/// Does the work of the child.
+fn serve(settings: &Settings, questions: &[Question], situation: Situation, channel: &OwnedFd) {
+    // These only change how the process is shown, and when it ends without its loop.
+    let _ = [prctl::set_pdeathsig(Signal::SIGKILL), prctl::set_name(NAME)];
+    sys::replace_arguments(b"probe");
+    let send = |answer: Answer| {
+        // An error means that the loop no longer listens.
+        let _ = poll(&mut [PollFd::new(channel.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+        let _ = channel::send(channel, &answer, &[]);
+    };
+    if let Err(error) = look(settings.clone(), questions, situation, &send) {
+        send(Answer::Aborted(Trouble::of(&error)));
+    }
+}
+
+/// Answers the questions. Jobs that need no write come first, so that they start in time.
+fn look(
+    mut settings: Settings,
+    questions: &[Question],
+    situation: Situation,
+    send: &dyn Fn(Answer),
+) -> Result<(), ExitError> {
+    let level = log::max_level();
+    if !situation.is_first {
+        log::set_max_level(log::LevelFilter::Error);
+    }
+    // The password may have changed.
+    let address = settings.read_store_again()?;
+    check_store(&settings.store.value.identity(), &address.identity())?;
+    settings.store.value = address;
+    let store = &*open(&settings, OpenMode::Lock)?;
+    let mut postponed = Vec::new();
+    for part in questions.chunks(KEYS_AT_ONCE) {
+        let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
+        let read = || read(store, &keys);
+        let (records, clocks) = if situation.is_outage { read()? } else { retry(&settings, store, read)? };
+        send(Answer::Connected);
+        for (question, record) in part.iter().zip(records) {
+            let key = question.job.key.clone();
+            match record.map(|record| (question.agenda.look(&question.job.line, &record, clocks), record.schedule)) {
+                Err(error) => send(Answer::Failed(key, Trouble::of(&error.into()))),
+                Ok((None, _)) => send(Answer::Found { key, finding: None, asks: false }),
+                Ok((Some(look), _)) if look.asks && look.schedule.is_none() && !question.had_trouble => {
+                    send(found(key, &look))
+                }
+                Ok((Some(look), stored)) => postponed.push((question, look, stored)),
+            }
+        }
+    }
+    log::set_max_level(level);
+    postponed.sort_by_key(|(_, look, _)| !look.asks);
+    // After a failed write, all further writes to that server would take as long to fail.
+    let mut failures: BTreeMap<Option<String>, Trouble> = BTreeMap::new();
+    for (question, look, stored) in postponed {
+        let key = question.job.key.clone();
+        let server = store.connections().shard_of(&key);
+        let written = match failures.get(&server) {
+            Some(trouble) => Err(trouble.clone()),
+            None => write(store, question, &look).map_err(|error| {
+                let is_of_server = error.is_temporary() || error.refused;
+                let trouble = Trouble::of(&error.into());
+                failures.extend(is_of_server.then(|| (server, trouble.clone())));
+                trouble
+            }),
+        };
+        if written.is_ok() {
+            announce(question.job, &look, stored.as_deref());
+        }
+        send(written.map_or_else(|trouble| Answer::Failed(key.clone(), trouble), |()| found(key.clone(), &look)));
+    }
+    store.close();
+    Ok(())
+}
+
+fn found(key: Key, look: &Look) -> Answer {
+    Answer::Found { key, finding: Some(look.finding), asks: look.asks }
+}
+
+/// Returns the records of these keys, and the time. A key that was never used has an empty record.
+pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
+    let records = store.inspect_all(keys)?;
+    let is_down = records.iter().all(|record| record.as_ref().is_err_and(StoreError::is_temporary));
+    if is_down && let Some(Err(error)) = records.first() {
+        return Err(error.clone());
+    }
+    // A store may tell its time only together with a record.
+    let has_record = records.iter().any(|record| matches!(record, Ok(Some(_))));
+    let now = if has_record { store.now() } else { store.ask_clock()? };
+    let or_new =
+        |(key, record): (&Key, Result<Option<Record>, _>)| Ok(record?.unwrap_or_else(|| Record::new(key.clone())));
+    let clocks = Clocks { host: host_time(), store: now, grain: store.clock_grain() };
+    Ok((keys.iter().zip(records).map(or_new).collect(), clocks))
+}
+
+/// Makes the writes of a look.
+fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), StoreError> {
+    let key = &question.job.key;
+    if let Some(schedule) = &look.schedule {
+        store.set_schedule(key, schedule)?;
+    }
+    let trial = question.had_trouble.then(|| Mark { name: "probe".into(), rank: store.now().micros() });
+    if let Some(mark) = look.mark.clone().or(trial.filter(|_| look.schedule.is_none())) {
+        store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+/// Logs what a look has found besides its work. `stored` is the schedule that the record had.
+fn announce(job: &Job, look: &Look, stored: Option<&Schedule>) {
+    let key = &job.key;
+    let calendar = &job.timetable().calendar;
+    match look.notice {
+        Some(Notice::Lost(time)) => log_error!(
+            RecordLost,
+            "the store has lost the record of '{key}', which had an attempt for {}; this host starts no further one for \
+             that time, so check whether the job has done its work",
+            calendar.format(time)
+        ),
+        Some(Notice::Missed(time)) => log_warn!(
+            WindowClosed,
+            "'{key}' has not started for {}, and its window has closed; 'dlock history' shows what has kept it out",
+            calendar.format(time)
+        ),
+        None => {}
+    }
+    if let Some(stored) = stored.filter(|stored| look.schedule.is_some() && !calendar.equals(stored)) {
+        let message = format!(
+            "'{key}' has the schedule '{}' in {} now, in place of '{}' in {} from {}",
+            calendar.expression(),
+            calendar.zone(),
+            stored.expression,
+            stored.zone,
+            stored.host
+        );
+        tell(MessageCode::OtherSchedule, &message);
+    }
+}

@@ -1,0 +1,123 @@
+//! The processes that the loop has started for its jobs, as the loop sees them.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use super::job_process::{Halt, MARKER, News, Order, STOP_SIGNAL};
+use super::jobs::{Job, Jobs};
+use super::slips;
+use crate::cli::args::{self, LogFormat};
+use crate::model::Key;
+use crate::os::channel;
+use crate::sys;
+
+/// How long a run with `--replace` waits for the holders that it has asked to end. The next minute has a new run.
+const WAIT_TO_REPLACE: &str = "--wait=45s";
+
+/// The processes whose jobs have not ended.
+#[derive(Default)]
+pub(super) struct Runs(Vec<Process>);
+
+struct Process {
+    pid: Pid,
+    key: Key,
+    /// The channel, until the process has closed it.
+    channel: Option<OwnedFd>,
+    has_started: bool,
+}
+
+impl Runs {
+    /// Starts a `dlock run` for a job.
+    pub(super) fn start(&mut self, jobs: &Jobs, job: &Job, has_prefix: bool, global: &args::Global) -> io::Result<()> {
+        let (channel, other_end) = channel::pair()?;
+        let order = Order { has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
+        channel::send(&channel, &order, &[])?;
+        let further = [
+            Some("--cron"),
+            job.replaces().then_some(WAIT_TO_REPLACE),
+            global.verbose.then_some("--verbose"),
+            (global.log_format == Some(LogFormat::Json)).then_some("--log-format=json"),
+        ];
+        // An upgrade may have replaced the file of the program. This path still has the version that knows the messages.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("dlock").args(job.arguments(&further.into_iter().flatten().collect::<Vec<_>>()));
+        for (name, value) in jobs.settings.for_dlock() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| slips::OF_JOB.contains(name)));
+        // The loop waits for all its children in one place, because it may be process 1.
+        let pid = Pid::from_raw(command.env(MARKER, "0").stdin(other_end).spawn()?.id().cast_signed());
+        self.0.push(Process { pid, key: job.key.clone(), channel: Some(channel), has_started: false });
+        Ok(())
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the keys of the processes that have started their commands, or of those that have not.
+    pub(super) fn keys(&self, has_started: bool) -> impl Iterator<Item = &Key> {
+        self.0.iter().filter(move |process| process.has_started == has_started).map(|process| &process.key)
+    }
+
+    pub(super) fn channels(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.0.iter().filter_map(|process| process.channel.as_ref()).map(AsFd::as_fd)
+    }
+
+    /// Returns the messages that have arrived, and forgets the processes whose jobs have ended.
+    pub(super) fn news(&mut self) -> Vec<(Key, News)> {
+        let mut all = Vec::new();
+        self.0.retain_mut(|process| {
+            while let Some(channel) = process.channel.as_ref().filter(|channel| channel::is_ready(*channel)) {
+                let Ok(Some((news, _))) = channel::receive(channel) else {
+                    process.channel = None;
+                    break;
+                };
+                process.has_started |= matches!(news, News::Starting);
+                let has_ended = matches!(news, News::Ended(_));
+                all.push((process.key.clone(), news));
+                if has_ended {
+                    return false;
+                }
+            }
+            true
+        });
+        all
+    }
+
+    /// Forgets a child that has died. Returns its key and whether its command had started, unless it has told of its end.
+    pub(super) fn remove(&mut self, pid: Pid) -> Option<(Key, bool)> {
+        let process = self.0.swap_remove(self.0.iter().position(|process| process.pid == pid)?);
+        Some((process.key, process.has_started))
+    }
+
+    /// Ends the processes that have not started their commands.
+    pub(super) fn halt(&mut self) {
+        for channel in self.0.iter().filter_map(|process| process.channel.as_ref()) {
+            // This fails only if the process has ended.
+            let _ = channel::send(channel, &Halt, &[]);
+        }
+        self.news();
+        self.0.iter().filter(|process| !process.has_started).for_each(|process| process.signal(Signal::SIGTERM));
+    }
+
+    /// Stops all commands. They get SIGTERM, and SIGKILL after their `--kill-after`.
+    pub(super) fn stop(&self) {
+        self.0.iter().for_each(|process| process.signal(STOP_SIGNAL));
+    }
+}
+
+impl Process {
+    fn signal(&self, signal: Signal) {
+        // The loop has not waited for this child yet, so the id is still its own.
+        let _ = sys::kill(self.pid, signal as i32);
+    }
+}

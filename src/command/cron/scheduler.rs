@@ -1,0 +1,419 @@
+//! The loop of `dlock cron`. It carries out what the [`Agenda`] of each job says, reloads the file, and reacts to signals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+use std::{io, mem};
+
+use nix::poll::PollFlags;
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use nix::sys::wait::WaitPidFlag;
+
+use super::file::{Change, CrontabFile, Watch};
+use super::job_process::News;
+use super::jobs::{self, Job, Jobs};
+use super::outage::{Outages, Trouble};
+use super::probe::{Answer, Probe, Question, Situation};
+use super::runs::Runs;
+use super::tell;
+use crate::child::SAME_SENDER;
+use crate::cli::args;
+use crate::clock::{BootInstant, jitter};
+use crate::codes::{MessageCode, log_error, log_warn};
+use crate::command::view::messages;
+use crate::config;
+use crate::crontab::Remark;
+use crate::event::Status;
+use crate::event_loop::EventLoop;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::host_time;
+use crate::job::{Agenda, Finding};
+use crate::model::{Key, Timestamp};
+use crate::output::Level;
+use crate::signal::{self, SignalReader};
+use crate::sys::{self, WaitStatus};
+
+/// The signals that the loop handles.
+pub(super) const SIGNALS: [Signal; 5] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGCHLD];
+
+/// The longest sleep. The wall clock may be set, and the machine may be suspended.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// The longest random delay of a start. It spreads the jobs over the hosts.
+const MAX_DELAY: Duration = Duration::from_millis(900);
+
+/// The options of the loop.
+#[derive(Clone, Copy)]
+pub(super) struct Options {
+    has_prefix: bool,
+    stop_after: Option<Duration>,
+}
+
+struct Scheduler<'a> {
+    options: Options,
+    global: &'a args::Global,
+    file: CrontabFile,
+    watch: Watch,
+    jobs: Jobs,
+    /// The messages of the warnings about the loaded file.
+    warnings: Vec<Remark>,
+    states: BTreeMap<Key, State>,
+    probe: Option<Probe>,
+    /// Whether the store has answered any probe, and whether it has answered the last one.
+    was_connected: bool,
+    is_connected: bool,
+    runs: Runs,
+    outages: Outages,
+    ending: Option<Ending>,
+}
+
+/// What the loop knows about a job.
+struct State {
+    /// Its place among the jobs.
+    index: usize,
+    agenda: Agenda,
+    /// Whether the probe has yet to answer for it.
+    is_probed: bool,
+    /// When to start a run, if the probe has found it due.
+    start_at: Option<BootInstant>,
+    /// The code of the error of its last look or run.
+    trouble: Option<u8>,
+}
+
+/// The state after the first request to end.
+struct Ending {
+    /// The last request, and its time.
+    last: (Signal, BootInstant),
+    /// When to stop the jobs that still run.
+    stop_at: Option<BootInstant>,
+}
+
+impl Options {
+    pub(super) fn read(args: &args::Cron) -> Result<Self, ExitError> {
+        let stop_after = args.stop_after.as_deref().map(|text| config::parse_duration("--stop-after", text));
+        Ok(Self { has_prefix: !args.no_prefix, stop_after: stop_after.transpose()? })
+    }
+}
+
+/// Runs the jobs of a file until a signal asks for the end.
+pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let began = host_time();
+    let failure = |error: io::Error| ExitError::os("cannot listen to signals", &error);
+    // A pipe may never end, and a signal has to end that read.
+    let early_text = file.is_stream().then(|| file.read()).transpose()?;
+    let mut signals = signal::receive(&SIGNALS).map_err(failure)?;
+    let mut events = EventLoop::new().map_err(failure)?;
+    let text = early_text.map_or_else(|| file.read_settled(), Ok)?;
+    let (jobs, warnings) = match super::load(&file, &text, global) {
+        Ok(loaded) => loaded,
+        Err(status) => return Ok(status),
+    };
+    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, began));
+    let mut scheduler = Scheduler {
+        options,
+        global,
+        file,
+        watch: Watch::new(text),
+        states: jobs.all.iter().enumerate().map(state).collect(),
+        jobs,
+        warnings,
+        probe: None,
+        was_connected: false,
+        is_connected: false,
+        runs: Runs::default(),
+        outages: Outages::default(),
+        ending: None,
+    };
+    scheduler.tell_loaded();
+    while let Some(until) = scheduler.step(&mut signals) {
+        let probe = scheduler.probe.as_ref().and_then(Probe::channel);
+        let channels = scheduler.runs.channels().chain(probe).chain([signals.as_fd()]);
+        events.wait(&channels.map(|channel| (channel, PollFlags::POLLIN)).collect::<Vec<_>>(), Some(until));
+    }
+    Ok(ExitStatus::OK)
+}
+
+impl State {
+    const fn new(index: usize, now: Timestamp) -> Self {
+        Self { index, agenda: Agenda::new(now), is_probed: false, start_at: None, trouble: None }
+    }
+}
+
+impl Scheduler<'_> {
+    /// Does all that is due. Returns when the next step is, or `None` if the loop ends.
+    fn step(&mut self, signals: &mut SignalReader) -> Option<BootInstant> {
+        for signal in signals.take() {
+            match signal {
+                SIGCHLD => {}
+                SIGHUP => self.watch.request(),
+                _ => self.end_by(signal),
+            }
+        }
+        self.listen();
+        self.reap();
+        let latest = BootInstant::now().after(MAX_SLEEP);
+        if let Some(ending) = &mut self.ending {
+            if ending.stop_at.take_if(|at| at.left().is_zero()).is_some() {
+                self.stop_jobs();
+            }
+            let stop_at = self.ending.as_ref().and_then(|ending| ending.stop_at);
+            return (!self.runs.is_empty()).then(|| stop_at.map_or(latest, |at| at.min(latest)));
+        }
+        if let Some(change) = self.watch.poll(&self.file) {
+            self.reload(change);
+        }
+        let next_start = self.start_runs();
+        self.end_outages();
+        let next_look = self.start_probe();
+        [next_start, next_look, Some(self.watch.next_read()), Some(latest)].into_iter().flatten().min()
+    }
+
+    /// Starts a probe for the jobs whose agendas ask for a look. Returns when the next look is due.
+    fn start_probe(&mut self) -> Option<BootInstant> {
+        let now = host_time();
+        if self.probe.is_some() || !self.outages.may_log_in(now) {
+            return None;
+        }
+        let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
+        let mut questions = Vec::new();
+        let mut sleep = MAX_SLEEP;
+        for (key, state) in self.states.iter_mut().filter(|(key, it)| it.start_at.is_none() && !asking.contains(key)) {
+            let job = &self.jobs.all[state.index];
+            debug_assert_eq!(*key, job.key);
+            match state.agenda.next_look(&job.timetable().calendar, now) {
+                Some(at) if at <= now => {
+                    state.agenda.postpone(now);
+                    state.is_probed = true;
+                    questions.push(Question { job, agenda: state.agenda, had_trouble: state.trouble.is_some() });
+                }
+                Some(at) => sleep = sleep.min(at.since(now)),
+                None => {}
+            }
+        }
+        if !questions.is_empty() {
+            let situation = Situation { is_first: !self.was_connected, is_outage: !self.outages.is_empty() };
+            self.is_connected = false;
+            match Probe::start(&self.jobs.settings, &questions, situation) {
+                Ok(probe) => self.probe = Some(probe),
+                Err(error) => self.fail_probe(&Trouble::of(&ExitError::os("cannot start a process", &error))),
+            }
+        }
+        Some(BootInstant::now().after(sleep))
+    }
+
+    /// Starts the runs whose random delay is over. Returns when the next one is due.
+    fn start_runs(&mut self) -> Option<BootInstant> {
+        let mut failures = Vec::new();
+        for state in self.states.values_mut() {
+            let job = &self.jobs.all[state.index];
+            if state.start_at.take_if(|at| at.left().is_zero()).is_some()
+                && let Err(error) = self.runs.start(&self.jobs, job, self.options.has_prefix, self.global)
+            {
+                failures.push((
+                    job.key.clone(),
+                    ExitError::os(&format!("cannot start a process for '{}'", job.key), &error),
+                ));
+            }
+        }
+        for (key, error) in failures {
+            self.fail(&key, &Trouble::of(&error));
+        }
+        self.states.values().filter_map(|state| state.start_at).min()
+    }
+
+    /// Handles the messages of the children.
+    fn listen(&mut self) {
+        for (key, news) in self.runs.news() {
+            match news {
+                News::Found(finding) => self.learn(&key, finding),
+                News::Ended(Some(trouble)) => self.fail(&key, &trouble),
+                News::Starting | News::Ended(None) => {}
+            }
+        }
+        while let Some(probe) = &mut self.probe
+            && let Some(answer) = probe.answer(&self.jobs.settings)
+        {
+            let began = probe.began;
+            match answer {
+                Answer::Connected => {
+                    (self.was_connected, self.is_connected) = (true, true);
+                    self.outages.allow_login();
+                }
+                Answer::Found { key, finding, asks } => {
+                    // A reload may have changed the job.
+                    let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
+                    state.is_probed = false;
+                    state.trouble = None;
+                    state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
+                    finding.inspect(|finding| self.learn(&key, *finding));
+                }
+                Answer::Failed(key, trouble) => self.fail(&key, &trouble),
+                Answer::Aborted(trouble) => self.fail_probe(&trouble),
+            }
+        }
+    }
+
+    fn learn(&mut self, key: &Key, finding: Finding) {
+        if let Some(state) = self.states.get_mut(key) {
+            state.agenda.learn(finding, &self.jobs.all[state.index].timetable().calendar, host_time());
+        }
+    }
+
+    /// Notes that a look or a run of a job has failed, and plans the next look.
+    fn fail(&mut self, key: &Key, trouble: &Trouble) {
+        let now = host_time();
+        self.outages.note(trouble, now);
+        if let Some(state) = self.states.get_mut(key) {
+            state.is_probed = false;
+            state.trouble = Some(trouble.code);
+            if trouble.is(Code::Unreachable) { state.agenda.retry(now) } else { state.agenda.postpone(now) }
+        }
+    }
+
+    /// Notes that the probe has failed for all jobs that it has not answered for.
+    fn fail_probe(&mut self, trouble: &Trouble) {
+        if trouble.is(Code::Refused) && !self.is_connected {
+            self.outages.note_refused_login(host_time());
+        }
+        let open: Vec<Key> =
+            self.states.iter().filter(|(_, state)| state.is_probed).map(|(key, _)| key.clone()).collect();
+        for key in open {
+            self.fail(&key, trouble);
+        }
+    }
+
+    /// Logs the end of an outage once no look and no run can show that it goes on.
+    fn end_outages(&mut self) {
+        let is_trying = self.probe.is_some()
+            || self.runs.keys(false).next().is_some()
+            || self.states.values().any(|state| state.start_at.is_some());
+        if self.is_connected && !is_trying {
+            self.outages.end_unless(|code| self.states.values().any(|state| state.trouble == Some(code)), host_time());
+        }
+    }
+
+    /// Waits for all children that have ended. As process 1, the loop also gets all orphans.
+    fn reap(&mut self) {
+        while let Ok(Some((pid, WaitStatus::Ended(status)))) = sys::wait(None, WaitPidFlag::WNOHANG) {
+            let how = match status {
+                Status::Exited(code) => format!("exit {code}"),
+                Status::Killed(number) => format!("signal {number}"),
+            };
+            // Its last messages may have arrived only just now.
+            self.listen();
+            if self.probe.take_if(|probe| probe.pid == pid).is_some() && self.ending.is_none() {
+                self.fail_probe(&Trouble::new(
+                    Code::Unreachable,
+                    format!("the look at the store has ended with {how}"),
+                ));
+            }
+            let Some((key, had_started)) = self.runs.remove(pid) else { continue };
+            if had_started || self.ending.is_none() {
+                log_error!(JobFailed, "'{key}' has failed: its process has ended with {how}");
+            }
+            if let Some(state) = self.states.get_mut(&key) {
+                state.agenda.retry(host_time());
+            }
+        }
+    }
+
+    /// Takes the jobs of a new text, unless that has an error.
+    fn reload(&mut self, Change { text, is_expected }: Change) {
+        let keep = |why: &str| {
+            if is_expected {
+                log_error!(Config, "{why}; the jobs stay as they were");
+            }
+        };
+        let reading = match text {
+            Ok(text) => jobs::read(&text, self.global, Some(&self.jobs)),
+            Err(why) => return keep(&why),
+        };
+        if let [first, rest @ ..] = &reading.errors[..] {
+            let more =
+                if rest.is_empty() { String::new() } else { format!(" ('--dry-run' lists {} more)", rest.len()) };
+            return keep(&(self.file.describe(first) + &more));
+        }
+        let Some(jobs) = reading.jobs else { return };
+        // The numbers of lines change with each edit.
+        let subject = |warning: &Remark| warning.message.split(" (also in line").next().map(String::from);
+        let known: BTreeSet<_> = self.warnings.iter().map(subject).collect();
+        let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&subject(it))).cloned().collect();
+        self.file.report(&new, Level::Warn);
+        self.warnings = reading.warnings;
+        self.replace_jobs(jobs);
+        if is_expected {
+            self.outages.allow_login();
+            self.tell_loaded();
+        }
+    }
+
+    /// Keeps what the loop knows about each job whose schedule stays the same.
+    fn replace_jobs(&mut self, jobs: Jobs) {
+        let now = host_time();
+        let old_jobs = mem::replace(&mut self.jobs, jobs);
+        let mut old_states = mem::take(&mut self.states);
+        for (index, job) in self.jobs.all.iter().enumerate() {
+            let new = job.timetable();
+            let old = old_states.remove(&job.key).map(|state| (old_jobs.all[state.index].timetable(), state));
+            let mut state = State::new(index, now);
+            if let Some((old, known)) = old.filter(|(old, _)| old.calendar.is_identical(&new.calendar)) {
+                state = State { index, ..known };
+                if old.limits != new.limits {
+                    state.is_probed = false;
+                    state.agenda.look_at(now);
+                }
+            }
+            self.states.insert(job.key.clone(), state);
+        }
+        for key in old_states.keys() {
+            log_warn!(
+                JobRemoved,
+                "'{key}' is no longer in the crontab; once no host has it, run 'dlock forget' for it, or it will be overdue"
+            );
+        }
+    }
+
+    fn tell_loaded(&self) {
+        let count = messages::count(self.jobs.all.len() as u64, "job");
+        let store = self.jobs.settings.store.value.identity();
+        tell(
+            MessageCode::Loaded,
+            &format!("loaded {count} from '{}', with the store {store}", self.file.path().display()),
+        );
+    }
+
+    /// Starts nothing more after the first request to end, and stops the running jobs after a further one.
+    fn end_by(&mut self, signal: Signal) {
+        let now = BootInstant::now();
+        if let Some(ending) = &mut self.ending {
+            // timeout(1) signals dlock and then its group, and that is one request.
+            let (last, at) = mem::replace(&mut ending.last, (signal, now));
+            if last != signal || now.since(at) >= SAME_SENDER {
+                ending.stop_at = Some(now);
+            }
+            return;
+        }
+        let stop_after = self.options.stop_after;
+        self.ending = Some(Ending { last: (signal, now), stop_at: stop_after.map(|span| now.after(span)) });
+        self.probe.iter_mut().for_each(Probe::kill);
+        self.runs.halt();
+        let message = match (self.running_jobs(), stop_after) {
+            (None, _) => "ending; no job runs".into(),
+            (Some(jobs), None) => format!("ending, but waiting for {jobs}; a second signal stops the jobs"),
+            (Some(jobs), Some(span)) => format!("ending, but waiting up to {} for {jobs}", messages::span(span)),
+        };
+        tell(MessageCode::Stopping, &message);
+    }
+
+    fn stop_jobs(&self) {
+        self.runs.stop();
+        if let Some(jobs) = self.running_jobs() {
+            log_warn!(Stopping, "stopping {jobs}");
+        }
+    }
+
+    fn running_jobs(&self) -> Option<String> {
+        let names: Vec<String> = self.runs.keys(true).map(|key| format!("'{key}'")).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+}

@@ -1,0 +1,112 @@
+//! Finds what is valid for cron, but would not work as the user expects under `dlock cron`.
+
+use std::collections::BTreeMap;
+use std::env;
+
+use memchr::memmem;
+use nix::unistd::User;
+
+use super::jobs::OPTIONS;
+use crate::cli::args;
+use crate::codes::MessageCode;
+use crate::command::run::Search;
+use crate::config::slips::Slip;
+use crate::config::{self, Overrides};
+use crate::crontab::{Entry, Remark, Variable};
+
+/// The variables of dlock that may differ from job to job.
+pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
+
+/// How many further lines a warning names.
+const MAX_LINES: usize = 10;
+
+/// The warnings about a file, each with its lines. A warning is printed once, however many lines it has.
+#[derive(Default)]
+pub(super) struct Slips(BTreeMap<String, Vec<usize>>);
+
+impl Slips {
+    /// Notes the slips in a job, with those that `dlock run` has `found`.
+    pub(super) fn check_job(&mut self, entry: &Entry, run: &args::Run, found: Vec<Slip>) {
+        let command = entry.command.as_encoded_bytes().trim_ascii_end();
+        // A run finds this typo only for /bin/sh.
+        if memmem::find(command, b" &2>").is_some() && found.iter().all(|slip| slip.code != MessageCode::OddCommand) {
+            self.add(
+                entry.line,
+                "the command has '&2>', which starts it in the background, outside the lock; write '2>'",
+            );
+        }
+        for slip in found {
+            self.add(entry.line, slip.message);
+        }
+        if command.ends_with(b"&") && !command.ends_with(b"\\&") && !run.wait_for_background {
+            self.add(
+                entry.line,
+                "the command ends with '&', so it runs outside the lock and never fails; remove the '&'",
+            );
+        }
+        if run.key.to_string_lossy().contains(['%', '$', '`']) {
+            self.add(entry.line - 1, "dlock expands only '%H' in a name; write that for the name of the host");
+        }
+    }
+
+    /// Checks the `variables`, and returns all warnings.
+    pub(super) fn finish(mut self, variables: &[Variable]) -> Vec<Remark> {
+        for Variable { line, name, value } in variables {
+            let is_read = name == OPTIONS || Overrides::includes(name) || OF_JOB.contains(&&**name);
+            if name == "MAILTO" && !value.is_empty() {
+                self.add(*line, "dlock sends no mail, and ignores MAILTO; the output of the jobs goes to its own");
+            } else if let Some(intended) = config::intended_variable(name) {
+                self.add(*line, format!("dlock does not read {name}; did you mean {intended}?"));
+            } else if name.starts_with("DLOCK_") && !is_read {
+                self.add(
+                    *line,
+                    format!("dlock does not read {name}; put options into {OPTIONS}, or after a job's name"),
+                );
+            }
+        }
+        if env::var_os(OPTIONS).is_some() && variables.iter().all(|variable| variable.name != OPTIONS) {
+            self.add(0, format!("dlock reads {OPTIONS} only from the crontab; set it there"));
+        }
+        self.0.into_iter().map(|(message, lines)| with_lines(message, &lines)).collect()
+    }
+
+    fn add(&mut self, line: usize, message: impl Into<String>) {
+        self.0.entry(message.into()).or_default().push(line);
+    }
+}
+
+/// Returns a warning at the first of its `lines`, which names the others.
+fn with_lines(message: String, lines: &[usize]) -> Remark {
+    let further: Vec<String> = lines.iter().skip(1).take(MAX_LINES).map(usize::to_string).collect();
+    let more = if lines.len() > MAX_LINES + 1 { ", …" } else { "" };
+    let message = match further.len() {
+        0 => message,
+        1 => format!("{message} (also in line {})", further[0]),
+        _ => format!("{message} (also in lines {}{more})", further.join(", ")),
+    };
+    Remark::new(lines[0], message)
+}
+
+/// Returns an error if a command begins with the name of a user, as in `/etc/crontab`.
+pub(super) fn user_column(entry: &Entry, search: &Search) -> Option<Remark> {
+    let command = entry.command.to_string_lossy();
+    let mut words = command.split_whitespace();
+    let user = words.next()?;
+    let has_command = words.next().is_some_and(|next| !next.starts_with(['-', '>', '<', '|', '&', ';']));
+    if !has_command || !is_user(user, search) {
+        return None;
+    }
+    let message = format!(
+        "'{user}' is a user, but this is the crontab of one user; remove that column, and start dlock as the user of the jobs"
+    );
+    Some(Remark::new(entry.line, message))
+}
+
+/// Returns whether this host has such a user, and no such program. Nothing in a file says whether it has a column for users.
+pub(super) fn is_user(word: &str, search: &Search) -> bool {
+    if word.contains(['/', '=', '$']) || search.find(word.as_ref()).is_some() {
+        return false;
+    }
+    // An image without /etc/passwd has no users.
+    word == "root" || User::from_name(word).is_ok_and(|found| found.is_some())
+}
