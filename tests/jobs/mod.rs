@@ -1,5 +1,6 @@
 //! Jobs that run once in a period, or on a schedule.
 
 mod clock_steps;
+mod crontab;
 mod once_per;
 pub(crate) mod schedule;

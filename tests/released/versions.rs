@@ -589,3 +589,22 @@ fn each_version_keeps_the_counts_of_the_other_after_their_events_are_gone(store:
         }
     });
 }
+
+#[test(ci(file, redis), all(each_kind))]
+fn a_released_line_shares_its_job_with_a_loop(store: &Store) {
+    let Some(released) = released() else { return };
+    let schedule = crate::jobs::schedule::yearly();
+    let line = |script| {
+        finish(&mut store.dlock_of(released, &["run", "-nq", &schedule, "--attempts", "2", "k", "-c", script]))
+    };
+    line("exit 3").is(3, "", "");
+    let crontab = store.path("crontab");
+    let times = schedule.replace("--schedule=", "");
+    fs::write(&crontab, format!("# dlock: k --attempts 2 --retry-after 0\n{times} echo $DLOCK_ATTEMPT\n"))
+        .expect("a file");
+    let mut running = Running::start(store.dlock(&["cron"]).arg(crontab));
+    running.await_line("k: 2");
+    running.await_message("'k' has succeeded");
+    line("echo again").is(75, "", "");
+    finish(&mut store.dlock_of(released, &["overdue", "k"])).is(0, "", "");
+}

@@ -1,0 +1,49 @@
+//! `dlock cron --run`.
+
+use super::{Hosts, NOTE, starts};
+use crate::support::Store;
+
+#[test]
+fn a_run_by_hand_counts_and_a_job_that_is_done_needs_again() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("CODE=3\n# dlock: k\n0 3 * * * {NOTE}; exit $CODE\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_log("'k' has failed");
+    running.stop();
+
+    // The hosts have not loaded this schedule, so the stored one holds.
+    hosts.set("09:00");
+    hosts.write(&format!("# dlock: k --max-run 1h\n0 8 * * * {NOTE}; echo out\n"));
+    let run = |options: &[&str]| hosts.run(&[&["cron", "crontab", "--run", "k"], options].concat());
+    run(&[]).is(0, "out\n", "");
+    hosts.run(&["overdue", "k"]).is(0, "", "");
+    let refused = run(&["-q"]);
+    assert!(refused.status.code() == Some(75) && refused.stderr.ends_with("add '--again'\n"), "{refused:#?}");
+    run(&["--again"]).is(0, "out\n", "");
+    assert_eq!(starts(&store), ["k 03:00 1", "k 03:00 2", "k 03:00 0"]);
+}
+
+#[test]
+fn a_run_by_hand_takes_the_keys_of_its_job_and_replaces_no_holder() {
+    let store = Store::new();
+    let text = format!("DLOCK_STORE={}\n# dlock: k --also db --replace\n@daily exit 3\n", store.url());
+    let run = |name| super::check(&store, &text, &["--run", name, "--again"]);
+    let holder = store.hold("db");
+    run("k").says(75, &["'db' is held by"]);
+    holder.finish().is(0, "", "");
+    run("k").is(3, "", "");
+    run("kk").says(64, &["has no job 'kk'; did you mean 'k'?"]);
+}
+
+#[test]
+fn a_trial_by_hand_does_not_make_a_new_job_due() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "12:00");
+    hosts.write(&format!("# dlock: k --attempts 3 --retry-after 0\n0 3 * * * {NOTE}; false\n"));
+    hosts.run(&["cron", "crontab", "--run", "k"]).says(1, &["does not know the job 'k'"]);
+    let _running = hosts.start("web1");
+    hosts.await_due("k", "2025-03-02T03:00");
+    assert_eq!(starts(&store), ["k 03:00 1"]);
+}

@@ -1,0 +1,142 @@
+//! A loop whose store is down, hangs or refuses it.
+
+use std::fs;
+
+use nix::sys::signal::Signal::SIGHUP;
+
+use super::{HOLD, Hosts, Loop, NOTE, cron, due_job, starts, write};
+use crate::support::activity::open_files;
+use crate::support::redis::{REDIS, Server};
+use crate::support::{Store, has, wait_for};
+
+const OUTAGE: &str = "dlock keeps trying";
+const END: &str = "the store works again";
+
+fn thirty_jobs() -> String {
+    (0..30)
+        .map(|number| format!("# dlock: job{number} --start-within 2h\n0 3 * * * {NOTE}\n"))
+        .collect::<Vec<_>>()
+        .concat()
+}
+
+fn on_own_server(test: fn(&Store)) {
+    if has(REDIS) {
+        test(&Store::on(Server::start(REDIS, &[])));
+    }
+}
+
+/// Returns a number that `INFO` shows.
+fn statistic(server: &Server, name: &str) -> u64 {
+    let info: String = server.try_ask(&["INFO", "everything"]).expect("it answers");
+    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.map_or(0, |value| value.trim_start_matches("count=").parse().expect("a number"))
+}
+
+#[test(quick(redis), calm)]
+fn a_store_that_hangs_at_the_start_and_comes_back_empty_loses_no_run() {
+    on_own_server(|store| {
+        let hosts = Hosts::at(store, "02:59");
+        hosts.write(&thirty_jobs());
+        store.server().freeze();
+        let running = hosts.start_without_store("web1");
+        running.await_log(OUTAGE);
+        hosts.set("03:00");
+        // The loop itself does not hang.
+        running.signal(SIGHUP);
+        running.await_count("loaded", 2);
+        store.server().thaw();
+        hosts.set("03:01");
+        running.await_count("has succeeded", 31);
+        running.await_log(END);
+        assert_eq!((starts(store).len(), running.count(OUTAGE), running.count(END)), (30, 1, 1));
+    });
+}
+
+#[test(quick(redis), calm)]
+fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
+    on_own_server(|store| {
+        let server = store.server();
+        server.ask(&["ACL", "SETUSER", "app", "on", ">old", "~*", "&*", "+@all"]);
+        let file = |password: &str| {
+            format!("DLOCK_STORE={}\n{}", server.url().replace("//", &format!("//app:{password}@")), thirty_jobs())
+        };
+        let hosts = Hosts::at(store, "02:59");
+        hosts.write(&file("old"));
+        let running = hosts.start("web1");
+        server.ask(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
+        let refusals = || statistic(server, "errorstat_WRONGPASS");
+        let is_idle =
+            || fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).is_ok_and(|it| it.is_empty());
+        for (count, time) in (1..).zip(["03:00", "03:01:30", "03:04", "03:08:30"]) {
+            hosts.set(time);
+            wait_for("a login", || refusals() >= count && is_idle());
+        }
+        // The next one is due after eight minutes. A reload with an error changes nothing.
+        hosts.set("03:15");
+        hosts.write("?\n");
+        running.signal(SIGHUP);
+        running.await_log("the jobs stay");
+        assert_eq!((refusals(), running.count(OUTAGE)), (4, 1));
+        hosts.write(&file("new"));
+        running.await_log(END);
+        wait_for("all jobs", || starts(store).len() == 30);
+        assert!(!running.log().contains("old") && !running.log().contains(":new"), "{}", running.log());
+    });
+}
+
+#[test(quick(redis), calm)]
+fn a_store_that_takes_no_writes_is_one_outage() {
+    on_own_server(|store| {
+        let server = store.server();
+        let hosts = Hosts::at(store, "02:59");
+        write(store, &format!("{}{}", thirty_jobs(), "# dlock: tick@%H --start-within 2h\n0 3 * * * true\n"));
+        let running = hosts.start("web1");
+        server.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+        hosts.set("03:00");
+        running.await_log(OUTAGE);
+        server.ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+        let mut minute = 0;
+        wait_for("the end of the outage", || {
+            minute += 1;
+            hosts.set(&format!("03:{:02}", minute.min(59)));
+            running.count(END) == 1
+        });
+        wait_for("all jobs", || starts(store).len() == 30);
+        assert_eq!(running.count(OUTAGE), 1, "{}", running.log());
+    });
+}
+
+#[test(quick(redis))]
+fn a_loop_whose_jobs_are_done_leaves_the_store_alone() {
+    on_own_server(|store| {
+        let hosts = Hosts::at(store, "02:59");
+        write(store, &format!("{}{}", thirty_jobs(), "# dlock: tick@%H\n0 3 * * * true\n"));
+        let running = hosts.start("web1");
+        hosts.set("03:00");
+        running.await_count("has succeeded", 31);
+        wait_for("all connections to end", || statistic(store.server(), "connected_clients") == 1);
+        let before = statistic(store.server(), "total_connections_received");
+        for (count, time) in (2..).zip(["03:01", "03:11", "23:00"]) {
+            hosts.set(time);
+            running.signal(SIGHUP);
+            running.await_count("loaded", count);
+        }
+        // This request has a connection, too.
+        assert_eq!(statistic(store.server(), "total_connections_received"), before + 1);
+        assert_eq!(
+            open_files(running.pid()).iter().filter(|file| file.starts_with("socket:")).count(),
+            2,
+            "for its signals"
+        );
+    });
+}
+
+#[test(quick(redis))]
+fn no_process_has_the_url_in_its_arguments(store: &Store) {
+    write(store, &format!("DLOCK_STORE={}\n{}", store.url(), due_job(store, "k", HOLD)));
+    let running = Loop::of(store, "loop", cron(store, &[]).env_remove("DLOCK_STORE"));
+    running.await_output("ready");
+    let process = store.status("k")["holders"][0]["pid"].to_string();
+    let arguments = fs::read_to_string(format!("/proc/{process}/cmdline")).expect("it runs").replace('\0', " ");
+    assert!(arguments.starts_with("dlock run k --schedule=") && !arguments.contains("redis"), "{arguments}");
+}

@@ -1,0 +1,70 @@
+//! A loop whose file changes.
+
+use std::fs;
+
+use nix::sys::signal::Signal::SIGHUP;
+
+use super::{HOLD, Hosts, Loop, NOTE, due_job, starts, write};
+use crate::support::Store;
+
+#[test]
+fn a_changed_file_counts_while_a_removed_job_still_runs() {
+    let store = Store::new();
+    write(&store, &due_job(&store, "old", HOLD));
+    let mut running = Loop::start(&store, &[]);
+    running.await_output("ready");
+    write(&store, &due_job(&store, "new", "true"));
+    running.await_log("'new' has succeeded");
+    running.await_log("'old' is no longer in the crontab; once no host has it, run 'dlock forget'");
+    running.signal(nix::sys::signal::Signal::SIGTERM);
+    running.await_log("waiting for 'old'");
+    assert!(!running.has_ended());
+    fs::remove_file(store.path("hold")).expect("the job runs");
+    assert!(running.ends().contains("'old' has succeeded"));
+}
+
+#[test]
+fn a_broken_file_keeps_the_old_jobs_with_one_error() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:50");
+    let job = format!("MAILTO=ops\n# dlock: k\n0 3 * * * {NOTE}\n");
+    hosts.write(&job);
+    let running = hosts.start("web1");
+    let other_store = format!("DLOCK_STORE=file:{}\n{job}", store.path("other").display());
+    for (text, error) in [
+        (Some("0 3 * * * a\n0 3 * * * b\n"), "crontab:1: the job has no name"),
+        (Some(&*other_store), "crontab:1: the file names another store now"),
+        (Some(""), "the file has no jobs"),
+        (None, "cannot read the crontab"),
+    ] {
+        text.map_or_else(|| fs::remove_file(store.path("crontab")).expect("it is there"), |text| write(&store, text));
+        running.signal(SIGHUP);
+        running.await_log(error);
+    }
+    hosts.pass("03:00", &[&running]);
+    running.await_log("'k' has succeeded");
+    hosts.write(&format!("\n{job}"));
+    running.await_count("loaded 2 jobs", 2);
+    assert_eq!((running.count("; the jobs stay as they were\n"), running.count("MAILTO")), (4, 1));
+    assert_eq!(starts(&store), ["k 03:00 1"]);
+}
+
+#[test]
+fn a_new_command_repeats_nothing_and_more_attempts_count_at_once() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let jobs = |options, end| {
+        format!("# dlock: done\n0 3 * * * {NOTE}; : {end}\n# dlock: k {options}\n1 3 * * * {NOTE}; {end}\n")
+    };
+    hosts.write(&jobs("", "false"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_log("'done' has succeeded");
+    hosts.set("03:01");
+    running.await_log("'k' has failed");
+    hosts.pass("03:05", &[&running]);
+    hosts.write(&jobs("--attempts 2", "true"));
+    running.signal(SIGHUP);
+    running.await_log("'k' has succeeded");
+    assert_eq!(starts(&store), ["done 03:00 1", "k 03:01 1", "k 03:01 2"]);
+}

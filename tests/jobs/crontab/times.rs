@@ -1,0 +1,163 @@
+//! For which times a loop starts a job.
+
+use std::fs;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::{HOLD, Hosts, NOTE, starts};
+use crate::support::{Store, await_number, wait_for};
+
+#[test]
+fn a_new_job_is_first_due_at_its_next_time_for_all_loops() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "03:05");
+    hosts.write(&format!("# dlock: k --attempts 3\n0 3,9 * * * {NOTE}\n"));
+    let first = hosts.start("web1");
+    hosts.await_due("k", "2025-03-01T09:00");
+    let second = hosts.start("web2");
+    hosts.pass("03:06", &[&first, &second]);
+    hosts.pass("08:59", &[&first, &second]);
+    hosts.run(&["overdue", "k"]).is(0, "", "");
+    hosts.set("09:00");
+    hosts.await_due("k", "2025-03-02T03:00");
+    hosts.pass("09:01", &[&first, &second]);
+    assert_eq!(starts(&store), ["k 09:00 1"]);
+}
+
+#[test]
+fn a_restart_makes_up_only_for_a_time_whose_window_is_open() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:00");
+    hosts.write(&format!("# dlock: late\n50 2 * * * {NOTE}\n# dlock: k\n0 3 * * * {NOTE}\n"));
+    hosts.start("web1").stop();
+    hosts.set("03:09");
+    assert!(hosts.run(&["cron", "crontab", "--dry-run"]).stdout.contains(" now\n"));
+    let running = hosts.start("web1");
+    running.await_log("'late' has not started for 2025-03-01T02:50:00+00:00, and its window has closed");
+    running.await_log("'k' has succeeded");
+    assert_eq!(starts(&store), ["k 03:00 1"]);
+}
+
+#[test]
+fn an_added_or_moved_time_in_the_past_starts_nothing_and_raises_no_alarm() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let jobs =
+        |added, moved| format!("# dlock: added\n0 {added} * * * {NOTE}\n# dlock: moved\n0 {moved} * * * {NOTE}\n");
+    hosts.write(&jobs("3", "10"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_log("'added' has succeeded");
+    hosts.pass("09:05", &[&running]);
+    hosts.write(&jobs("3,9", "9"));
+    running.signal(Signal::SIGHUP);
+    running.await_log("'moved' has the schedule '0 9 * * *' in UTC0 now, in place of '0 10 * * *'");
+    let second = hosts.start("web2");
+    hosts.pass("09:06", &[&running, &second]);
+    hosts.pass("12:00", &[&running, &second]);
+    hosts.run(&["overdue", "added", "moved"]).is(0, "", "");
+    assert_eq!(starts(&store), ["added 03:00 1"]);
+}
+
+#[test]
+fn a_job_that_was_kept_out_starts_in_a_later_minute() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k\n0 3 * * * {NOTE}\n"));
+    let running = hosts.start("web1");
+    hosts.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
+    hosts.pass("03:00", &[&running]);
+    wait_for("the refusal", || hosts.run(&["history", "k"]).stdout.contains("skipped"));
+    assert_eq!(starts(&store), [""; 0]);
+    hosts.run(&["resume", "k"]).is(0, "", "");
+    hosts.set("03:04");
+    running.await_log("'k' has succeeded");
+    assert_eq!(starts(&store), ["k 03:00 1"]);
+}
+
+#[test]
+fn a_job_overlaps_no_earlier_run_unless_it_replaces_that() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k\n* * * * * {NOTE}; {HOLD}\n# dlock: new --replace\n* * * * * {NOTE}; {HOLD}\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_output("k: ready");
+    running.await_output("new: ready");
+    hosts.pass("03:01", &[&running]);
+    wait_for("the replacement", || starts(&store).len() == 3);
+    running.await_log("'new' has failed");
+    assert_eq!(starts(&store)[2], "new 03:01 1");
+}
+
+#[test]
+fn the_retry_comes_after_a_minute_on_another_host() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k --attempts 2\n0 3 * * * {NOTE}; false\n"));
+    let loops = [hosts.start("web1"), hosts.start("web2")];
+    let attempts = || loops.each_ref().map(|running| running.count("'k' has failed"));
+    hosts.pass("03:00", &loops.each_ref());
+    // The trace of a skipped run follows its request for a turn.
+    wait_for("both hosts to ask", || {
+        let history = hosts.run(&["history", "k"]).stdout;
+        attempts().contains(&1) && history.contains("web1") && history.contains("web2")
+    });
+    assert_eq!(starts(&store), ["k 03:00 1"]);
+    hosts.set("03:03");
+    wait_for("the retry", || attempts().iter().sum::<usize>() == 2);
+    assert_eq!(attempts(), [1, 1]);
+}
+
+#[test(calm)]
+fn a_turn_for_a_host_that_is_gone_costs_a_job_of_each_minute_no_run() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k\n* * * * * {NOTE}; [ -e hold ] || {{ {HOLD}; false; }}\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_output("ready");
+    hosts.run(&["run", "-qn", "--schedule", "* * * * *", "--attempts", "1", "k", "--", "true"]).is(75, "", "");
+    fs::remove_file(store.path("hold")).expect("it is there");
+    running.await_log("'k' has failed");
+    hosts.set("03:01");
+    wait_for("the next run", || starts(&store).len() == 2);
+    assert_eq!(starts(&store), ["k 03:00 1", "k 03:01 1"]);
+    assert!(hosts.run(&["history", "k"]).stdout.contains("another host had its turn"));
+}
+
+#[test]
+fn a_job_whose_process_is_killed_gets_its_next_attempt() {
+    let store = Store::new();
+    // The parent of the shell is the guardian.
+    let command = "[ $DLOCK_ATTEMPT = 2 ] || { cut -d' ' -f4 /proc/$PPID/stat >pid; exec sleep 100; }";
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k --attempts 2 --retry-after 1s\n0 3 * * * {command}\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    let process = await_number(&store.path("pid"));
+    running.await_log("'k' has started");
+    kill(Pid::from_raw(process), Signal::SIGKILL).expect("it runs");
+    running.await_log("'k' has failed: its process has ended with signal 9");
+    hosts.set("03:01");
+    running.await_log("'k' has succeeded");
+}
+
+#[test]
+fn a_store_that_loses_an_attempt_gets_no_further_one_for_that_time() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k --attempts 9\n0 3,4 * * * {NOTE}; false\n"));
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    wait_for("the look after the failure", || hosts.run(&["history", "k"]).stdout.contains("skipped"));
+    fs::remove_file(store.key_file("k")).expect("it is there");
+    hosts.pass("03:05", &[&running]);
+    running.await_log("the store has lost the record of 'k', which had an attempt for 2025-03-01T03:00");
+    hosts.pass("03:06", &[&running]);
+    hosts.await_due("k", "2025-03-01T04:00");
+    hosts.set("04:00");
+    running.await_count("'k' has failed", 2);
+    assert_eq!((starts(&store), running.count("has lost")), (vec!["k 03:00 1".into(), "k 04:00 1".into()], 1));
+}
