@@ -135,9 +135,31 @@ fn the_report_script_prints_only_failures() {
     assert_eq!(files, 3, "locks, bin and the script");
 }
 
-/// Returns the commands of all crontab lines in a text.
+/// Returns whether a crontab is for `dlock cron`, and not for cron.
+fn has_names(crontab: &str) -> bool {
+    crontab.contains("# dlock: ")
+}
+
+#[test]
+fn the_crontabs_for_dlock_pass_its_check() {
+    if !has_zones() {
+        return;
+    }
+    let crontabs: Vec<String> = blocks("crontab").into_iter().filter(|crontab| has_names(crontab)).collect();
+    assert_eq!(crontabs.len(), 1);
+    for crontab in crontabs {
+        let store = Store::new();
+        let crontab = crontab.replace("redis://redis.example", store.url()).replace("/srv/app", "./bin");
+        fs::write(store.path("crontab"), crontab).expect("a file");
+        let script = "for job in import sync logrotate; do cp bin/report bin/$job; done; dlock cron crontab --dry-run";
+        let done = run(&store, script);
+        assert!(done.status.success() && done.stderr.is_empty() && done.stdout.contains("\nnightly "), "{done:#?}");
+    }
+}
+
+/// Returns the commands of all lines for cron in a text.
 fn crontab_jobs(text: &str) -> Vec<String> {
-    let crontab = blocks_in(text, "crontab").concat();
+    let crontab: String = blocks_in(text, "crontab").into_iter().filter(|crontab| !has_names(crontab)).collect();
     assert!(!crontab.contains('%'), "cron ends a command at a '%'");
     // A line that sets a variable has no five fields.
     crontab.lines().filter_map(|line| line.splitn(6, ' ').nth(5)).map(String::from).collect()
