@@ -1,15 +1,14 @@
 //! Plays the hosts of a month. They take the steps of `dlock run -n` on one record, and carry out each decision.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::time::Duration;
 
-use super::month::{Dice, HOUR, MINUTE, Month};
-use crate::job::{Cause, Check, Clocks, JobState, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict};
-use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, JobNote, Key, LeaseId, Mode,
-    Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
-};
+use super::dice::Dice;
+use super::month::Month;
+use super::run::{self, Ending, Outcome, Store};
+use super::times::{HOUR, MINUTE};
+use crate::job::{JobState, Line};
+use crate::model::{CommandExit, LeaseId, Record, Timestamp};
 
 /// What has happened in a month. Moments are those of the store.
 #[derive(Default)]
@@ -78,22 +77,11 @@ enum Event {
     Look,
 }
 
-/// How a check has ended.
-enum Checked {
-    Due,
-    Start(Occurrence, Box<Start>),
-    /// The run is skipped, and so will be all runs with its line until its next scheduled time.
-    Settled,
-    /// The run is skipped, and a later one may start.
-    Deferred,
-}
-
 /// The hosts and their record.
 pub(super) struct Fleet<'a> {
     month: &'a Month,
     dice: Dice,
-    record: Record,
-    now: Timestamp,
+    store: Store,
     /// The events by their moments and their numbers.
     events: BTreeMap<(Timestamp, u128), Event>,
     last_number: u128,
@@ -103,9 +91,9 @@ pub(super) struct Fleet<'a> {
 impl<'a> Fleet<'a> {
     /// Plays all events of a month.
     pub(super) fn live_through(month: &'a Month, dice: Dice) -> Log {
-        let record = Record::new(Key::parse("job").expect("a key"));
         let now = month.span.start;
-        let mut fleet = Self { month, dice, record, now, events: BTreeMap::new(), last_number: 0, log: Log::default() };
+        let mut fleet =
+            Self { month, dice, store: Store::new(now), events: BTreeMap::new(), last_number: 0, log: Log::default() };
         for pause in &month.pauses {
             fleet.plan(pause.start, Event::Pause(pause.end.since(pause.start)));
         }
@@ -122,11 +110,11 @@ impl<'a> Fleet<'a> {
             match event {
                 Event::Tick(host) => fleet.tick(host, &lines[host]),
                 Event::End { attempt, lease, exit } => fleet.end(attempt, lease, exit),
-                Event::Pause(left) => fleet.pause(left),
-                Event::Look => fleet.log.looks.push((moment, fleet.record.clone())),
+                Event::Pause(left) => fleet.store.pause(left),
+                Event::Look => fleet.log.looks.push((moment, fleet.store.record.clone())),
             }
         }
-        fleet.advance(fleet.now.max(month.span.end).after(HOUR * 2));
+        fleet.advance(fleet.store.now.max(month.span.end).after(HOUR * 2));
         fleet.log
     }
 
@@ -135,36 +123,23 @@ impl<'a> Fleet<'a> {
         self.events.insert((moment, self.last_number), event);
     }
 
-    fn new_lease(&mut self) -> LeaseId {
-        self.last_number += 1;
-        LeaseId::new(self.last_number.to_le_bytes())
-    }
-
     /// Plans the first tick of a host that is not before `from` by its clock, and not in its outage.
     fn plan_tick(&mut self, number: usize, from: Timestamp) {
         let host = &self.month.hosts[number];
         let from = if host.outage.contains(&from) { host.outage.end } else { from };
         let tick = Timestamp::from_micros(from.micros().next_multiple_of(host.tick.as_secs() * 1_000_000));
         if tick < self.month.span.end {
-            self.plan(tick.after(host.delay).moved(-host.ahead).max(self.now), Event::Tick(number));
+            self.plan(tick.after(host.delay).moved(-host.ahead).max(self.store.now), Event::Tick(number));
         }
     }
 
     /// Lets the time pass, and asks `dlock overdue`.
     fn advance(&mut self, moment: Timestamp) {
-        self.now = moment;
-        let empty = Record::new(self.record.key.clone());
-        self.record = mem::replace(&mut self.record, empty).seen(&moment);
-        let job = JobState::of(&self.record, moment);
+        self.store.advance(moment);
+        let job = JobState::of(&self.store.record, moment);
         if job.is_overdue() {
             self.log.alarms.push((moment, job.due().expect("no clock is far ahead")));
         }
-    }
-
-    fn pause(&mut self, left: Duration) {
-        let lease = self.new_lease();
-        let pause = Pause { lease, since: self.now, pattern: "job".into(), left, info: OwnerInfo::default() };
-        self.record.pause(&self.now, &pause, None);
     }
 
     /// Runs the line of a host, and plans its next tick.
@@ -172,91 +147,63 @@ impl<'a> Fleet<'a> {
     /// Most ticks would only repeat the one before them. So a host sleeps through most of those.
     fn tick(&mut self, number: usize, lines: &[Line; 2]) {
         let host = &self.month.hosts[number];
-        let own_time = self.now.moved(host.ahead);
+        let own_time = self.store.now.moved(host.ahead);
         let is_new = own_time >= host.change;
-        self.log.known_since[usize::from(is_new)].get_or_insert(self.now);
-        self.log.changed_at = is_new.then(|| self.log.changed_at.unwrap_or(self.now));
+        self.log.known_since[usize::from(is_new)].get_or_insert(self.store.now);
+        self.log.changed_at = is_new.then(|| self.log.changed_at.unwrap_or(self.store.now));
         let line = &lines[usize::from(is_new)];
-        let foreseen = self.dry_run(number, line);
+        let foreseen = self.store.dry_run(line, host.ahead);
         let attempts = self.log.attempts.len();
-        let checked = self.run(number, line);
-        let started = self.log.attempts.get(attempts).zip(self.record.starts.as_ref());
+        let is_settled = self.run(number, line);
+        let started = self.log.attempts.get(attempts).zip(self.store.record.starts.as_ref());
         if foreseen != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
-            self.log.surprise.get_or_insert(self.now);
+            self.log.surprise.get_or_insert(self.store.now);
         }
         let times = if is_new { &self.month.new.times } else { &self.month.old.times };
         let position = times.partition_point(|time| *time <= own_time);
         let next = times.get(position).copied().unwrap_or(self.month.span.end);
         let next = if is_new { next } else { next.min(host.change) };
-        let sleep = match checked {
-            Checked::Settled if self.dice.one_in(8) => self.dice.up_to(next.since(own_time)),
-            Checked::Settled => Duration::MAX,
-            _ if self.month.is_calm => Duration::ZERO,
-            _ => self.dice.up_to(own_time.since(times[position.saturating_sub(1)]) * 3),
+        let sleep = match is_settled {
+            true if self.dice.one_in(8) => self.dice.up_to(next.since(own_time)),
+            true => Duration::MAX,
+            false if self.month.is_calm => Duration::ZERO,
+            false => self.dice.up_to(own_time.since(times[position.saturating_sub(1)]) * 3),
         };
         self.plan_tick(number, own_time.after(sleep).min(next).max(own_time.moved(1)));
     }
 
-    fn clocks(&self, host: usize) -> Clocks {
-        Clocks { host: self.now.moved(self.month.hosts[host].ahead), store: self.now, grain: Duration::ZERO }
-    }
-
-    /// Returns the scheduled time and the number of the attempt that `--dry-run` announces, if it announces one.
-    fn dry_run(&mut self, host: usize, line: &Line) -> Option<(Timestamp, u32)> {
-        let request = request(self.new_lease(), line, MINUTE);
-        let gets_key = matches!(self.record.foresee(&request), Decision::Granted(..));
-        let clocks = self.clocks(host);
-        let check = Check {
-            line,
-            record: &self.record,
-            clocks,
-            stage: Stage::Early,
-            is_first: true,
-            memory: Memory::default(),
-        };
-        let decision = check.predict(gets_key);
-        let Verdict::Start(start) = decision.verdict else { return None };
-        Some((decision.occurrence?.time, start.starts.count))
-    }
-
     /// Takes the steps of a run until its command starts.
-    fn run(&mut self, host: usize, line: &Line) -> Checked {
-        let mut memory = Memory::default();
-        let early = self.check(host, line, Stage::Early, &mut memory);
-        if !matches!(early, Checked::Due) {
-            return early;
-        }
-        let lease = self.new_lease();
+    ///
+    /// Returns whether all runs with this line will be skipped until its next scheduled time.
+    fn run(&mut self, host: usize, line: &Line) -> bool {
+        let ahead = self.month.hosts[host].ahead;
         let (duration, code) = self.fate(host);
-        let request = request(lease, line, duration + MINUTE / 2);
-        let AcquireResult::Granted(grant) = self.record.acquire(&self.now, &request) else {
-            self.check(host, line, Stage::Refused, &mut memory);
-            self.record.note_refusal(&self.now, &RefusedRun::new(SkipReason::Held.name(), &line.info, None));
-            return Checked::Deferred;
-        };
-        let Checked::Start(occurrence, start) = self.check(host, line, Stage::Holding, &mut memory) else {
-            self.record.release(&self.now, lease, None);
-            return Checked::Deferred;
-        };
-        let starts = Starts { fence: grant.fence, ..start.starts };
-        assert!(self.record.note_job(&self.now, &JobNote::Start { level: lease, starts }));
+        let Outcome { occurrence, result, .. } = self.store.run(line, ahead, duration + MINUTE / 2);
+        let occurrence = occurrence.expect("no clock is far ahead");
         let attempt = self.log.attempts.len();
-        let started = self.now.moved(self.month.hosts[host].ahead);
-        let missed_since = start.passes_over;
+        let (lease, missed_since) = match result {
+            Ending::Started { lease, passes_over, .. } => (lease, passes_over),
+            Ending::Done | Ending::Exhausted => {
+                let is_done = matches!(result, Ending::Done);
+                self.log.omissions.push(Omission { time: occurrence.time, is_done, after: attempt });
+                return true;
+            }
+            Ending::Late => return true,
+            Ending::Passed | Ending::Deferred => return false,
+        };
+        let started = self.store.now.moved(ahead);
         self.log.attempts.push(Attempt { host, time: occurrence.time, started, succeeded: None, missed_since });
-        if code.is_some() {
-            let mut exit = CommandExit { exit: code, once_per: true, ..CommandExit::default() };
-            exit = exit.with_details(ExitDetails { occurrence: Some(occurrence), ..ExitDetails::default() });
-            self.plan(self.now.after(duration), Event::End { attempt, lease, exit });
+        if let Some(code) = code {
+            self.plan(self.store.now.after(duration), Event::End { attempt, lease, exit: run::exit(code, occurrence) });
         }
-        if code == Some(0) && self.month.is_calm { Checked::Settled } else { Checked::Deferred }
+        code == Some(0) && self.month.is_calm
     }
 
     /// Returns how long the command would run, and its exit code. Without one, its host dies.
     fn fate(&mut self, number: usize) -> (Duration, Option<i32>) {
         const AT_ONCE: Duration = Duration::from_millis(10);
         let host = &self.month.hosts[number];
-        let own_time = self.now.moved(host.ahead);
+        let own_time = self.store.now.moved(host.ahead);
         let times = if own_time >= host.change { &self.month.new.times } else { &self.month.old.times };
         let is_in_hiccup = times.iter().any(|time| *time <= own_time && own_time.since(*time) < self.month.hiccup);
         if is_in_hiccup || host.is_broken {
@@ -271,76 +218,13 @@ impl<'a> Fleet<'a> {
 
     fn end(&mut self, attempt: usize, lease: LeaseId, exit: CommandExit) {
         if exit.is_success() {
-            self.log.attempts[attempt].succeeded = Some(self.now);
+            self.log.attempts[attempt].succeeded = Some(self.store.now);
         }
-        self.record.release(&self.now, lease, Some(exit));
-    }
-
-    /// Decides, and carries out the writes.
-    fn check(&mut self, host: usize, line: &Line, stage: Stage, memory: &mut Memory) -> Checked {
-        let clocks = self.clocks(host);
-        let is_first = stage == Stage::Early;
-        let decision = Check { line, record: &self.record, clocks, stage, is_first, memory: *memory }.decide();
-        *memory = decision.memory;
-        let occurrence = decision.occurrence.expect("no clock is far ahead");
-        let omission = |is_done| Omission { time: occurrence.time, is_done, after: self.log.attempts.len() };
-        let (checked, omission) = match decision.verdict {
-            Verdict::Due => (Checked::Due, None),
-            Verdict::Start(start) => (Checked::Start(occurrence, start), None),
-            Verdict::Skipped(Cause::Done { .. }) => (Checked::Settled, Some(omission(true))),
-            Verdict::Skipped(Cause::Exhausted { .. } | Cause::LaterAttempt) => {
-                (Checked::Settled, Some(omission(false)))
-            }
-            Verdict::Skipped(Cause::Late(_)) => (Checked::Settled, None),
-            Verdict::Skipped(_) | Verdict::WrongClock => (Checked::Deferred, None),
-        };
-        self.log.omissions.extend(omission);
-        let marks: Vec<_> = decision.warnings.into_iter().filter_map(|warning| warning.once).collect();
-        let writes = decision.writes;
-        if let Some(schedule) = &writes.schedule {
-            self.record.set_schedule(schedule);
-        }
-        let mut raise = |mark| self.record.note_job(&self.now, &JobNote::Mark(mark));
-        for mark in marks.into_iter().chain(writes.late).chain(writes.ask) {
-            raise(mark);
-        }
-        if writes.pass.is_some_and(raise) { Checked::Deferred } else { checked }
+        self.store.record.release(&self.store.now, lease, Some(exit));
     }
 }
 
 /// Returns the old and the new line of a host.
 fn lines(month: &Month, host: usize) -> [Line; 2] {
-    [&month.old, &month.new].map(|times| {
-        let info = OwnerInfo { host: format!("host{host}"), ..OwnerInfo::default() };
-        let info = info.with_details(&Details { is_scheduled: true, ..Details::default() });
-        let rule = Rule::Scheduled(Box::new(Timetable { calendar: times.calendar.clone(), limits: month.limits }));
-        Line {
-            rule,
-            info,
-            on_busy: OnBusy::GiveUp,
-            is_catch_up: false,
-            is_watched: false,
-            is_typed: false,
-            max_run: None,
-            retry_after: None,
-            programs: None,
-            emptied_file: None,
-        }
-    })
-}
-
-fn request(lease: LeaseId, line: &Line, ttl: Duration) -> AcquireRequest {
-    AcquireRequest {
-        lease,
-        level: lease,
-        mode: Mode::Exclusive,
-        ttl: Some(ttl),
-        patience: WaitMode::None,
-        if_fence: None,
-        proposal: None,
-        min_hold: Duration::ZERO,
-        max_reentry: 0,
-        attended: true,
-        info: line.info.clone(),
-    }
+    [&month.old, &month.new].map(|times| run::line(format!("host{host}"), &times.calendar, month.limits))
 }

@@ -1,15 +1,19 @@
 //! A property test of the rules of a job: it lives through generated months, without processes and without a store.
 
+mod dice;
 mod fleet;
 mod month;
 mod properties;
+mod run;
+mod times;
 mod views;
 
 use std::ops::Range;
 use std::thread;
 
+use self::dice::Dice;
 use self::fleet::Fleet;
-use self::month::{Dice, Month};
+use self::month::Month;
 
 /// Lives through the months with these numbers. Returns the promises that they break.
 fn live_through(seed: u64, numbers: Range<u64>) -> Vec<String> {

@@ -1,56 +1,12 @@
 //! Generates a month in the life of a job: its two schedules, its hosts, and what goes wrong.
 
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
-use std::{fmt, iter};
 
-use proptest::prelude::Rng as _;
-use proptest::test_runner::{RngAlgorithm, TestRng};
-
-use crate::job::{Calendar, Expression, Zone};
+use super::dice::Dice;
+use super::times::{DAY, EPOCH, MAX_SKEW, MINUTE, Times, calendars, extent};
 use crate::model::{Limits, Timestamp};
-
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
-pub(super) const HOUR: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
-
-/// How far the clock of a host may be from that of the store.
-pub(super) const MAX_SKEW: Duration = Duration::from_secs(2);
-
-/// The start of 2027.
-const EPOCH: Timestamp = Timestamp::from_micros(1_798_761_600_000_000);
-
-/// The most times of one schedule in a month. The month of a more frequent job is cut short on both sides of the change.
-const MAX_TIMES: usize = 24;
-
-/// The zones as rules, which need no files.
-const ZONES: [&str; 4] = ["UTC", "UTC", "CET-1CEST,M3.5.0,M10.5.0/3", "JST-9"];
-
-/// The source of all choices.
-pub(super) struct Dice(TestRng);
-
-impl Dice {
-    pub(super) fn new(seed: u64, month: u64) -> Self {
-        let seed = [seed.to_le_bytes(), month.to_le_bytes()].concat().repeat(2);
-        Self(TestRng::from_seed(RngAlgorithm::ChaCha, &seed))
-    }
-
-    pub(super) fn below(&mut self, limit: u32) -> u32 {
-        self.0.next_u32() % limit
-    }
-
-    pub(super) fn one_in(&mut self, count: u32) -> bool {
-        self.below(count) == 0
-    }
-
-    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.0.next_u32() as usize % choices.len()]
-    }
-
-    pub(super) fn up_to(&mut self, longest: Duration) -> Duration {
-        longest * self.below(100_000) / 100_000
-    }
-}
 
 /// A month of a job.
 pub(super) struct Month {
@@ -64,12 +20,6 @@ pub(super) struct Month {
     pub(super) is_calm: bool,
     /// For how long after each scheduled time the job fails at once.
     pub(super) hiccup: Duration,
-}
-
-/// A schedule, with its times in and around the month.
-pub(super) struct Times {
-    pub(super) calendar: Calendar,
-    pub(super) times: Vec<Timestamp>,
 }
 
 /// A host with a crontab.
@@ -143,24 +93,6 @@ impl fmt::Display for Month {
     }
 }
 
-impl Times {
-    fn of(calendar: Calendar, span: &Range<Timestamp>) -> Self {
-        let first = calendar.occurrence_at(span.start).map(|first| first.time);
-        let mut times: Vec<_> = Vec::new();
-        for time in iter::successors(first, |time| calendar.next_after(*time)) {
-            times.push(time);
-            if time > span.end {
-                break;
-            }
-        }
-        Self { calendar, times }
-    }
-
-    pub(super) fn has(&self, time: Timestamp) -> bool {
-        self.times.binary_search(&time).is_ok()
-    }
-}
-
 impl Host {
     fn generate(dice: &mut Dice, span: &Range<Timestamp>, changes: &Range<Timestamp>, is_calm: bool) -> Self {
         let ticks: &[u32] = if is_calm { &[1, 5, 10, 10] } else { &[1, 5, 10, 10, 15, 60] };
@@ -175,50 +107,6 @@ impl Host {
             change: changes.start.after(dice.up_to(changes.end.since(changes.start))),
         }
     }
-}
-
-/// Returns the old and the new schedule. Half of the changes only move the times.
-fn calendars(dice: &mut Dice) -> (Calendar, Calendar) {
-    let old_form = dice.below(FORMS);
-    let new_form = if dice.one_in(2) { old_form } else { dice.below(FORMS) };
-    let old_zone = dice.pick(&ZONES);
-    let new_zone = if dice.one_in(8) { dice.pick(&ZONES) } else { old_zone };
-    let mut calendar = |form, zone| {
-        let expression = Expression::parse(&expression(dice, form)).expect("it is valid");
-        Calendar::new(expression, Zone::named_or_rule(zone).expect("it is valid"))
-    };
-    (calendar(old_form, old_zone), calendar(new_form, new_zone))
-}
-
-/// The number of forms that [`expression`] knows.
-const FORMS: u32 = 11;
-
-/// Returns an expression of this form. Few values are likely, so that two expressions often share times.
-fn expression(dice: &mut Dice, form: u32) -> String {
-    let minute = dice.pick(&[0, 0, 0, 0, 30, 7]);
-    let mut hour = || if dice.one_in(3) { dice.below(24) } else { dice.pick(&[3, 3, 6, 18]) };
-    let hours = [hour(), hour()];
-    let [hour, other_hour] = hours;
-    let day = 1 + dice.below(28);
-    let weekday = dice.below(7);
-    match form {
-        0 => "0,30 * * * *".into(),
-        1 => format!("{minute} * * * *"),
-        2 => format!("{minute} */{} * * *", dice.pick(&[2, 5, 6])),
-        3 => format!("{minute} {hour},{other_hour} * * *"),
-        4 | 5 => format!("{minute} {hour} * * *"),
-        6 => format!("{minute} {hour} * * MON-FRI"),
-        7 => format!("{minute} {hour} * * {weekday}"),
-        8 => format!("{minute} {hour} * * {weekday},{}", dice.below(7)),
-        9 => format!("{minute} {hour} {day},{} * *", 1 + dice.below(28)),
-        _ => format!("{minute} {hour} {day} * *"),
-    }
-}
-
-/// Returns `longest`, or the time in which a schedule has [`MAX_TIMES`] if that is shorter.
-fn extent(calendar: &Calendar, from: Timestamp, longest: Duration) -> Duration {
-    let times = iter::successors(Some(from), |time| calendar.next_after(*time));
-    times.take_while(|time| time.since(from) < longest).nth(MAX_TIMES).map_or(longest, |last| last.since(from))
 }
 
 /// Returns up to a fifth of `span`.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::fleet::{Attempt, Log};
-use super::month::{HOUR, MINUTE, Month, Times};
+use super::month::Month;
+use super::times::{HOUR, MINUTE, Times};
 use super::views;
 use crate::model::Timestamp;
 

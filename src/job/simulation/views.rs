@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::iter;
 
 use super::fleet::Log;
-use super::month::{HOUR, MAX_SKEW, Month};
+use super::month::Month;
 use super::properties::{has_success, needed_times};
+use super::times::{HOUR, MAX_SKEW};
 use crate::job::{self, JobState};
 use crate::model::{Period, Timestamp, Unit};
 
