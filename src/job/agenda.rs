@@ -28,12 +28,21 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Agenda {
     /// When the loop got this schedule.
     loaded_at: Timestamp,
-    /// The latest scheduled time. The other fields are about this time.
+    /// The latest scheduled time. The next look is for this time.
     latest: Option<Occurrence>,
-    /// The fence of the last attempt or success that the loop has seen.
-    seen: Option<Fence>,
+    /// The last attempt or success that the loop has seen. It outlasts a clock that is set back and forth.
+    seen: Option<Seen>,
     /// When to look at the record. It is `None` once the job is done, or no start is possible.
     next_look: Option<Timestamp>,
+}
+
+/// An attempt or a success for a scheduled time. The order of the fields decides which of two the loop keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Seen {
+    time: Timestamp,
+    /// Whether the loop has found it gone. A later attempt of another host does not undo that.
+    is_lost: bool,
+    fence: Fence,
 }
 
 /// What a look or a run has found out about a scheduled time.
@@ -42,6 +51,8 @@ pub(crate) struct Finding {
     time: Timestamp,
     /// The fence of the last attempt or success for that time.
     attempt: Option<Fence>,
+    /// What the record should have had, and has lost.
+    lost: Option<Seen>,
     next_look: Option<Timestamp>,
 }
 
@@ -78,7 +89,6 @@ impl Agenda {
         self.next_look = self.next_look.map(|at| if at.since(now) > MINUTE { now } else { at });
         if !self.latest.is_some_and(|latest| (latest.time..latest.next).contains(&now)) {
             self.latest = calendar.occurrence_at(now);
-            self.seen = None;
             self.next_look = Some(now);
         }
         let next_time = self.latest?.next;
@@ -100,11 +110,12 @@ impl Agenda {
         self.look_at(now.after(RETRY).min(next_minute(now)));
     }
 
-    /// Remembers a finding, unless it is about another scheduled time.
+    /// Remembers a finding. It plans the next look only if it is about the latest scheduled time.
     pub(crate) fn learn(&mut self, finding: Finding, calendar: &Calendar, now: Timestamp) {
         self.next_look(calendar, now);
+        let attempt = finding.attempt.map(|fence| Seen { time: finding.time, is_lost: false, fence });
+        self.seen = self.seen.max(attempt).max(finding.lost);
         if self.latest.is_some_and(|latest| latest.time == finding.time) {
-            self.seen = self.seen.max(finding.attempt);
             self.next_look = finding.next_look;
         }
     }
@@ -118,15 +129,17 @@ impl Agenda {
         let job = check.job();
         let decision = check.decide();
         let finding = Finding::of(check, &decision).unwrap_or_else(|| Finding::of_wrong_clock(timetable, time, clocks));
-        let settled = Finding { next_look: None, ..finding };
 
-        let is_lost = self.seen > last_attempt(job);
-        if is_lost || time <= self.loaded_at {
+        let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
+        if lost.is_some() || time <= self.loaded_at {
             let present = if decision.occurrence.is_some() { clocks.host } else { clocks.store };
             let schedule = registration::schedule_from_now_on(check, timetable, present)?;
-            if is_lost || !is_open(job, timetable, &schedule, time) {
-                let is_forgotten = record.forgotten.map(|forgotten| forgotten.fence) >= self.seen;
-                let notice = (is_lost && !is_forgotten).then_some(Notice::Lost(time));
+            if lost.is_some() || !is_open(job, timetable, &schedule, time) {
+                let forgotten = record.forgotten.map(|forgotten| forgotten.fence);
+                let is_news_of_loss = lost.is_some_and(|lost| !lost.is_lost && Some(lost.fence) > forgotten);
+                let notice = is_news_of_loss.then_some(Notice::Lost(time));
+                let lost = lost.map(|lost| Seen { is_lost: true, ..lost });
+                let settled = Finding { lost, next_look: None, ..finding };
                 let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
                 return Some(Look { finding: settled, asks: false, schedule, mark: None, notice });
             }
@@ -164,13 +177,13 @@ impl Finding {
             }
             _ => Some(next_minute(now)),
         };
-        Some(Self { time, attempt, next_look })
+        Some(Self { time, attempt, lost: None, next_look })
     }
 
     /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.
     fn of_wrong_clock(timetable: &Timetable, time: Timestamp, clocks: Clocks) -> Self {
         let is_closed = timetable.limits.is_closed(time, clocks.host);
-        Self { time, attempt: None, next_look: (!is_closed).then(|| next_minute(clocks.host)) }
+        Self { time, attempt: None, lost: None, next_look: (!is_closed).then(|| next_minute(clocks.host)) }
     }
 
     /// Returns the finding of a run that has passed its turn `now`.
