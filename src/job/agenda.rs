@@ -28,6 +28,8 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Agenda {
     /// When the loop got this schedule.
     loaded_at: Timestamp,
+    /// The last reading of the clock.
+    now: Timestamp,
     /// The latest scheduled time. The next look is for this time.
     latest: Option<Occurrence>,
     /// The last attempt or success that the loop has seen. It outlasts a clock that is set back and forth.
@@ -79,14 +81,17 @@ pub(crate) enum Notice {
 impl Agenda {
     /// Returns the agenda of a schedule that is loaded `now`. Its first look stores the schedule.
     pub(crate) const fn new(now: Timestamp) -> Self {
-        Self { loaded_at: now, latest: None, seen: None, next_look: Some(now) }
+        Self { loaded_at: now, now, latest: None, seen: None, next_look: Some(now) }
     }
 
     /// Returns when to look at the record next. At the latest, that is the next scheduled time.
     pub(crate) fn next_look(&mut self, calendar: &Calendar, now: Timestamp) -> Option<Timestamp> {
-        // The clock may have been set back.
-        self.loaded_at = self.loaded_at.min(now);
-        self.next_look = self.next_look.map(|at| if at.since(now) > MINUTE { now } else { at });
+        // A clock that is set back may open a window again, and must not delay a planned look.
+        if now < self.now {
+            self.loaded_at = self.loaded_at.min(now);
+            self.next_look = Some(now);
+        }
+        self.now = now;
         if !self.latest.is_some_and(|latest| (latest.time..latest.next).contains(&now)) {
             self.latest = calendar.occurrence_at(now);
             self.next_look = Some(now);
