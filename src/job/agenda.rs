@@ -61,7 +61,7 @@ pub(crate) struct Finding {
 /// The result of a look at a record. The caller carries it out.
 pub(crate) struct Look {
     pub(crate) finding: Finding,
-    /// Whether to start a run. That run makes its own writes, so there are none here.
+    /// Whether to start a run. The caller makes the writes of the look first.
     pub(crate) asks: bool,
     pub(crate) schedule: Option<Schedule>,
     /// The mark by which the host asks for its turn.
@@ -133,12 +133,19 @@ impl Agenda {
         let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
         let job = check.job();
         let decision = check.decide();
-        let finding = Finding::of(check, &decision).unwrap_or_else(|| Finding::of_wrong_clock(timetable, time, clocks));
+        let Some(finding) = Finding::of(check, &decision) else {
+            // A run reports the wrong clock. It would make the past time due if it had to store the schedule.
+            let schedule = registration::schedule_from_now_on(check, timetable, clocks.store)?;
+            let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
+            let finding = Finding::of_wrong_clock(timetable, time, clocks);
+            return Some(Look { finding, asks: finding.next_look.is_some(), schedule, mark: None, notice: None });
+        };
 
         let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
-        if lost.is_some() || time <= self.loaded_at {
-            let present = if decision.occurrence.is_some() { clocks.host } else { clocks.store };
-            let schedule = registration::schedule_from_now_on(check, timetable, present)?;
+        // If the host's clock is ahead, the time may still be to come for the store.
+        let is_past = time <= self.loaded_at.min(clocks.store);
+        if lost.is_some() || is_past {
+            let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
             if lost.is_some() || !is_open(job, timetable, &schedule, time) {
                 let forgotten = record.forgotten.map(|forgotten| forgotten.fence);
                 let is_news_of_loss = lost.is_some_and(|lost| !lost.is_lost && Some(lost.fence) > forgotten);

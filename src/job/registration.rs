@@ -12,7 +12,9 @@ pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, 
     with_times(check, timetable, Times { known, first, present })
 }
 
-/// Returns the schedule to store for a loop that has only just got it. A past time is due only if the record says so already.
+/// Returns the schedule to store for a loop that has only just got it, or a run with a wrong clock.
+///
+/// A past time is due only if the record says so already.
 pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present: Timestamp) -> Option<Schedule> {
     let job = check.job();
     // A trial by hand does not show that the job was meant to run.

@@ -30,7 +30,13 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     // The alarm has to know the job even if the only host that tries it has a wrong clock.
     let present = if own.is_some() { check.clocks.host } else { check.clocks.store };
     let latest = own.or_else(|| calendar.occurrence_at(present));
-    let schedule = latest.map(|latest| registration::schedule(check, timetable, latest, present));
+    let schedule = match job.schedule() {
+        // A run that cannot start has no reason to make a past time due that `dlock cron` has left out.
+        Some(stored) if own.is_none() && !stored.is_by_hand() && calendar.equals(stored) => {
+            registration::schedule_from_now_on(check, timetable, present)
+        }
+        _ => latest.map(|latest| registration::schedule(check, timetable, latest, present)),
+    };
     let mut decision = Decision {
         verdict: Verdict::WrongClock,
         occurrence: own,
