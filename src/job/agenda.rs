@@ -20,6 +20,9 @@ const RETRY: Duration = Duration::from_secs(15);
 /// How long a host that has passed its turn waits for another host to take it. That host may be gone.
 const TURN: Duration = Duration::from_secs(5);
 
+/// The same if the last failure is another host's. If both hosts have passed, this host asks again first.
+const SHORT_TURN: Duration = Duration::from_secs(3);
+
 /// The shortest time between two looks at an attempt of another host. It is well within [`TURN`].
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -55,6 +58,8 @@ pub(crate) struct Finding {
     attempt: Option<Fence>,
     /// What the record should have had, and has lost.
     lost: Option<Seen>,
+    /// Whether the last attempt has failed on this host.
+    has_failed_here: bool,
     next_look: Option<Timestamp>,
 }
 
@@ -189,18 +194,26 @@ impl Finding {
             }
             _ => Some(next_minute(now)),
         };
-        Some(Self { time, attempt, lost: None, next_look })
+        let has_failed_here = job.last_failure().is_some_and(|failure| failure.info.host == check.line.info.host);
+        Some(Self { time, attempt, lost: None, has_failed_here, next_look })
     }
 
     /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.
     fn of_wrong_clock(timetable: &Timetable, time: Timestamp, clocks: Clocks) -> Self {
         let is_closed = timetable.limits.is_closed(time, clocks.host);
-        Self { time, attempt: None, lost: None, next_look: (!is_closed).then(|| next_minute(clocks.host)) }
+        Self {
+            time,
+            attempt: None,
+            lost: None,
+            has_failed_here: false,
+            next_look: (!is_closed).then(|| next_minute(clocks.host)),
+        }
     }
 
     /// Returns the finding of a run that has passed its turn `now`.
     pub(crate) fn passed(self, now: Timestamp) -> Self {
-        Self { next_look: Some(now.after(TURN)), ..self }
+        let turn = if self.has_failed_here { TURN } else { SHORT_TURN };
+        Self { next_look: Some(now.after(turn)), ..self }
     }
 
     /// Returns the finding of a run that has recorded an attempt with this `fence`. It holds unless the attempt fails.
