@@ -1,5 +1,6 @@
 //! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
 
+use super::open_times::OpenTimes;
 use super::{Calendar, Check, JobState, OnBusy, Timetable};
 use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 
@@ -19,8 +20,13 @@ pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present:
     let job = check.job();
     // A trial by hand does not show that the job was meant to run.
     let is_known = job.schedule().is_some_and(|stored| !stored.is_by_hand());
-    let known = job.due().filter(|due| is_known && *due <= present.max(job.now));
+    let mut known = job.due().filter(|due| is_known && *due <= present.max(job.now));
     let first = timetable.calendar.next_after(present)?;
+    // A success may excuse the known time. Only a later time of the stored schedule can then be due, not any time of the new one.
+    let oldest = due(job, &timetable.calendar, Times { known, first, present });
+    if Some(oldest) != known && oldest < first {
+        known = OpenTimes::stored(job).and_then(|open| open.times_in(oldest..present.moved(1)).next());
+    }
     Some(with_times(check, timetable, Times { known, first, present }))
 }
 
