@@ -27,7 +27,13 @@ pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present:
     if Some(oldest) != known && oldest < first {
         known = OpenTimes::stored(job).and_then(|open| open.times_in(oldest..present.moved(1)).next());
     }
-    Some(with_times(check, timetable, Times { known, first, present }))
+    let mut schedule = with_times(check, timetable, Times { known, first, present });
+    // The earlier schedule may stem from a change before this one. The times of this schedule still count only from now on.
+    let is_changed = job.schedule().is_some_and(|stored| !timetable.calendar.equals(stored));
+    if is_changed && let Some(earlier) = &mut schedule.earlier {
+        earlier.until = earlier.until.max(present);
+    }
+    Some(schedule)
 }
 
 /// The times that decide since when a job is due.
