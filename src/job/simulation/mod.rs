@@ -1,18 +1,27 @@
 //! A property test of the rules of a job: it lives through generated months, without processes and without a store.
+//!
+//! In the months of `fleet`, cron starts `dlock run` on each host. In the months of `loops`, the hosts run `dlock cron`.
 
 mod dice;
 mod fleet;
+mod loop_kinds;
+mod loop_log;
+mod loop_month;
+mod loop_properties;
+mod loops;
 mod month;
 mod properties;
 mod run;
 mod times;
 mod views;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::thread;
 
 use self::dice::Dice;
 use self::fleet::Fleet;
+use self::loops::Loops;
 use self::month::Month;
 
 /// Lives through the months with these numbers. Returns the promises that they break.
@@ -32,14 +41,47 @@ fn live_through(seed: u64, numbers: Range<u64>) -> Vec<String> {
     faults
 }
 
-/// Checks this many months, on two threads.
+/// The result of a month with loops.
+struct Summary {
+    fault: Option<String>,
+    attempts: usize,
+    /// The kinds of events that the month has not had.
+    missing: BTreeSet<&'static str>,
+}
+
+fn live_with_loops(seed: u64, number: u64) -> Summary {
+    let mut dice = Dice::new(seed, number);
+    let month = loop_month::Month::generate(&mut dice);
+    let log = Loops::live_through(&month, dice);
+    let fault = loop_properties::check(&month, &log).err().map(|fault| format!("month {number}: {fault}"));
+    Summary { fault, attempts: log.attempts.len(), missing: loop_kinds::missing(&month, &log) }
+}
+
+/// Returns the results for both halves of `count` months. Each half has its own thread.
+fn on_two_threads<T: Send>(count: u64, live: impl Fn(Range<u64>) -> Vec<T> + Sync) -> Vec<T> {
+    thread::scope(|scope| {
+        let first_half = scope.spawn(|| live(0..count / 2));
+        let second_half = live(count / 2..count);
+        first_half.join().expect("the rules do not panic").into_iter().chain(second_half).collect()
+    })
+}
+
 fn check_months(count: u64) {
     let seed = harness::seed();
-    let faults = thread::scope(|scope| {
-        let first_half = scope.spawn(|| live_through(seed, 0..count / 2));
-        let second_half = live_through(seed, count / 2..count);
-        [first_half.join().expect("the rules do not panic"), second_half].concat()
-    });
+    assert_no_faults(&on_two_threads(count, |numbers| live_through(seed, numbers)));
+}
+
+fn check_months_with_loops(count: u64) {
+    let seed = harness::seed();
+    let months = on_two_threads(count, |numbers| numbers.map(|number| live_with_loops(seed, number)).collect());
+    assert_no_faults(&months.iter().filter_map(|month| month.fault.clone()).collect::<Vec<_>>());
+    let attempts: usize = months.iter().map(|month| month.attempts).sum();
+    assert!(attempts > 10 * months.len(), "the months have only {attempts} attempts");
+    let missing = months.into_iter().map(|month| month.missing).reduce(|all, one| &all & &one).unwrap_or_default();
+    assert!(missing.is_empty(), "no month has had these events: {missing:?}");
+}
+
+fn assert_no_faults(faults: &[String]) {
     let summaries: Vec<&str> = faults.iter().filter_map(|fault| fault.lines().next()).collect();
     assert!(faults.is_empty(), "{}\n\nAll faults:\n{}", faults[0], summaries.join("\n"));
 }
@@ -53,4 +95,15 @@ fn a_job_keeps_its_promises_in_a_hundred_months() {
 #[ignore = "it belongs to the tier ci"]
 fn a_job_keeps_its_promises_in_a_thousand_months() {
     check_months(1000);
+}
+
+#[test]
+fn loops_keep_their_promises_in_a_hundred_months() {
+    check_months_with_loops(100);
+}
+
+#[test]
+#[ignore = "it belongs to the tier ci"]
+fn loops_keep_their_promises_in_a_thousand_months() {
+    check_months_with_loops(1000);
 }

@@ -81,6 +81,12 @@ impl Store {
         self.record.pause(&self.now, &pause, None);
     }
 
+    /// Lets a run without a schedule hold the key. Returns `false` if the key is busy.
+    pub(super) fn hold(&mut self, ttl: Duration) -> bool {
+        let request = request(self.new_lease(), &OwnerInfo::default(), ttl);
+        matches!(self.record.acquire(&self.now, &request), AcquireResult::Granted(_))
+    }
+
     /// Returns the scheduled time and the number of the attempt that `--dry-run` announces, if it announces an attempt.
     pub(super) fn dry_run(&mut self, line: &Line, ahead: i64) -> Option<(Timestamp, u32)> {
         let request = request(self.new_lease(), &line.info, MINUTE);

@@ -8,6 +8,7 @@ use super::dice::Dice;
 use crate::job::{Calendar, Expression, Zone};
 use crate::model::Timestamp;
 
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -22,7 +23,10 @@ pub(super) const EPOCH: Timestamp = Timestamp::from_micros(1_798_761_600_000_000
 const MAX_TIMES: usize = 24;
 
 /// The zones as rules, which need no files.
-pub(super) const ZONES: [&str; 4] = ["UTC", "UTC", "CET-1CEST,M3.5.0,M10.5.0/3", "JST-9"];
+pub(super) const ZONES: [&str; 4] = ["UTC", "UTC", EUROPE, "JST-9"];
+
+/// A zone with summer time.
+pub(super) const EUROPE: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 
 /// A schedule, with its times in and around the month.
 pub(super) struct Times {
@@ -41,6 +45,16 @@ impl Times {
             }
         }
         Self { calendar, times }
+    }
+
+    /// Returns the latest time that is not after `moment`.
+    pub(super) fn latest(&self, moment: Timestamp) -> Timestamp {
+        self.times[self.times.partition_point(|time| *time <= moment) - 1]
+    }
+
+    /// Returns the first time after `moment`.
+    pub(super) fn next(&self, moment: Timestamp) -> Timestamp {
+        self.times[self.times.partition_point(|time| *time <= moment)]
     }
 
     pub(super) fn has(&self, time: Timestamp) -> bool {

@@ -1,0 +1,107 @@
+//! What has happened in a month with loops. Moments are those of the store, unless a host's clock is named.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use super::loop_month::Month;
+use super::times::HOUR;
+use crate::model::{Limits, Timestamp};
+
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) stints: Vec<Stint>,
+    pub(super) contacts: Vec<Contact>,
+    pub(super) attempts: Vec<Attempt>,
+    /// When a pause or a run without a schedule has held the key.
+    pub(super) blocked: Vec<Range<Timestamp>>,
+    /// The first moment of each alarm. A success or a loss of data begins a new alarm if the job is still overdue.
+    pub(super) alarms: Vec<Timestamp>,
+    /// The runs that were killed or have ended with an error of the store, with their hosts.
+    pub(super) errors: Vec<(Timestamp, usize)>,
+    /// The kinds of events that have occurred.
+    pub(super) kinds: BTreeSet<&'static str>,
+}
+
+/// A span in which a host has one line, and its clock makes no step.
+#[derive(Clone)]
+pub(super) struct Stint {
+    pub(super) span: Range<Timestamp>,
+    pub(super) host: usize,
+    pub(super) name: String,
+    /// The first stint of this loop with this schedule. It is `None` for an ordinary line.
+    pub(super) load: Option<usize>,
+    /// The earliest time that the host's clock has shown since the loop got this schedule.
+    pub(super) loaded_at: Timestamp,
+    /// The index in [`Month::schedules`].
+    pub(super) schedule: usize,
+    pub(super) limits: Limits,
+    /// By how many microseconds the host's clock is ahead.
+    pub(super) ahead: i64,
+}
+
+/// A look or a run that has reached the store.
+pub(super) struct Contact {
+    pub(super) at: Timestamp,
+    pub(super) stint: usize,
+    pub(super) is_look: bool,
+    /// Whether this look has left its writes to a run. That run may never reach the store.
+    pub(super) asks: bool,
+    /// Whether the clock was set back, or the store has lost its data, between a look and this run.
+    pub(super) is_stray: bool,
+    /// The latest time of the line, by the host's clock.
+    pub(super) time: Timestamp,
+    /// The scheduled times of the last start and of the last success in the record.
+    pub(super) started: Option<Timestamp>,
+    pub(super) succeeded: Option<Timestamp>,
+}
+
+/// A start of the command.
+pub(super) struct Attempt {
+    pub(super) stint: usize,
+    /// The scheduled time.
+    pub(super) time: Timestamp,
+    /// From the start until the release or the expiry of the lease.
+    pub(super) held: Range<Timestamp>,
+    /// The moment of the start, by the host's clock.
+    pub(super) own_start: Timestamp,
+    /// Whether the store has recorded a success.
+    pub(super) is_success: bool,
+}
+
+impl Log {
+    /// Returns the events around a moment. Times are in UTC.
+    pub(super) fn describe(&self, month: &Month, around: Timestamp) -> String {
+        let mut lines = Vec::new();
+        for incident in &month.incidents {
+            lines.push((incident.at, format!("host {}: {:?}", incident.host, incident.change)));
+        }
+        lines.extend(month.losses.iter().map(|loss| (*loss, "the store loses its data".into())));
+        lines.extend(month.outages.iter().map(|down| (down.start, format!("outage until {}", format(down.end)))));
+        lines.extend(self.blocked.iter().map(|held| (held.start, format!("key held until {}", format(held.end)))));
+        lines.extend(self.alarms.iter().map(|alarm| (*alarm, "alarm".into())));
+        let who =
+            |stint: usize| format!("host {} with schedule {}", self.stints[stint].host, self.stints[stint].schedule);
+        let near = self.contacts.partition_point(|contact| contact.at < around);
+        for Contact { at, stint, is_look, time, .. } in self.contacts.iter().skip(near.saturating_sub(16)).take(20) {
+            let verb = if *is_look { "looks" } else { "runs" };
+            lines.push((*at, format!("{} {verb} for {}", who(*stint), format(*time))));
+        }
+        for Attempt { stint, time, held, is_success, .. } in &self.attempts {
+            let result = if *is_success { "succeeds" } else { "fails" };
+            lines.push((
+                held.start,
+                format!("{} starts for {}, {result} at {}", who(*stint), format(*time), format(held.end)),
+            ));
+        }
+        lines.retain(|(moment, _)| *moment < around.after(HOUR));
+        lines.sort_by_key(|(moment, _)| *moment);
+        let first = lines.partition_point(|(moment, _)| *moment < around).saturating_sub(30);
+        let lines = lines.iter().skip(first).take(36).map(|(moment, text)| format!("{}: {text}", format(*moment)));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+pub(super) fn format(time: Timestamp) -> String {
+    let time = jiff::Timestamp::from_microsecond(time.micros().cast_signed()).expect("it is in the month");
+    time.strftime("%m-%d %T%.3f").to_string()
+}

@@ -1,0 +1,450 @@
+//! Plays the loops of a month. Each loop follows its [`Agenda`], and starts runs on the shared record.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::dice::Dice;
+use super::loop_log::{Attempt, Contact, Log, Stint};
+use super::loop_month::{Change, Incident, Month};
+use super::run::{self, Ending, Outcome, Store};
+use super::times::{MINUTE, SECOND};
+use crate::job::{Agenda, Finding, JobState, Line};
+use crate::model::{JobNote, LeaseId, Occurrence, Record, Timestamp};
+
+/// How long a lease outlasts its last heartbeat.
+const TTL: Duration = Duration::from_secs(30);
+
+/// How long a holder takes at most to notice that its lease is gone.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+/// How long a loop waits after a look that has not reached the store.
+const PROBE_DELAY: Duration = Duration::from_secs(15);
+
+/// The most looks and runs in a month. A loop that exceeds this number spins.
+const MAX_CONTACTS: usize = 100_000;
+
+/// What happens at a moment.
+enum Event {
+    Incident(Incident),
+    Loss,
+    Pause(Range<Timestamp>),
+    Hold(Range<Timestamp>),
+    /// The loop or the cron of this host wakes up, unless a later plan has replaced this one.
+    Wake(usize),
+    /// A run with the line of this stint begins.
+    Run(usize),
+    End(Running),
+}
+
+/// An attempt whose command runs.
+struct Running {
+    attempt: usize,
+    lease: LeaseId,
+    occurrence: Occurrence,
+    finding: Finding,
+    fate: Fate,
+}
+
+/// How an attempt ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Exit(i32),
+    /// The run is killed, or cannot release the key. Its lease expires.
+    Error,
+}
+
+#[derive(Default)]
+struct Host {
+    /// The present stint. It is `None` while the loop is down.
+    stint: Option<usize>,
+    agenda: Option<Agenda>,
+    /// When the present loop has started.
+    started: Timestamp,
+    renames: usize,
+    schedule: usize,
+    limits: usize,
+    ahead: i64,
+    /// The key of the next [`Event::Wake`].
+    wake: Option<(Timestamp, u64)>,
+    /// The key of the next [`Event::Run`].
+    run: Option<(Timestamp, u64)>,
+}
+
+/// The hosts and their record.
+pub(super) struct Loops<'a> {
+    month: &'a Month,
+    dice: Dice,
+    store: Store,
+    hosts: Vec<Host>,
+    /// The line of each stint.
+    lines: Vec<Line>,
+    /// The events by their moments and their numbers.
+    events: BTreeMap<(Timestamp, u64), Event>,
+    last_number: u64,
+    is_alarmed: bool,
+    log: Log,
+}
+
+impl<'a> Loops<'a> {
+    /// Plays all events of a month.
+    pub(super) fn live_through(month: &'a Month, dice: Dice) -> Log {
+        let mut loops = Self {
+            month,
+            dice,
+            store: Store::new(month.span.start),
+            hosts: month.is_broken.iter().map(|_| Host::default()).collect(),
+            lines: Vec::new(),
+            events: BTreeMap::new(),
+            last_number: 0,
+            is_alarmed: false,
+            log: Log::default(),
+        };
+        let losses = month.losses.iter().map(|loss| (*loss, Event::Loss));
+        let incidents = month.incidents.iter().map(|incident| (incident.at, Event::Incident(*incident)));
+        let pauses = month.pauses.iter().map(|pause| (pause.start, Event::Pause(pause.clone())));
+        let holds = month.holds.iter().map(|hold| (hold.start, Event::Hold(hold.clone())));
+        for (moment, event) in losses.chain(incidents).chain(pauses).chain(holds) {
+            loops.plan(moment, event);
+        }
+        while let Some(((moment, _), event)) = loops.events.pop_first() {
+            // An alarm counts if it lasts beyond the events of one moment.
+            if moment > loops.store.now {
+                loops.store.advance(moment.moved(-1));
+                loops.watch();
+                loops.store.advance(moment);
+            }
+            loops.handle(event);
+            assert!(
+                loops.log.contacts.len() < MAX_CONTACTS,
+                "a loop spins\n{month}{}",
+                loops.log.describe(month, moment)
+            );
+        }
+        loops.log
+    }
+
+    fn plan(&mut self, moment: Timestamp, event: Event) -> (Timestamp, u64) {
+        self.last_number += 1;
+        let key = (moment.max(self.store.now), self.last_number);
+        self.events.insert(key, event);
+        key
+    }
+
+    /// Asks `dlock overdue`.
+    fn watch(&mut self) {
+        let is_overdue = JobState::of(&self.store.record, self.store.now).is_overdue();
+        if is_overdue && !self.is_alarmed {
+            self.log.alarms.push(self.store.now);
+        }
+        self.is_alarmed = is_overdue;
+    }
+
+    fn is_down(&self) -> bool {
+        self.month.is_down(&(self.store.now..self.store.now))
+    }
+
+    fn own_time(&self, host: usize) -> Timestamp {
+        self.store.now.moved(self.hosts[host].ahead)
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::Incident(incident) => self.change(incident),
+            Event::Loss => {
+                self.log.kinds.insert(if self.is_down() { "loss in an outage" } else { "loss without an outage" });
+                self.store.record = Record::new(self.store.record.key.clone());
+                self.is_alarmed = false;
+            }
+            Event::Pause(span) => {
+                self.store.pause(span.end.since(span.start));
+                self.log.kinds.insert("pause");
+                self.log.blocked.push(span);
+            }
+            Event::Hold(span) => {
+                if self.store.hold(span.end.since(span.start)) {
+                    self.log.kinds.insert("plain holder");
+                    self.log.blocked.push(span);
+                }
+            }
+            Event::Wake(host) if self.month.ordinary == Some(host) => self.tick(host),
+            Event::Wake(host) => self.wake(host),
+            Event::Run(stint) => self.run(stint),
+            Event::End(running) => self.end(&running),
+        }
+    }
+
+    /// Applies an incident. It ends the stint of its host, and begins the next stint if the loop is up.
+    fn change(&mut self, Incident { at, host: number, change }: Incident) {
+        let host = &mut self.hosts[number];
+        // The real loop has read its clock within the last second.
+        if let Some(agenda) = &mut host.agenda {
+            agenda.next_look(&self.month.schedules[host.schedule].calendar, at.moved(host.ahead));
+        }
+        let last = host.stint.take();
+        if let Some(last) = last {
+            self.log.stints[last].span.end = at;
+        }
+        match change {
+            Change::Start { has_new_name } => {
+                host.renames += usize::from(has_new_name);
+                host.started = at;
+            }
+            Change::Stop | Change::Die => {
+                // The run in its random delay is a part of the loop.
+                for key in [host.wake.take(), host.run.take()].into_iter().flatten() {
+                    self.events.remove(&key);
+                }
+                host.agenda = None;
+                return;
+            }
+            Change::NewSchedule => host.schedule += 1,
+            Change::NewLimits => host.limits = 1,
+            Change::Clock(ahead) => host.ahead = ahead,
+        }
+        if last.is_some() || matches!(change, Change::Start { .. }) {
+            self.begin_stint(number, last, change);
+        }
+    }
+
+    fn begin_stint(&mut self, number: usize, last: Option<usize>, change: Change) {
+        let now = self.own_time(number);
+        let host = &mut self.hosts[number];
+        let index = self.log.stints.len();
+        let mut stint = Stint {
+            span: self.store.now..self.store.now,
+            host: number,
+            name: format!("host{number}-{}", host.renames),
+            load: Some(index),
+            loaded_at: now,
+            schedule: host.schedule,
+            limits: self.month.limits[host.limits],
+            ahead: host.ahead,
+        };
+        let mut line = run::line(stint.name.clone(), &self.month.schedules[host.schedule].calendar, stint.limits);
+        if self.month.ordinary == Some(number) {
+            stint.load = None;
+        } else {
+            line.retry_after = Some(self.month.retry_after);
+            match (last, &mut host.agenda) {
+                (Some(last), Some(agenda)) if change != Change::NewSchedule => {
+                    stint.load = self.log.stints[last].load;
+                    stint.loaded_at = self.log.stints[last].loaded_at.min(now);
+                    if change == Change::NewLimits {
+                        agenda.look_at(now);
+                    }
+                }
+                _ => host.agenda = Some(Agenda::new(now)),
+            }
+        }
+        host.stint = Some(index);
+        self.log.stints.push(stint);
+        self.lines.push(line);
+        self.plan_wake(number, now);
+    }
+
+    /// Plans the next wake of a host for a `moment` of its own clock.
+    fn plan_wake(&mut self, host: usize, moment: Timestamp) {
+        if let Some(key) = self.hosts[host].wake {
+            self.events.remove(&key);
+        }
+        self.hosts[host].wake = Some(self.plan(moment.moved(-self.hosts[host].ahead), Event::Wake(host)));
+    }
+
+    /// Lets cron start the ordinary line. Most ticks would find the job done, so the host sleeps through many.
+    fn tick(&mut self, host: usize) {
+        let now = self.own_time(host);
+        self.run(self.hosts[host].stint.expect("the host is up"));
+        let next = self.month.schedules[self.hosts[host].schedule].next(now);
+        let tick = if self.dice.one_in(3) { next } else { next_minute(now.after(self.dice.up_to(MINUTE * 10))) };
+        let delay = self.dice.up_to(SECOND * 2);
+        self.plan_wake(host, tick.min(next).after(delay));
+    }
+
+    /// Lets a loop look at the record if its agenda says so, and plans its next wake.
+    fn wake(&mut self, number: usize) {
+        let now = self.own_time(number);
+        let host = &mut self.hosts[number];
+        let (Some(stint), Some(agenda)) = (host.stint, &mut host.agenda) else { return };
+        let calendar = &self.month.schedules[host.schedule].calendar;
+        let next = agenda.next_look(calendar, now).expect("the schedule has times");
+        if next > now {
+            self.plan_wake(number, next);
+        } else if host.run.is_none() {
+            let mut agenda = *agenda;
+            self.look(stint, &mut agenda);
+            self.hosts[number].agenda = Some(agenda);
+            self.plan_wake(number, now);
+        }
+    }
+
+    fn look(&mut self, stint: usize, agenda: &mut Agenda) {
+        let Stint { host, ahead, schedule, .. } = self.log.stints[stint];
+        let now = self.own_time(host);
+        agenda.postpone(now);
+        if self.is_down() {
+            self.log.kinds.insert("look in an outage");
+            agenda.look_at(now.after(PROBE_DELAY).min(next_minute(now)));
+            return;
+        }
+        self.note_contact(stint, true);
+        let look = agenda.look(&self.lines[stint], &self.store.record, self.store.clocks(ahead)).expect("it has times");
+        agenda.learn(look.finding, &self.month.schedules[schedule].calendar, now);
+        if let Some(schedule) = &look.schedule {
+            self.store.record.set_schedule(schedule);
+        }
+        if let Some(mark) = look.mark {
+            self.store.record.note_job(&self.store.now, &JobNote::Mark(mark));
+        }
+        if look.asks {
+            self.log.contacts.last_mut().expect("the look is noted").asks = true;
+            let begin = self.store.now.after(self.dice.up_to(SECOND));
+            self.hosts[host].run = Some(self.plan(begin, Event::Run(stint)));
+        }
+    }
+
+    fn note_contact(&mut self, stint: usize, is_look: bool) {
+        let Stint { host, schedule, load, .. } = self.log.stints[stint];
+        let time = self.month.schedules[schedule].latest(self.own_time(host));
+        let mut is_stray = false;
+        if !is_look && load.is_some() {
+            let look = self.log.contacts.iter().rfind(|contact| contact.stint == stint).expect("a look has asked");
+            is_stray = time < look.time || self.month.era(look.at) < self.month.era(self.store.now);
+        }
+        let record = &self.store.record;
+        let started = record.starts.as_ref().map(|starts| starts.time);
+        let success = record.scheduled_success.as_ref().and_then(|end| end.ending.as_ref()?.details().occurrence);
+        let succeeded = success.map(|occurrence| occurrence.time);
+        self.log.contacts.push(Contact {
+            at: self.store.now,
+            stint,
+            is_look,
+            asks: false,
+            is_stray,
+            time,
+            started,
+            succeeded,
+        });
+    }
+
+    /// Takes the steps of a run with the line of a stint, and tells the loop what the run has found.
+    fn run(&mut self, stint: usize) {
+        let host = self.log.stints[stint].host;
+        self.hosts[host].run = None;
+        if self.is_down() {
+            self.report_error(stint);
+            return;
+        }
+        self.note_contact(stint, false);
+        let start = self.store.now;
+        let own_start = self.own_time(host);
+        let (end, fate) = self.fate(stint);
+        let Outcome { occurrence, finding, result } =
+            self.store.run(&self.lines[stint], self.hosts[host].ahead, end.since(start) + TTL);
+        let finding = match (result, occurrence.zip(finding)) {
+            (Ending::Started { lease, fence, .. }, Some((occurrence, finding))) => {
+                let held = start..if fate == Fate::Error { end.after(TTL) } else { end };
+                let attempt = self.log.attempts.len();
+                self.log.attempts.push(Attempt { stint, time: occurrence.time, held, own_start, is_success: false });
+                let finding = finding.started(fence);
+                self.plan(end, Event::End(Running { attempt, lease, occurrence, finding, fate }));
+                Some(finding)
+            }
+            (Ending::Passed, _) => {
+                self.log.kinds.insert("passed turn");
+                finding.map(|finding| finding.passed(own_start))
+            }
+            _ => finding,
+        };
+        self.report(stint, finding);
+    }
+
+    /// Returns when and how an attempt would end that starts now.
+    fn fate(&mut self, stint: usize) -> (Timestamp, Fate) {
+        let Stint { host, schedule, .. } = self.log.stints[stint];
+        let now = self.store.now;
+        let times = &self.month.schedules[schedule];
+        // The other loops look at a running attempt once in each `retry_after`. This limits the number of those looks.
+        let long = (times.next(now).since(times.latest(now)) * 3).min(self.month.retry_after.min(MINUTE) * 75);
+        let at_once = SECOND / 50;
+        let (longest, mut fate) = if self.month.is_broken[host] {
+            (at_once, Fate::Exit(1))
+        } else if self.month.is_flaky {
+            let code = self.dice.pick(&[0, 0, 1]);
+            let fate = if self.dice.one_in(12) { Fate::Error } else { Fate::Exit(code) };
+            (
+                self.dice.pick(&[
+                    at_once,
+                    at_once,
+                    at_once,
+                    at_once,
+                    at_once,
+                    SECOND * 20,
+                    SECOND * 20,
+                    MINUTE * 2,
+                    long,
+                ]),
+                fate,
+            )
+        } else {
+            (SECOND * 5, Fate::Exit(0))
+        };
+        let mut end = now.after(SECOND / 100 + self.dice.up_to(longest));
+        if let Some(loss) = self.month.losses.iter().find(|loss| now < **loss && loss.after(HEARTBEAT) < end) {
+            (end, fate) = (loss.after(HEARTBEAT), Fate::Exit(1));
+        }
+        let is_death = |incident: &&Incident| incident.host == host && incident.change == Change::Die;
+        if let Some(death) = self.month.incidents.iter().filter(is_death).find(|death| (now..end).contains(&death.at)) {
+            (end, fate) = (death.at, Fate::Error);
+        }
+        (end, if self.month.is_down(&(end..end)) { Fate::Error } else { fate })
+    }
+
+    fn end(&mut self, running: &Running) {
+        let attempt = &mut self.log.attempts[running.attempt];
+        let stint = attempt.stint;
+        let Fate::Exit(code) = running.fate else {
+            self.report_error(stint);
+            return;
+        };
+        attempt.is_success = code == 0 && self.store.record.hold(running.lease).is_some();
+        self.is_alarmed &= !attempt.is_success;
+        self.store.record.release(&self.store.now, running.lease, Some(run::exit(code, running.occurrence)));
+        if code != 0 {
+            let now = self.own_time(self.log.stints[stint].host);
+            self.report(stint, Some(running.finding.failed(now)));
+        }
+    }
+
+    /// Returns the agenda of the loop that has started the runs of a stint, unless that loop has ended.
+    fn agenda(&mut self, stint: usize) -> Option<&mut Agenda> {
+        let stint = &self.log.stints[stint];
+        let host = &mut self.hosts[stint.host];
+        host.agenda.as_mut().filter(|_| host.started <= stint.span.start)
+    }
+
+    fn report(&mut self, stint: usize, finding: Option<Finding>) {
+        let host = self.log.stints[stint].host;
+        let now = self.own_time(host);
+        let calendar = &self.month.schedules[self.hosts[host].schedule].calendar;
+        let Some(agenda) = self.agenda(stint) else { return };
+        if let Some(finding) = finding {
+            agenda.learn(finding, calendar, now);
+        }
+        self.plan_wake(host, now);
+    }
+
+    fn report_error(&mut self, stint: usize) {
+        let host = self.log.stints[stint].host;
+        let now = self.own_time(host);
+        self.log.errors.push((self.store.now, host));
+        let Some(agenda) = self.agenda(stint) else { return };
+        agenda.look_at(next_minute(now));
+        self.plan_wake(host, now);
+    }
+}
+
+/// Returns the start of the first minute after `now`.
+pub(super) fn next_minute(now: Timestamp) -> Timestamp {
+    Timestamp::from_micros((now.micros() + 1).next_multiple_of(MINUTE.as_secs() * 1_000_000))
+}
