@@ -147,9 +147,7 @@ impl Agenda {
         };
 
         let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
-        // If the host's clock is ahead, the time may still be to come for the store.
-        let is_past = time <= self.loaded_at.min(clocks.store);
-        if lost.is_some() || is_past {
+        if lost.is_some() || time <= self.loaded_at {
             let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
             if lost.is_some() || !is_open(job, timetable, &schedule, time) {
                 let forgotten = record.forgotten.map(|forgotten| forgotten.fence);
@@ -187,6 +185,10 @@ impl Finding {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(now.after(left).min(next_minute(now))),
             Verdict::Skipped(_) => None,
             _ if is_over => None,
+            // A run that has the key may yet give it back without an attempt, because its loop is ending.
+            _ if attempt.is_none() && job.running_attempt().is_some_and(|run| Some(run.fence) > last_attempt(job)) => {
+                Some(now.after(SHORTEST_INTERVAL.max(now.since(time))).min(next_minute(now)))
+            }
             // The host has to learn of a failure before the next attempt may start, or it could not take its turn.
             _ if attempt.is_some() || job.running_attempt().is_some() => {
                 let interval = check.line.retry_after.unwrap_or(MINUTE).max(SHORTEST_INTERVAL);

@@ -128,7 +128,8 @@ impl<'a> Past<'a> {
     fn is_stored(self, stint: &Stint, time: Timestamp, moment: Timestamp) -> bool {
         let same =
             self.contacts_until(moment).take_while(|contact| self.stint(contact.stint).schedule == stint.schedule);
-        same.into_iter().any(|contact| !contact.asks && contact.at < time && contact.time < time)
+        // A record cannot show that a job was due at a time that the store has not reached.
+        time <= moment && same.into_iter().any(|contact| !contact.asks && contact.at < time && contact.time < time)
     }
 
     /// Returns whether the store has lost an attempt that counts for this time. A loop that has seen it must give up.

@@ -18,9 +18,6 @@ const TTL: Duration = Duration::from_secs(30);
 /// How long a holder takes at most to notice that its lease is gone.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
-/// How long a loop waits after a look that has not reached the store.
-const PROBE_DELAY: Duration = Duration::from_secs(15);
-
 /// The most looks and runs in a month. A loop that exceeds this number spins.
 const MAX_CONTACTS: usize = 100_000;
 
@@ -284,7 +281,7 @@ impl<'a> Loops<'a> {
         agenda.postpone(now);
         if self.is_down() {
             self.log.kinds.insert("look in an outage");
-            agenda.look_at(now.after(PROBE_DELAY).min(next_minute(now)));
+            agenda.retry(now);
             return;
         }
         self.note_contact(stint, true);
