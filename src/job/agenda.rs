@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::open_times::OpenTimes;
+use super::state::MAX_AHEAD;
 use super::{
     Calendar, Cause, Check, Clocks, Decision, JobState, Line, Memory, Rule, Stage, Timetable, Verdict, registration,
 };
@@ -19,9 +20,6 @@ const RETRY: Duration = Duration::from_secs(15);
 
 /// How long a host that has passed its turn waits for another host to take it. That host may be gone.
 const TURN: Duration = Duration::from_secs(5);
-
-/// The same if the last failure is another host's. If both hosts have passed, this host asks again first.
-const SHORT_TURN: Duration = Duration::from_secs(3);
 
 /// The shortest time between two looks at an attempt of another host. It is well within [`TURN`].
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,6 +35,8 @@ pub(crate) struct Agenda {
     latest: Option<Occurrence>,
     /// The last attempt or success that the loop has seen. It outlasts a clock that is set back and forth.
     seen: Option<Seen>,
+    /// The scheduled time of the last finding.
+    looked_for: Option<Timestamp>,
     /// When to look at the record. It is `None` once the job is done, or no start is possible.
     next_look: Option<Timestamp>,
 }
@@ -54,12 +54,16 @@ struct Seen {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
     time: Timestamp,
+    /// The time after it, in the schedule of the run.
+    next: Timestamp,
     /// The fence of the last attempt or success for that time.
     attempt: Option<Fence>,
     /// What the record should have had, and has lost.
     lost: Option<Seen>,
-    /// Whether the last attempt has failed on this host.
-    has_failed_here: bool,
+    /// The time of the store.
+    store_time: Timestamp,
+    /// How long the host waits if it passes its turn.
+    turn: Duration,
     next_look: Option<Timestamp>,
 }
 
@@ -69,7 +73,7 @@ pub(crate) struct Look {
     /// Whether to start a run. The caller makes the writes of the look first.
     pub(crate) asks: bool,
     pub(crate) schedule: Option<Schedule>,
-    /// The mark by which the host asks for its turn.
+    /// The mark by which the host asks for its turn, or dates the death of a holder.
     pub(crate) mark: Option<Mark>,
     pub(crate) notice: Option<Notice>,
 }
@@ -79,14 +83,14 @@ pub(crate) struct Look {
 pub(crate) enum Notice {
     /// The store has lost an attempt or a success that the loop has seen.
     Lost(Timestamp),
-    /// The window has closed without an attempt.
+    /// The window has closed, or the next time has come, without an attempt.
     Missed(Timestamp),
 }
 
 impl Agenda {
     /// Returns the agenda of a schedule that is loaded `now`. Its first look stores the schedule.
     pub(crate) const fn new(now: Timestamp) -> Self {
-        Self { loaded_at: now, now, latest: None, seen: None, next_look: Some(now) }
+        Self { loaded_at: now, now, latest: None, seen: None, looked_for: None, next_look: Some(now) }
     }
 
     /// Returns when to look at the record next. At the latest, that is the next scheduled time.
@@ -115,6 +119,11 @@ impl Agenda {
         self.look_at(next_minute(now));
     }
 
+    /// Plans a look for `now` unless the job is settled, because what has kept it out may be gone.
+    pub(crate) fn hurry(&mut self, now: Timestamp) {
+        self.next_look = self.next_look.map(|at| at.min(now));
+    }
+
     /// Plans a look soon, because the store was unreachable or the run has died. A job of each minute may still start.
     pub(crate) fn retry(&mut self, now: Timestamp) {
         self.look_at(now.after(RETRY).min(next_minute(now)));
@@ -124,17 +133,42 @@ impl Agenda {
     pub(crate) fn learn(&mut self, finding: Finding, calendar: &Calendar, now: Timestamp) {
         self.next_look(calendar, now);
         let attempt = finding.attempt.map(|fence| Seen { time: finding.time, is_lost: false, fence });
-        self.seen = self.seen.max(attempt).max(finding.lost);
+        self.seen = self.seen_at(finding.store_time).max(attempt).max(finding.lost);
+        self.looked_for = Some(finding.time);
         if self.latest.is_some_and(|latest| latest.time == finding.time) {
             self.next_look = finding.next_look;
         }
+        // A run that began before an edit may have stored the old schedule again, or its old next time.
+        if !calendar.has(Occurrence { time: finding.time, next: finding.next }) {
+            self.next_look.get_or_insert(now);
+        }
+    }
+
+    /// Returns what the loop has seen, unless the store ignores that now, because a clock was far ahead then.
+    fn seen_at(&self, store_time: Timestamp) -> Option<Seen> {
+        self.seen.filter(|seen| seen.time.since(store_time) <= MAX_AHEAD)
+    }
+
+    /// Returns the scheduled time before `time` if it is the first of a row without an attempt, and was open until its end.
+    ///
+    /// Such a time has had no look after its window.
+    fn passed_over(&self, job: JobState, timetable: &Timetable, time: Timestamp) -> Option<Timestamp> {
+        let before = |time: Timestamp| Some(timetable.calendar.occurrence_at(time.moved(-1))?.time);
+        let previous = before(time).filter(|previous| *previous > self.loaded_at && self.looked_for != Some(time))?;
+        if timetable.limits.is_closed(previous, time.before(MINUTE)) || attempt_for(job, timetable, previous).is_some()
+        {
+            return None;
+        }
+        let is_first = |earlier| earlier <= self.loaded_at || attempt_for(job, timetable, earlier).is_some();
+        // A store that has lost its data says nothing about that time.
+        (job.schedule().is_some() && before(previous).is_none_or(is_first)).then_some(previous)
     }
 
     /// Decides what to do about the `record` of a job. Returns `None` if the `line` has no scheduled time yet.
     pub(crate) fn look(mut self, line: &Line, record: &Record, clocks: Clocks) -> Option<Look> {
         let Rule::Scheduled(timetable) = &line.rule else { return None };
         self.next_look(&timetable.calendar, clocks.host);
-        let time = self.latest?.time;
+        let latest @ Occurrence { time, .. } = self.latest?;
         let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
         let job = check.job();
         let decision = check.decide();
@@ -142,11 +176,12 @@ impl Agenda {
             // A run reports the wrong clock. It would make the past time due if it had to store the schedule.
             let schedule = registration::schedule_from_now_on(check, timetable, clocks.store)?;
             let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
-            let finding = Finding::of_wrong_clock(timetable, time, clocks);
+            let finding = Finding::of_wrong_clock(timetable, latest, clocks);
             return Some(Look { finding, asks: finding.next_look.is_some(), schedule, mark: None, notice: None });
         };
 
-        let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
+        let seen = self.seen_at(clocks.store);
+        let lost = seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
         if lost.is_some() || time <= self.loaded_at {
             let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
             if lost.is_some() || !is_open(job, timetable, &schedule, time) {
@@ -159,13 +194,13 @@ impl Agenda {
                 return Some(Look { finding: settled, asks: false, schedule, mark: None, notice });
             }
         }
-        if finding.next_look.is_some() && !is_running(job, finding) {
-            return Some(Look { finding, asks: true, schedule: None, mark: None, notice: None });
+        let is_missed = finding.next_look.is_none() && finding.attempt.is_none();
+        let notice = if is_missed { Some(time) } else { self.passed_over(job, timetable, time) }.map(Notice::Missed);
+        if finding.next_look.is_some() && matches!(decision.verdict, Verdict::Due) && !is_running(job, finding) {
+            return Some(Look { finding, asks: true, schedule: None, mark: None, notice });
         }
-        let is_late = matches!(decision.verdict, Verdict::Skipped(Cause::Late(_)));
-        let notice = (is_late && finding.attempt.is_none()).then_some(Notice::Missed(time));
         let schedule = decision.writes.schedule.filter(|schedule| is_news(job, timetable, schedule));
-        Some(Look { finding, asks: false, schedule, mark: decision.writes.ask, notice })
+        Some(Look { finding, asks: false, schedule, mark: decision.writes.ask.or(decision.writes.death), notice })
     }
 }
 
@@ -174,12 +209,11 @@ impl Finding {
     pub(crate) fn of(check: Check, decision: &Decision) -> Option<Self> {
         let Rule::Scheduled(timetable) = &check.line.rule else { return None };
         let Timetable { calendar, limits } = &**timetable;
-        let time = decision.occurrence?.time;
+        let Occurrence { time, next } = decision.occurrence?;
         let job = check.job();
         let now = check.clocks.host;
         let starts = job.starts().filter(|starts| calendar.starts_count_for(starts) >= time);
-        let success = job.success().filter(|success| calendar.counts_for(success.occurrence) >= time);
-        let attempt = starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence));
+        let attempt = attempt_for(job, timetable, time);
         let is_over = limits.are_used_up(starts.map_or(0, |starts| starts.count)) || limits.is_closed(time, now);
         let next_look = match decision.verdict {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(now.after(left).min(next_minute(now))),
@@ -196,26 +230,26 @@ impl Finding {
             }
             _ => Some(next_minute(now)),
         };
-        let has_failed_here = job.last_failure().is_some_and(|failure| failure.info.host == check.line.info.host);
-        Some(Self { time, attempt, lost: None, has_failed_here, next_look })
+        Some(Self { time, next, attempt, lost: None, store_time: job.now, turn: turn(check), next_look })
     }
 
     /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.
-    fn of_wrong_clock(timetable: &Timetable, time: Timestamp, clocks: Clocks) -> Self {
+    fn of_wrong_clock(timetable: &Timetable, Occurrence { time, next }: Occurrence, clocks: Clocks) -> Self {
         let is_closed = timetable.limits.is_closed(time, clocks.host);
         Self {
             time,
+            next,
             attempt: None,
             lost: None,
-            has_failed_here: false,
+            store_time: clocks.store,
+            turn: TURN,
             next_look: (!is_closed).then(|| next_minute(clocks.host)),
         }
     }
 
     /// Returns the finding of a run that has passed its turn `now`.
     pub(crate) fn passed(self, now: Timestamp) -> Self {
-        let turn = if self.has_failed_here { TURN } else { SHORT_TURN };
-        Self { next_look: Some(now.after(turn)), ..self }
+        Self { next_look: Some(now.after(self.turn)), ..self }
     }
 
     /// Returns the finding of a run that has recorded an attempt with this `fence`. It holds unless the attempt fails.
@@ -229,9 +263,25 @@ impl Finding {
     }
 }
 
+/// Returns how long a host waits after it has passed its turn.
+fn turn(check: Check) -> Duration {
+    // If the attempt of the other host fails too, this host has to ask before the next one may start.
+    let turn = (check.line.retry_after.unwrap_or(MINUTE) * 2 / 3).clamp(SHORTEST_INTERVAL, TURN);
+    // If two hosts have passed, the one without the last failure asks again first.
+    let has_failed_here = check.job().last_failure().is_some_and(|failure| failure.info.host == check.line.info.host);
+    if has_failed_here { turn } else { turn * 3 / 5 }
+}
+
 /// Returns the fence of the last attempt or success for any time.
 fn last_attempt(job: JobState) -> Option<Fence> {
     job.starts().map(|starts| starts.fence).max(job.success().map(|success| success.end.fence))
+}
+
+/// Returns the fence of the last attempt or success that counts for this time or a later one.
+fn attempt_for(job: JobState, Timetable { calendar, .. }: &Timetable, time: Timestamp) -> Option<Fence> {
+    let starts = job.starts().filter(|starts| calendar.starts_count_for(starts) >= time);
+    let success = job.success().filter(|success| calendar.counts_for(success.occurrence) >= time);
+    starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence))
 }
 
 /// Returns whether the attempt in a finding still holds the key.
@@ -241,8 +291,15 @@ fn is_running(job: JobState, finding: Finding) -> bool {
 
 /// Returns whether the job was due at this `time`, by the schedule that it had then. `schedule` is the one to store now.
 fn is_open(job: JobState, timetable: &Timetable, schedule: &Schedule, time: Timestamp) -> bool {
-    let open = OpenTimes::new(job, timetable.calendar.clone(), schedule.due, schedule.earlier.as_deref());
-    open.times_in(time..time.moved(1)).next().is_some()
+    let earlier = schedule.earlier.as_deref();
+    if earlier.is_none_or(|earlier| earlier.until <= time) {
+        return schedule.due <= time;
+    }
+    // The time is from before the last change, so the earlier schedule must have had it, too.
+    OpenTimes::new(job, timetable.calendar.clone(), schedule.due, earlier)
+        .times_in(time..time.moved(1))
+        .next()
+        .is_some()
 }
 
 /// Returns whether a `schedule` tells anything that the record does not. A start of the loop then writes nothing for most jobs.

@@ -36,6 +36,8 @@ impl JobMessages<'_> {
         match cause {
             // A new trace would replace the one that says why the job has missed its window.
             Cause::Late(Late { is_explained: true, .. }) => skip.without_trace(),
+            // No reason of a trace fits, and the failure itself tells why the job waits.
+            Cause::JustFailed { .. } if self.line.retry_after.is_some() => skip.without_trace(),
             _ => skip,
         }
     }

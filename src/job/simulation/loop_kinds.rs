@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::loop_log::{Attempt, Log, Stint};
+use super::loop_journal::{Attempt, Log, Stint};
 use super::loop_month::{Change, Month};
 use super::times::{HOUR, MINUTE, SECOND};
 

@@ -7,7 +7,7 @@ use std::iter;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::loop_log::{self, Attempt, Contact, Log, Stint};
+use super::loop_journal::{self, Attempt, Contact, Log, Stint};
 use super::loop_month::Month;
 use super::loops::next_minute;
 use super::times::{MINUTE, Times};
@@ -46,7 +46,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
     ];
     for (fault, find) in properties {
         if let Some(moment) = find(Past { month, log }) {
-            return Err(format!("{}: {fault}\n{month}{}", loop_log::format(moment), log.describe(month, moment)));
+            return Err(format!("{}: {fault}\n{month}{}", loop_journal::format(moment), log.describe(month, moment)));
         }
     }
     Ok(())

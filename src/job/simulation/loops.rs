@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::dice::Dice;
-use super::loop_log::{Attempt, Contact, Log, Stint};
+use super::loop_journal::{Attempt, Contact, Log, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{MINUTE, SECOND};
@@ -407,10 +407,8 @@ impl<'a> Loops<'a> {
         attempt.is_success = code == 0 && self.store.record.hold(running.lease).is_some();
         self.is_alarmed &= !attempt.is_success;
         self.store.record.release(&self.store.now, running.lease, Some(run::exit(code, running.occurrence)));
-        if code != 0 {
-            let now = self.own_time(self.log.stints[stint].host);
-            self.report(stint, Some(running.finding.failed(now)));
-        }
+        let now = self.own_time(self.log.stints[stint].host);
+        self.report(stint, Some(if code == 0 { running.finding } else { running.finding.failed(now) }));
     }
 
     /// Returns the agenda of the loop that has started the runs of a stint, unless that loop has ended.

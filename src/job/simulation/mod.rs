@@ -4,8 +4,8 @@
 
 mod dice;
 mod fleet;
+mod loop_journal;
 mod loop_kinds;
-mod loop_log;
 mod loop_month;
 mod loop_properties;
 mod loops;
