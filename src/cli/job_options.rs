@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _};
 
@@ -35,6 +36,7 @@ pub(crate) struct JobParser(Command);
 impl JobParser {
     pub(crate) fn new() -> Self {
         let options = Global::augment_args(Run::augment_args(Command::new("run")));
+        let options = options.mut_arg("command", |command| command.required_unless_present(Resettable::Reset));
         Self(options.args_override_self(true).disable_help_flag(true))
     }
 
@@ -45,7 +47,7 @@ impl JobParser {
         if words.iter().any(|word| word == "--") {
             return Err("the options have '--'; the command belongs into the line with the schedule".into());
         }
-        let line = ["run", "KEY"].into_iter().chain(words.iter().map(String::as_str)).chain(["--", "CMD"]);
+        let line = ["run", "KEY"].into_iter().chain(words.iter().map(String::as_str));
         let matches = self.matches(&line.map(OsString::from).collect::<Vec<_>>())?;
         let is_given = |option: &&Arg| matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
         let mut options = Vec::new();

@@ -18,6 +18,8 @@ const MAX_COMMAND: usize = 100_000;
 pub(super) enum Line<'a> {
     Blank,
     Comment,
+    /// A job that is commented out.
+    FormerJob,
     /// The comment that names a job, with the text after its mark.
     Name(&'a [u8]),
     Variable(String, OsString),
@@ -43,6 +45,7 @@ impl<'a> Line<'a> {
         if let Some(comment) = line.strip_prefix(b"#") {
             return match comment.trim_ascii_start().split_at_checked(NAME_MARK.len()) {
                 Some((mark, text)) if mark.eq_ignore_ascii_case(NAME_MARK) => Self::Name(text),
+                _ if comment.iter().find(|byte| !b"# \t".contains(byte)).is_some_and(begins_job) => Self::FormerJob,
                 _ => Self::Comment,
             };
         }
@@ -54,7 +57,7 @@ impl<'a> Line<'a> {
                     "a value that begins with a quote must end with that quote; move a comment to a line of its own",
                 ),
             },
-            (Some(b'0'..=b'9' | b'*' | b'@'), _) => Self::Job(job(line)),
+            (Some(first), _) if begins_job(first) => Self::Job(job(line)),
             (Some(b'"' | b'\''), _) => Self::Invalid("the line begins with a quote; write a variable as 'NAME=VALUE'"),
             _ if first_word(line).0 == b"export" => Self::Invalid("a crontab has no 'export'; write 'NAME=VALUE'"),
             _ => Self::Invalid(
@@ -62,6 +65,11 @@ impl<'a> Line<'a> {
             ),
         }
     }
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "its callers have a reference")]
+const fn begins_job(first: &u8) -> bool {
+    matches!(first, b'0'..=b'9' | b'*' | b'@')
 }
 
 /// Returns the name of a variable and the text after its `=`, if the line sets one.
@@ -101,8 +109,11 @@ fn job(line: &[u8]) -> Result<(String, OsString), String> {
     if fields.len() > 1 && is_field(first_word(rest).0) {
         return Err("the schedule has six fields or more; give five, without seconds and years".into());
     }
+    if schedule.contains('\u{a0}') {
+        return Err("the schedule has a no-break space (U+00A0); separate its fields with blanks".into());
+    }
     if rest.is_empty() {
-        return Err("the line has no command; write five time fields, and then the command".into());
+        return Err("the line has too few words; write five time fields, and then the command".into());
     }
     if fields.iter().any(|field| field.contains(['=', ':'])) {
         return Err("the schedule has too few fields; give five before the command".into());
@@ -194,8 +205,9 @@ mod tests {
             ("0 0 3 * * MON-FRI job", "six fields"),
             ("0 0 3 * * ? job", "six fields"),
             ("0 3 * * * 2027 job", "six fields"),
-            ("0 3 * * *", "no command"),
-            ("@daily", "no command"),
+            ("0 3 * * /bin/job", "too few words"),
+            ("@daily", "too few words"),
+            ("0\u{a0}3 * * * job", "no-break space"),
             ("0 3 * * /bin/job now", "invalid weekday '/bin/job'"),
             ("0 3 * * TOKEN=secret job", "too few fields"),
             ("*/90 * * * * job", "a step of at most 60"),

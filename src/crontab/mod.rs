@@ -61,11 +61,11 @@ impl Crontab {
             let line = Line::parse(raw);
             let above = comment.take();
             // A job that is commented out keeps its name.
-            if above.is_some() && !matches!(line, Line::Job(_) | Line::Comment) {
+            if above.is_some() && !matches!(line, Line::Job(_) | Line::FormerJob) {
                 crontab.warnings.push(Remark::new(number - 1, STRAY_NAME));
             }
             match line {
-                Line::Blank | Line::Comment => {}
+                Line::Blank | Line::Comment | Line::FormerJob => {}
                 Line::Name(text) => comment = Some(text),
                 Line::Variable(name, _) if name == "LOGNAME" => {
                     crontab.warnings.push(Remark::new(number, "a crontab cannot set LOGNAME; set it in the command"));
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_name_belongs_to_the_line_directly_below_it() {
-        let text = "# dlock: a --note 'x y' # why\n@daily one\n#dlock:old\n#@daily old\n@daily two\n# dlock: far\n\n@daily three\n";
+        let text = "# dlock: a --note 'x y' # why\n@daily one\n#dlock:old\n#@daily old\n@daily two\n# dlock: far\n# a note\n@daily three\n";
         let crontab = Crontab::parse(text.as_bytes());
         let words: Vec<_> = crontab.entries.iter().map(|entry| (entry.line, entry.words.join("|"))).collect();
         assert_eq!(words, [(2, "a|--note|x y".into()), (5, String::new()), (8, String::new())]);
