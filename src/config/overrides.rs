@@ -5,6 +5,7 @@ use std::ffi::OsString;
 
 use super::store::{FILE_VARIABLE, URL_VARIABLE};
 use super::{config_file, store_id};
+use crate::store::StoreUrl;
 
 /// The variables that hold for all jobs of a crontab. By default there are none.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -26,6 +27,10 @@ impl Overrides {
     /// Returns whether a variable names the store itself.
     pub(crate) fn names_store(&self) -> bool {
         self.0.iter().any(|(name, _)| [URL_VARIABLE, FILE_VARIABLE].contains(name))
+    }
+
+    pub(crate) fn has_password(&self) -> bool {
+        self.0.iter().any(|(name, value)| *name == URL_VARIABLE && StoreUrl::holds_password(&value.to_string_lossy()))
     }
 
     /// Returns the value of a variable.

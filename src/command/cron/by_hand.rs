@@ -10,7 +10,7 @@ use super::job_process::Order;
 use super::jobs::{Job, Jobs};
 use crate::cli::args;
 use crate::cli::parser::JobParser;
-use crate::codes::MessageCode;
+use crate::codes::{MessageCode, log_warn};
 use crate::command::run::{self, Stop};
 use crate::config;
 use crate::exit::{ExitError, ExitStatus};
@@ -55,6 +55,10 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
             if skip.reason == SkipReason::Done {
                 output::print_always(Level::Warn, MessageCode::Advice, "to repeat the job, add '--again'");
             }
+        }
+        // The command may have redirected all its output.
+        if let Some(how) = result.as_ref().ok().and_then(|status| report.failure(*status)) {
+            log_warn!(JobFailed, "'{}' has failed: {how}", job.key);
         }
         result.or_else(Stop::into_result)
     })

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
 use super::jobs::{self, Job, Jobs};
+use super::outage::about_record;
 use super::probe;
 use crate::child::Program;
 use crate::cli::args;
-use crate::command::run::{Search, check_program};
+use crate::command::run::{Search, check_program, check_report_file};
 use crate::command::view::messages;
 use crate::command::{open, print, report_error, retry};
 use crate::crontab::Remark;
@@ -43,6 +44,7 @@ pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitS
         file.report(&errors, Level::Error);
         return Ok(Code::Config.into());
     };
+    file.warn_of_readers(&jobs.overrides);
     let table = ask_store(&jobs);
     codes.extend(table.as_ref().err().map(|error| error.code));
     let known_errors = errors.len();
@@ -78,9 +80,9 @@ fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for part in jobs.all.chunks(probe::KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|job| job.key.clone()).collect();
-        let (records, clocks) = retry(settings, store, || probe::read(store, &keys))?;
+        let (records, clocks) = retry(settings, store, || probe::read(store, &keys, true))?;
         for (job, record) in part.iter().zip(records) {
-            table.push(row(job, &record?, clocks));
+            table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }
     }
     retry(settings, store, || store.foresee_creation())?;
@@ -109,8 +111,9 @@ fn row(job: &Job, record: &Record, clocks: Clocks) -> [String; COLUMNS.len()] {
     ]
 }
 
-/// Fails if the shell or the first program of a job cannot be started.
+/// Fails if the shell or the first program of a job cannot be started, or if its report cannot be written.
 fn check_command(jobs: &Jobs, job: &Job) -> Result<(), ExitError> {
+    job.report.as_deref().map(check_report_file).transpose()?;
     let variables = jobs.variables_of(job);
     let value_of = |name: &str| variables.get(name).map(OsString::from).or_else(|| env::var_os(name));
     let [shell, option, text] = job.command.clone();

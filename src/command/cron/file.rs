@@ -1,4 +1,4 @@
-//! Reads the crontab, and notices when it has changed.
+//! Reads the crontab, and prints messages about its lines.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::clock::{self, BootInstant};
-use crate::codes::MessageCode;
+use crate::clock;
+use crate::codes::{MessageCode, log_warn};
+use crate::config::Overrides;
 use crate::crontab::Remark;
 use crate::exit::{Code, ExitError};
 use crate::output::{self, Level};
@@ -16,42 +17,18 @@ use crate::user_file::{self, Contents};
 
 const MAX_MIB: usize = 1;
 
-/// The mode bit that lets all users write a file.
+/// The mode bits that let all users read and write a file.
+const OTHERS_READ: u32 = 0o004;
 const OTHERS_WRITE: u32 = 0o002;
 
 /// The most errors or warnings that are printed.
 const MAX_REMARKS: usize = 1000;
 
-/// How often the loop reads the file.
-const INTERVAL: Duration = Duration::from_secs(5);
-
 /// For how long a text must stay the same, so that a half-written file does not count.
-const SETTLING: Duration = Duration::from_secs(1);
-
-/// How often the loop loads an unchanged file. The rules of its time zones may have changed.
-const REFRESH: Duration = Duration::from_secs(3600);
+pub(super) const SETTLING: Duration = Duration::from_secs(1);
 
 /// The file that the user has named.
 pub(super) struct CrontabFile(PathBuf);
-
-/// Reads a file again and again.
-pub(super) struct Watch {
-    /// The last text that has counted, or why the file could not be read.
-    known: Result<Vec<u8>, String>,
-    /// A text that has been read only once.
-    candidate: Option<Result<Vec<u8>, String>>,
-    next_read: BootInstant,
-    next_refresh: BootInstant,
-    /// Whether the user has asked for a reload.
-    is_requested: bool,
-}
-
-/// A text that the loop has to load.
-pub(super) struct Change {
-    pub(super) text: Result<Vec<u8>, String>,
-    /// Whether the user expects a message, because of an edit or a signal.
-    pub(super) is_expected: bool,
-}
 
 impl CrontabFile {
     pub(super) fn new(name: &OsStr) -> Result<Self, ExitError> {
@@ -103,6 +80,18 @@ impl CrontabFile {
         })
     }
 
+    /// Warns if all users can read a password among the `variables` of the file.
+    pub(super) fn warn_of_readers(&self, variables: &Overrides) {
+        let is_open = |metadata: fs::Metadata| metadata.is_file() && metadata.mode() & OTHERS_READ != 0;
+        if variables.has_password() && fs::metadata(&self.0).is_ok_and(is_open) {
+            let path = self.0.display();
+            log_warn!(
+                ReadableSecret,
+                "all users can read the password in '{path}'; run chmod o-r '{path}', or use DLOCK_STORE_FILE"
+            );
+        }
+    }
+
     /// Returns whether the path names a pipe or a device, which has its text only once.
     pub(super) fn is_stream(&self) -> bool {
         fs::metadata(&self.0).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
@@ -132,50 +121,5 @@ fn text_of(contents: &Contents) -> Vec<u8> {
     match contents.bytes() {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => contents.unmarked(),
         bytes => bytes.to_vec(),
-    }
-}
-
-impl Watch {
-    /// Begins to watch a file whose `text` is loaded.
-    pub(super) fn new(text: Vec<u8>) -> Self {
-        let now = BootInstant::now();
-        let (next_read, next_refresh) = (now.after(INTERVAL), now.after(REFRESH));
-        Self { known: Ok(text), candidate: None, next_read, next_refresh, is_requested: false }
-    }
-
-    /// Makes the file count as changed, and reads it at once.
-    pub(super) fn request(&mut self) {
-        self.is_requested = true;
-        if self.candidate.is_none() {
-            self.next_read = BootInstant::now();
-        }
-    }
-
-    pub(super) const fn next_read(&self) -> BootInstant {
-        self.next_read
-    }
-
-    /// Reads the file if it is time for that. Returns a text that two reads have found.
-    pub(super) fn poll(&mut self, file: &CrontabFile) -> Option<Change> {
-        let now = BootInstant::now();
-        if now < self.next_read {
-            return None;
-        }
-        self.next_read = now.after(INTERVAL);
-        let text = if file.is_stream() { self.known.clone() } else { file.read().map_err(|it| it.error.to_string()) };
-        let is_expected = self.is_requested || text != self.known;
-        let candidate = self.candidate.take();
-        if !is_expected && now < self.next_refresh {
-            return None;
-        }
-        if candidate.as_ref() != Some(&text) {
-            self.candidate = Some(text);
-            self.next_read = BootInstant::now().after(SETTLING);
-            return None;
-        }
-        self.known.clone_from(&text);
-        self.next_refresh = now.after(REFRESH);
-        self.is_requested = false;
-        Some(Change { text, is_expected })
     }
 }

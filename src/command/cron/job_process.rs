@@ -63,7 +63,10 @@ pub(super) enum News {
     Starting,
     Found(Finding),
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
-    Ended(Option<Trouble>),
+    Ended {
+        has_run: bool,
+        trouble: Option<Trouble>,
+    },
 }
 
 struct JobProcess {
@@ -217,7 +220,7 @@ impl JobProcess {
 
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
     fn end(self, trouble: Option<Trouble>) {
-        if self.send(&News::Ended(trouble.clone())).is_err() {
+        if self.send(&News::Ended { has_run: self.started.is_some(), trouble: trouble.clone() }).is_err() {
             trouble.inspect(|trouble| trouble.report(""));
         }
         drop(self.channel);

@@ -36,12 +36,16 @@ pub(super) struct Jobs {
 /// A job of a crontab.
 pub(super) struct Job {
     pub(super) key: Key,
+    /// The keys of `--also`.
+    also: Vec<Key>,
     /// The number of its line.
     pub(super) number: usize,
     /// The options of its runs, with the schedule.
     options: Vec<String>,
     /// The shell, `-c` and the text.
     pub(super) command: [OsString; 3],
+    /// The file of `--report`.
+    pub(super) report: Option<OsString>,
     /// The name of the zone, unless that is the local one.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
@@ -88,6 +92,10 @@ pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) ->
         if *line > first_job {
             errors.push(Remark::new(*line, format!("{name} holds for all jobs; set it once, before the first job")));
             continue;
+        }
+        if memchr::memmem::find(value.as_bytes(), b" #").is_some() {
+            errors
+                .push(Remark::new(*line, "the text from '#' on is a part of the value; move it to a line of its own"));
         }
         overrides.set(name, value.clone());
         store_line = if store_line == 0 { *line } else { store_line };
@@ -202,6 +210,8 @@ impl<'a> Reader<'a> {
         let rule = config::job_rule(&run, &settings).map_err(words).map_err(error)?.expect("the line has a schedule");
         self.slips.check_job(entry, &run, config::slips::of_run(&run, Some(&rule), self.global, &settings));
         let retry_after = config::retry_after(&run).map_err(words).map_err(error)?;
+        let report = run.report.clone();
+        self.slips.check_retries(entry, &rule, retry_after);
         let resolved = RunOptions::from_args(run, &settings).map_err(words).map_err(error)?;
         let line = Line {
             rule,
@@ -216,7 +226,7 @@ impl<'a> Reader<'a> {
             emptied_file: None,
         };
         let zone = settings.time_zone.map(|zone| zone.value);
-        Ok(Some(Job { key, number: entry.line, options, command, zone, line }))
+        Ok(Some(Job { key, also: resolved.also, number: entry.line, options, command, report, zone, line }))
     }
 
     /// Returns the options of a job: its `own`, those of `DLOCK_OPTIONS`, and those that make it behave much as under cron.
@@ -251,9 +261,10 @@ impl<'a> Reader<'a> {
 
 impl Jobs {
     /// Returns the variables of the file that hold for a job.
-    pub(super) fn variables_of(&self, job: &Job) -> BTreeMap<&str, &OsStr> {
+    pub(super) fn variables_of<'a>(&'a self, job: &'a Job) -> BTreeMap<&'a str, &'a OsStr> {
         let above = self.variables.iter().take_while(|variable| variable.line < job.number);
-        above.map(|variable| (&*variable.name, &*variable.value)).collect()
+        // As under cron, the job does not get the login shell of a service, which is often nologin.
+        above.map(|variable| (&*variable.name, &*variable.value)).chain([("SHELL", &*job.command[0])]).collect()
     }
 }
 
@@ -261,6 +272,12 @@ impl Job {
     /// Returns the arguments of a run with these `further` options, beginning with `run`.
     pub(super) fn arguments(&self, further: &[&str]) -> Vec<OsString> {
         arguments(&self.key, &self.options, further, &self.command)
+    }
+
+    /// Returns whether the job needs a key of another job.
+    pub(super) fn competes_with(&self, other: &Self) -> bool {
+        let has_key = |key: &Key| *key == other.key || other.also.contains(key);
+        self.key != other.key && (has_key(&self.key) || self.also.iter().any(has_key))
     }
 
     pub(super) fn replaces(&self) -> bool {

@@ -7,12 +7,14 @@
 
 mod by_hand;
 mod dry_run;
+mod ending;
 mod file;
 mod job_output;
 mod job_process;
 mod jobs;
 mod outage;
 mod probe;
+mod reload;
 mod runs;
 mod scheduler;
 mod slips;
@@ -24,7 +26,7 @@ use super::run::Search;
 use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
-use crate::crontab::{self, Remark};
+use crate::crontab::{self, Crontab, Remark};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::output::{self, Level};
 
@@ -47,7 +49,10 @@ pub(super) fn cron(args: &args::Cron, global: &args::Global) -> Result<ExitStatu
 /// Prints the file with a name above each job.
 fn add_names(file: &CrontabFile) -> Result<ExitStatus, ExitError> {
     let search = Search::with(|_| None);
-    let (text, count) = crontab::add_names(&file.read_any()?, &|word| slips::is_user(word, &search));
+    let text = file.read_any()?;
+    // A name in the wrong place would lose its options without a word.
+    file.report(&Crontab::parse(&text).warnings, Level::Warn);
+    let (text, count) = crontab::add_names(&text, &|word| slips::is_user(word, &search));
     output::print_bytes(&text).map_err(|error| ExitError::os("cannot write to stdout", &error))?;
     if count > 0 {
         log_warn!(
@@ -66,7 +71,10 @@ fn load(file: &CrontabFile, text: &[u8], global: &args::Global) -> Result<(Jobs,
     file.report(&reading.warnings, Level::Warn);
     file.report(&reading.errors, Level::Error);
     match reading.jobs {
-        Some(jobs) if reading.errors.is_empty() => Ok((jobs, reading.warnings)),
+        Some(jobs) if reading.errors.is_empty() => {
+            file.warn_of_readers(&jobs.overrides);
+            Ok((jobs, reading.warnings))
+        }
         _ => Err(Code::Config.into()),
     }
 }

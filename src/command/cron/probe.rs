@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::job_process::check_store;
 use super::jobs::Job;
-use super::outage::Trouble;
+use super::outage::{Refused, Trouble, about_record};
 use super::scheduler::SIGNALS;
 use super::tell;
-use crate::clock::BootInstant;
+use crate::clock::{BootInstant, jitter};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::command::{catch_bugs, open, retry};
 use crate::config::settings::Settings;
@@ -29,7 +29,7 @@ use crate::holder::{REQUEST_TIMEOUT, host_time};
 use crate::job::{Agenda, Clocks, Finding, Look, Notice};
 use crate::model::{JobNote, Key, Mark, Record, Schedule};
 use crate::os::channel;
-use crate::store::{OpenMode, Store, StoreError};
+use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 use crate::{signal, sys};
 
 /// How many records are in memory at once.
@@ -47,6 +47,8 @@ pub(super) struct Probe {
     channel: Option<OwnedFd>,
     pub(super) began: BootInstant,
     last_news: BootInstant,
+    /// Whether the store has refused one of its reads.
+    pub(super) is_refused: bool,
 }
 
 /// A job for a probe.
@@ -64,6 +66,16 @@ pub(super) struct Situation {
     pub(super) is_first: bool,
     /// Whether the store is known to fail, so that a retry would only delay the answer.
     pub(super) is_outage: bool,
+    /// What the store has refused the last time.
+    pub(super) refused: Option<Refused>,
+}
+
+/// A look that may need a write.
+struct Postponed<'a> {
+    question: &'a Question<'a>,
+    look: Look,
+    /// The schedule that the record had.
+    stored: Option<Box<Schedule>>,
 }
 
 /// A message of a probe.
@@ -76,8 +88,9 @@ pub(super) enum Answer {
         finding: Option<Finding>,
         asks: bool,
     },
-    /// The record of this job cannot be read or written.
-    Failed(Key, Trouble),
+    /// The record of this job cannot be read.
+    Unread(Key, Trouble),
+    Unwritten(Key, Trouble),
     /// The probe ends with this trouble, which holds for all jobs that have no answer yet.
     Aborted(Trouble),
 }
@@ -107,7 +120,7 @@ impl Probe {
             sys::end_fork();
         };
         let now = BootInstant::now();
-        Ok(Self { pid, channel: Some(channel), began: now, last_news: now })
+        Ok(Self { pid, channel: Some(channel), began: now, last_news: now, is_refused: false })
     }
 
     pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
@@ -168,63 +181,81 @@ fn look(
     check_store(&settings.store.value.identity(), &address.identity())?;
     settings.store.value = address;
     let store = &*open(&settings, OpenMode::Lock)?;
+    // If it is the login that the store refuses, this is the only attempt at it.
+    if situation.refused == Some(Refused::All)
+        && let Err(error) = store.ask_clock()
+        && error.kind() == ErrorKind::Refused
+    {
+        return Err(error.into());
+    }
     let mut postponed = Vec::new();
     for part in questions.chunks(KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
-        let read = || read(store, &keys);
+        let read = || read(store, &keys, situation.refused.is_some());
         let (records, clocks) = if situation.is_outage { read()? } else { retry(&settings, store, read)? };
+        log::set_max_level(level);
         send(Answer::Connected);
         for (question, record) in part.iter().zip(records) {
-            let key = question.job.key.clone();
-            match record.map(|record| (question.agenda.look(&question.job.line, &record, clocks), record.schedule)) {
-                Err(error) => send(Answer::Failed(key, Trouble::of(&error.into()))),
-                Ok((None, _)) => send(Answer::Found { key, finding: None, asks: false }),
-                Ok((Some(look), _)) if look.asks && look.schedule.is_none() && !question.had_trouble => {
-                    send(found(key, &look))
+            let Question { job, agenda, had_trouble } = question;
+            match record.map(|record| (agenda.look(&job.line, &record, clocks), record.schedule)) {
+                Err(error) => send(Answer::Unread(job.key.clone(), Trouble::of_record(&job.key, error))),
+                Ok((None, _)) => send(Answer::Found { key: job.key.clone(), finding: None, asks: false }),
+                Ok((Some(look), _)) if look.asks && look.schedule.is_none() && !had_trouble => {
+                    send(conclude(job, &look, None));
                 }
-                Ok((Some(look), stored)) => postponed.push((question, look, stored)),
+                Ok((Some(look), stored)) => postponed.push(Postponed { question, look, stored }),
             }
         }
     }
-    log::set_max_level(level);
-    postponed.sort_by_key(|(_, look, _)| !look.asks);
-    // After a failed write, all further writes to that server would take as long to fail.
-    let mut failures: BTreeMap<Option<String>, Trouble> = BTreeMap::new();
-    for (question, look, stored) in postponed {
-        let key = question.job.key.clone();
-        let server = store.connections().shard_of(&key);
-        let written = match failures.get(&server) {
-            Some(trouble) => Err(trouble.clone()),
-            None => write(store, question, &look).map_err(|error| {
-                let is_of_server = error.is_temporary() || error.refused;
-                let trouble = Trouble::of(&error.into());
-                failures.extend(is_of_server.then(|| (server, trouble.clone())));
-                trouble
-            }),
-        };
-        if written.is_ok() {
-            announce(question.job, &look, stored.as_deref());
-        }
-        send(written.map_or_else(|trouble| Answer::Failed(key.clone(), trouble), |()| found(key.clone(), &look)));
-    }
+    write_all(store, postponed, send);
     store.close();
     Ok(())
 }
 
-fn found(key: Key, look: &Look) -> Answer {
-    Answer::Found { key, finding: Some(look.finding), asks: look.asks }
+/// Makes the writes of these looks, and answers for them.
+fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Answer)) {
+    // With a random order, no job is always behind one whose write fails.
+    postponed.sort_by_cached_key(|it| (!it.look.asks, jitter(REQUEST_TIMEOUT)));
+    // After a write has got no answer, all further writes to that server would take as long to fail.
+    let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
+    for Postponed { question, look, stored } in postponed {
+        let key = &question.job.key;
+        let server = store.connections().shard_of(key);
+        match failures.get(&server).cloned().map_or_else(|| write(store, question, &look), Err) {
+            Ok(()) => send(conclude(question.job, &look, stored.as_deref())),
+            Err(error) => {
+                if error.is_temporary() {
+                    failures.insert(server, error.clone());
+                }
+                send(Answer::Unwritten(key.clone(), Trouble::of(&about_record(key, error))));
+            }
+        }
+    }
 }
 
 /// Returns the records of these keys, and the time. A key that was never used has an empty record.
-pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
-    let records = store.inspect_all(keys)?;
+///
+/// Some stores refuse all keys for the sake of one. If the caller `may_split` the request, it learns which key that is.
+pub(super) fn read(
+    store: &dyn Store,
+    keys: &[Key],
+    may_split: bool,
+) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
+    let records = match store.inspect_all(keys) {
+        Err(error) if may_split && error.kind() == ErrorKind::Refused => {
+            // If the login is refused, each key would try it again.
+            store.ask_clock()?;
+            keys.iter().map(|key| store.inspect_head(key)).collect()
+        }
+        records => records?,
+    };
     let is_down = records.iter().all(|record| record.as_ref().is_err_and(StoreError::is_temporary));
     if is_down && let Some(Err(error)) = records.first() {
         return Err(error.clone());
     }
     // A store may tell its time only together with a record.
     let has_record = records.iter().any(|record| matches!(record, Ok(Some(_))));
-    let now = if has_record { store.now() } else { store.ask_clock()? };
+    let now = if has_record || records.iter().all(Result::is_err) { store.now() } else { store.ask_clock()? };
     let or_new =
         |(key, record): (&Key, Result<Option<Record>, _>)| Ok(record?.unwrap_or_else(|| Record::new(key.clone())));
     let clocks = Clocks { host: host_time(), store: now, grain: store.clock_grain() };
@@ -244,8 +275,8 @@ fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), Stor
     Ok(())
 }
 
-/// Logs what a look has found besides its work. `stored` is the schedule that the record had.
-fn announce(job: &Job, look: &Look, stored: Option<&Schedule>) {
+/// Logs what a look has found besides its work, and returns the answer. `stored` is the schedule that the record had.
+fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>) -> Answer {
     let key = &job.key;
     let calendar = &job.timetable().calendar;
     match look.notice {
@@ -273,4 +304,5 @@ fn announce(job: &Job, look: &Look, stored: Option<&Schedule>) {
         );
         tell(MessageCode::OtherSchedule, &message);
     }
+    Answer::Found { key: key.clone(), finding: Some(look.finding), asks: look.asks }
 }

@@ -82,7 +82,7 @@ impl Runs {
                     break;
                 };
                 process.has_started |= matches!(news, News::Starting);
-                let has_ended = matches!(news, News::Ended(_));
+                let has_ended = matches!(news, News::Ended { .. });
                 all.push((process.key.clone(), news));
                 if has_ended {
                     return false;
@@ -119,5 +119,7 @@ impl Process {
     fn signal(&self, signal: Signal) {
         // The loop has not waited for this child yet, so the id is still its own.
         let _ = sys::kill(self.pid, signal as i32);
+        // A stopped process would never end.
+        let _ = sys::kill(self.pid, Signal::SIGCONT as i32);
     }
 }

@@ -9,27 +9,26 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 
-use super::file::{Change, CrontabFile, Watch};
+use super::ending::Ending;
+use super::file::CrontabFile;
 use super::job_process::News;
-use super::jobs::{self, Job, Jobs};
-use super::outage::{Outages, Trouble};
+use super::jobs::{Job, Jobs};
+use super::outage::{Kind, Outages, Trouble};
 use super::probe::{Answer, Probe, Question, Situation};
+use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
 use super::tell;
-use crate::child::SAME_SENDER;
 use crate::cli::args;
 use crate::clock::{BootInstant, jitter};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::command::view::messages;
 use crate::config;
-use crate::crontab::Remark;
 use crate::event::Status;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Agenda, Finding};
 use crate::model::{Key, Timestamp};
-use crate::output::Level;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
 
@@ -55,8 +54,6 @@ struct Scheduler<'a> {
     file: CrontabFile,
     watch: Watch,
     jobs: Jobs,
-    /// The messages of the warnings about the loaded file.
-    warnings: Vec<Remark>,
     states: BTreeMap<Key, State>,
     probe: Option<Probe>,
     /// Whether the store has answered any probe, and whether it has answered the last one.
@@ -74,18 +71,12 @@ struct State {
     agenda: Agenda,
     /// Whether the probe has yet to answer for it.
     is_probed: bool,
+    /// Whether its next look is due at once. A run that is on its way may still have found the old obstacle.
+    is_hurried: bool,
     /// When to start a run, if the probe has found it due.
     start_at: Option<BootInstant>,
-    /// The code of the error of its last look or run.
-    trouble: Option<u8>,
-}
-
-/// The state after the first request to end.
-struct Ending {
-    /// The last request, and its time.
-    last: (Signal, BootInstant),
-    /// When to stop the jobs that still run.
-    stop_at: Option<BootInstant>,
+    /// The kind of error of its last look or run.
+    trouble: Option<Kind>,
 }
 
 impl Options {
@@ -113,10 +104,9 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         options,
         global,
         file,
-        watch: Watch::new(text),
+        watch: Watch::new(text, warnings),
         states: jobs.all.iter().enumerate().map(state).collect(),
         jobs,
-        warnings,
         probe: None,
         was_connected: false,
         is_connected: false,
@@ -135,7 +125,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
 
 impl State {
     const fn new(index: usize, now: Timestamp) -> Self {
-        Self { index, agenda: Agenda::new(now), is_probed: false, start_at: None, trouble: None }
+        Self { index, agenda: Agenda::new(now), is_probed: false, is_hurried: false, start_at: None, trouble: None }
     }
 }
 
@@ -153,15 +143,10 @@ impl Scheduler<'_> {
         self.reap();
         let latest = BootInstant::now().after(MAX_SLEEP);
         if let Some(ending) = &mut self.ending {
-            if ending.stop_at.take_if(|at| at.left().is_zero()).is_some() {
-                self.stop_jobs();
-            }
-            let stop_at = self.ending.as_ref().and_then(|ending| ending.stop_at);
+            let stop_at = ending.stop_if_due(&self.runs);
             return (!self.runs.is_empty()).then(|| stop_at.map_or(latest, |at| at.min(latest)));
         }
-        if let Some(change) = self.watch.poll(&self.file) {
-            self.reload(change);
-        }
+        self.reload();
         let next_start = self.start_runs();
         self.end_outages();
         let next_look = self.start_probe();
@@ -171,15 +156,23 @@ impl Scheduler<'_> {
     /// Starts a probe for the jobs whose agendas ask for a look. Returns when the next look is due.
     fn start_probe(&mut self) -> Option<BootInstant> {
         let now = host_time();
-        if self.probe.is_some() || !self.outages.may_log_in(now) {
+        if self.probe.is_some() {
             return None;
         }
         let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
-        for (key, state) in self.states.iter_mut().filter(|(key, it)| it.start_at.is_none() && !asking.contains(key)) {
+        for (key, state) in &mut self.states {
+            if state.start_at.is_some()
+                || asking.contains(key)
+                || !self.outages.allows_look(state.trouble.as_ref(), now)
+            {
+                continue;
+            }
             let job = &self.jobs.all[state.index];
-            debug_assert_eq!(*key, job.key);
+            if mem::take(&mut state.is_hurried) {
+                state.agenda.hurry(now);
+            }
             match state.agenda.next_look(&job.timetable().calendar, now) {
                 Some(at) if at <= now => {
                     state.agenda.postpone(now);
@@ -191,7 +184,11 @@ impl Scheduler<'_> {
             }
         }
         if !questions.is_empty() {
-            let situation = Situation { is_first: !self.was_connected, is_outage: !self.outages.is_empty() };
+            let situation = Situation {
+                is_first: !self.was_connected,
+                is_outage: self.outages.has_any(),
+                refused: self.outages.refused(),
+            };
             self.is_connected = false;
             match Probe::start(&self.jobs.settings, &questions, situation) {
                 Ok(probe) => self.probe = Some(probe),
@@ -226,8 +223,9 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended(Some(trouble)) => self.fail(&key, &trouble),
-                News::Starting | News::Ended(None) => {}
+                News::Ended { trouble: Some(trouble), .. } => self.fail(&key, &trouble),
+                News::Ended { has_run: true, .. } => self.hurry_competitors(&key),
+                News::Starting | News::Ended { .. } => {}
             }
         }
         while let Some(probe) = &mut self.probe
@@ -235,10 +233,7 @@ impl Scheduler<'_> {
         {
             let began = probe.began;
             match answer {
-                Answer::Connected => {
-                    (self.was_connected, self.is_connected) = (true, true);
-                    self.outages.allow_login();
-                }
+                Answer::Connected => (self.was_connected, self.is_connected) = (true, true),
                 Answer::Found { key, finding, asks } => {
                     // A reload may have changed the job.
                     let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
@@ -247,7 +242,13 @@ impl Scheduler<'_> {
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
                 }
-                Answer::Failed(key, trouble) => self.fail(&key, &trouble),
+                Answer::Unread(key, trouble) => {
+                    if trouble.kind.is(Code::Refused) && !mem::replace(&mut probe.is_refused, true) {
+                        self.outages.note_refusal_of_key(host_time());
+                    }
+                    self.fail(&key, &trouble);
+                }
+                Answer::Unwritten(key, trouble) => self.fail(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
             }
         }
@@ -259,20 +260,32 @@ impl Scheduler<'_> {
         }
     }
 
+    /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
+    fn hurry_competitors(&mut self, key: &Key) {
+        let Some(ended) = self.states.get(key).map(|state| &self.jobs.all[state.index]) else { return };
+        for state in self.states.values_mut().filter(|state| self.jobs.all[state.index].competes_with(ended)) {
+            state.is_hurried = true;
+        }
+    }
+
     /// Notes that a look or a run of a job has failed, and plans the next look.
     fn fail(&mut self, key: &Key, trouble: &Trouble) {
         let now = host_time();
         self.outages.note(trouble, now);
         if let Some(state) = self.states.get_mut(key) {
             state.is_probed = false;
-            state.trouble = Some(trouble.code);
-            if trouble.is(Code::Unreachable) { state.agenda.retry(now) } else { state.agenda.postpone(now) }
+            state.trouble = Some(trouble.kind.clone());
+            if trouble.kind.is(Code::Unreachable) || trouble.kind.is(Code::Os) {
+                state.agenda.retry(now);
+            } else {
+                state.agenda.postpone(now);
+            }
         }
     }
 
     /// Notes that the probe has failed for all jobs that it has not answered for.
     fn fail_probe(&mut self, trouble: &Trouble) {
-        if trouble.is(Code::Refused) && !self.is_connected {
+        if trouble.kind.is(Code::Refused) {
             self.outages.note_refused_login(host_time());
         }
         let open: Vec<Key> =
@@ -288,7 +301,8 @@ impl Scheduler<'_> {
             || self.runs.keys(false).next().is_some()
             || self.states.values().any(|state| state.start_at.is_some());
         if self.is_connected && !is_trying {
-            self.outages.end_unless(|code| self.states.values().any(|state| state.trouble == Some(code)), host_time());
+            self.outages
+                .end_unless(|kind| self.states.values().any(|state| state.trouble.as_ref() == Some(kind)), host_time());
         }
     }
 
@@ -317,32 +331,13 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Takes the jobs of a new text, unless that has an error.
-    fn reload(&mut self, Change { text, is_expected }: Change) {
-        let keep = |why: &str| {
-            if is_expected {
-                log_error!(Config, "{why}; the jobs stay as they were");
-            }
-        };
-        let reading = match text {
-            Ok(text) => jobs::read(&text, self.global, Some(&self.jobs)),
-            Err(why) => return keep(&why),
-        };
-        if let [first, rest @ ..] = &reading.errors[..] {
-            let more =
-                if rest.is_empty() { String::new() } else { format!(" ('--dry-run' lists {} more)", rest.len()) };
-            return keep(&(self.file.describe(first) + &more));
-        }
-        let Some(jobs) = reading.jobs else { return };
-        // The numbers of lines change with each edit.
-        let subject = |warning: &Remark| warning.message.split(" (also in line").next().map(String::from);
-        let known: BTreeSet<_> = self.warnings.iter().map(subject).collect();
-        let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&subject(it))).cloned().collect();
-        self.file.report(&new, Level::Warn);
-        self.warnings = reading.warnings;
+    /// Takes the jobs of a changed file.
+    fn reload(&mut self) {
+        let Some(Reloaded { jobs, is_expected }) = self.watch.poll(&self.file, self.global, &self.jobs) else { return };
         self.replace_jobs(jobs);
         if is_expected {
             self.outages.allow_login();
+            self.states.values_mut().for_each(|state| state.is_hurried |= state.trouble.is_some());
             self.tell_loaded();
         }
     }
@@ -382,38 +377,12 @@ impl Scheduler<'_> {
         );
     }
 
-    /// Starts nothing more after the first request to end, and stops the running jobs after a further one.
+    /// Starts nothing more after the first request to end.
     fn end_by(&mut self, signal: Signal) {
-        let now = BootInstant::now();
         if let Some(ending) = &mut self.ending {
-            // timeout(1) signals dlock and then its group, and that is one request.
-            let (last, at) = mem::replace(&mut ending.last, (signal, now));
-            if last != signal || now.since(at) >= SAME_SENDER {
-                ending.stop_at = Some(now);
-            }
-            return;
+            return ending.repeat(signal);
         }
-        let stop_after = self.options.stop_after;
-        self.ending = Some(Ending { last: (signal, now), stop_at: stop_after.map(|span| now.after(span)) });
         self.probe.iter_mut().for_each(Probe::kill);
-        self.runs.halt();
-        let message = match (self.running_jobs(), stop_after) {
-            (None, _) => "ending; no job runs".into(),
-            (Some(jobs), None) => format!("ending, but waiting for {jobs}; a second signal stops the jobs"),
-            (Some(jobs), Some(span)) => format!("ending, but waiting up to {} for {jobs}", messages::span(span)),
-        };
-        tell(MessageCode::Stopping, &message);
-    }
-
-    fn stop_jobs(&self) {
-        self.runs.stop();
-        if let Some(jobs) = self.running_jobs() {
-            log_warn!(Stopping, "stopping {jobs}");
-        }
-    }
-
-    fn running_jobs(&self) -> Option<String> {
-        let names: Vec<String> = self.runs.keys(true).map(|key| format!("'{key}'")).collect();
-        (!names.is_empty()).then(|| names.join(", "))
+        self.ending = Some(Ending::begin(signal, self.options.stop_after, &mut self.runs));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
+use std::time::Duration;
 
 use memchr::memmem;
 use nix::unistd::User;
@@ -13,6 +14,7 @@ use crate::command::run::Search;
 use crate::config::slips::Slip;
 use crate::config::{self, Overrides};
 use crate::crontab::{Entry, Remark, Variable};
+use crate::job::Rule;
 
 /// The variables of dlock that may differ from job to job.
 pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
@@ -44,8 +46,21 @@ impl Slips {
                 "the command ends with '&', so it runs outside the lock and never fails; remove the '&'",
             );
         }
+        let has = |words: &str| memmem::find(command, words.as_bytes()).is_some();
+        if has("dlock run") && (has("--schedule") || has("--once-per")) {
+            self.add(entry.line, "the command has a schedule of its own; keep only what 'dlock run' starts, and name the job after its key");
+        }
         if run.key.to_string_lossy().contains(['%', '$', '`']) {
             self.add(entry.line - 1, "dlock expands only '%H' in a name; write that for the name of the host");
+        }
+    }
+
+    /// Notes a job whose window has no room for its second attempt.
+    pub(super) fn check_retries(&mut self, entry: &Entry, rule: &Rule, retry_after: Option<Duration>) {
+        let Rule::Scheduled(timetable) = rule else { return };
+        let window = timetable.limits.start_within();
+        if timetable.limits.attempts > Some(1) && window.is_some() && retry_after >= window {
+            self.add(entry.line - 1, "no retry can start in time; make '--retry-after' shorter than '--start-within'");
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) use self::dry_run::program::{Search, check as check_program};
 pub(super) use self::open::Supervision;
 use self::outage::Window;
 pub(super) use self::plan::Plan;
-pub(super) use self::report::{RunReport, with_report};
+pub(super) use self::report::{RunReport, check_file as check_report_file, with_report};
 use super::lease::acquire::release_all;
 use super::lease::skip::Skip;
 use crate::cli::args;

@@ -102,7 +102,7 @@ pub(in crate::command) fn with_report(
 }
 
 /// Fails if a report cannot be written to this file. Creates nothing.
-pub(super) fn check_file(file: &OsStr) -> Result<(), ExitError> {
+pub(in crate::command) fn check_file(file: &OsStr) -> Result<(), ExitError> {
     Destination::find(file).and_then(Destination::check_rights).map_err(|error| unwritable(Path::new(file), &error))
 }
 

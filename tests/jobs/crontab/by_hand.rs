@@ -33,7 +33,7 @@ fn a_run_by_hand_takes_the_keys_of_its_job_and_replaces_no_holder() {
     let holder = store.hold("db");
     run("k").says(75, &["'db' is held by"]);
     holder.finish().is(0, "", "");
-    run("k").is(3, "", "");
+    run("k").says(3, &["'k' has failed: exit 3"]);
     run("kk").says(64, &["has no job 'kk'; did you mean 'k'?"]);
 }
 
@@ -42,7 +42,7 @@ fn a_trial_by_hand_does_not_make_a_new_job_due() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "12:00");
     hosts.write(&format!("# dlock: k --attempts 3 --retry-after 0\n0 3 * * * {NOTE}; false\n"));
-    hosts.run(&["cron", "crontab", "--run", "k"]).says(1, &["does not know the job 'k'"]);
+    hosts.run(&["cron", "crontab", "--run", "k", "-q"]).says(1, &["does not know the job 'k'"]);
     let _running = hosts.start("web1");
     hosts.await_due("k", "2025-03-02T03:00");
     assert_eq!(starts(&store), ["k 03:00 1"]);

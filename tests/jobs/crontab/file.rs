@@ -27,6 +27,7 @@ fn each_error_has_its_line_and_its_remedy() {
         ("@daily true\n# dlock: --attempts 3", "the name of the job is missing"),
         ("@daily true\n# dlock: l --note 'open", "a quote is not closed"),
         ("@daily true\nDLOCK_OPTIONS=--slots 2", "'--slots' does not fit"),
+        ("DLOCK_OPTIONS=--max-run", "a value is required for '--max-run"),
         ("CRON_TZ=Mars/Olympus", "'Mars/Olympus'"),
         ("DLOCK_STORE=file:/other", "before the first job"),
         ("export A=b", "no 'export'"),
@@ -72,7 +73,8 @@ fn a_file_that_cannot_be_a_crontab_is_refused() {
 fn each_kind_of_slip_gets_one_warning() {
     let store = Store::new();
     let text = "MAILTO=a\nMAILTO=b\nDLOCK_TTL=1m\n# dlock: a\n@daily true &\n# dlock: b\n@daily true &>log\n# dlock: c@%h\n\
-                @daily true &>log &\nSHELL=/bin/bash\n# dlock: d\n@daily true &>log\n# dlock: far\n\n";
+                @daily true &>log &\nSHELL=/bin/bash\n# dlock: d\n@daily true &>log\n# dlock: far\n# a note\n\
+                # dlock: e --attempts 2 --start-within 1m\n@daily echo dlock run --once-per day\n";
     let done = check(&store, text, &["--dry-run", "-q"]);
     let expected = [
         ("1", "ignores MAILTO; the output of the jobs goes to its own (also in line 2)"),
@@ -81,6 +83,8 @@ fn each_kind_of_slip_gets_one_warning() {
         ("7", "2>&1' (also in line 9)"),
         ("8", "only '%H'"),
         ("13", "belongs to no job"),
+        ("15", "no retry can start in time"),
+        ("16", "a schedule of its own"),
     ];
     assert_eq!((done.status.code(), done.stderr.lines().count()), (Some(0), expected.len()), "{done:#?}");
     for ((line, words), message) in expected.iter().zip(done.stderr.lines()) {
@@ -172,9 +176,10 @@ fn a_dry_run_looks_for_commands_as_their_shell_would() {
 #[cfg(feature = "redis")]
 fn no_message_has_the_password_in_the_file() {
     let store = Store::new();
-    let url = format!("redis+unix://:secret@{}", store.path("gone").display());
+    let url = format!("redis://:secret@{}:1", crate::support::address::new_host());
     let done = check(&store, &format!("DLOCK_STORE={url}\n{JOB}"), &["--dry-run", "--store-timeout", "100ms"]);
     assert!(!done.status.success() && !done.stderr.contains("secret"), "{done:#?}");
+    assert!(done.stderr.contains("all users can read the password in 'crontab'"), "{done:#?}");
     let done = check(&store, "# dlock: k redis://:secret@host\n@daily true\n", &[]);
     assert!(done.status.code() == Some(78) && !done.stderr.contains("secret"), "{done:#?}");
 }
@@ -211,4 +216,11 @@ fn the_variables_of_the_file_reach_only_the_command() {
     let (before, after) = output.split_once("T00:00:00+00:00").expect("the schedule is in UTC");
     assert!(before.starts_with(&format!("/bin/bash| $HOME||yes|k@{}|20", host_name())), "{output}");
     assert_eq!(after, format!("||/nowhere|100%\n{}\n", store.dir.path().display()));
+}
+
+#[test]
+fn a_job_does_not_get_the_login_shell_of_dlock() {
+    let store = Store::new();
+    write(&store, &format!("DLOCK_STORE={}\n# dlock: k\n@daily echo $0 $SHELL\n", store.url()));
+    finish(cron(&store, &["--run", "k"]).env("SHELL", "/sbin/nologin")).is(0, "/bin/sh /bin/sh\n", "");
 }

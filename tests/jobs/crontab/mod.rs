@@ -10,7 +10,8 @@ mod reload;
 mod signals;
 mod times;
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::SystemTime;
 
@@ -31,6 +32,7 @@ const HOLD: &str = "touch hold; echo ready; while [ -e hold ]; do sleep 0.05; do
 fn write(store: &Store, text: &str) {
     let new = store.path("new-crontab");
     fs::write(&new, text).expect("a file");
+    fs::set_permissions(&new, Permissions::from_mode(0o644)).expect("it is ours");
     File::open(&new).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)).expect("it is ours");
     fs::rename(new, store.path("crontab")).expect("it is ours");
 }

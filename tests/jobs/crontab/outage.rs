@@ -140,3 +140,25 @@ fn no_process_has_the_url_in_its_arguments(store: &Store) {
     let arguments = fs::read_to_string(format!("/proc/{process}/cmdline")).expect("it runs").replace('\0', " ");
     assert!(arguments.starts_with("dlock run k --schedule=") && !arguments.contains("redis"), "{arguments}");
 }
+
+#[test(quick(redis), calm)]
+fn a_key_that_is_refused_or_damaged_is_named_and_stops_no_other_job() {
+    on_own_server(|store| {
+        let server = store.server();
+        server.ask(&["ACL", "SETUSER", "app", "on", ">app", "~dlock:{[^o]*", "~dlock:[^{]*", "&*", "+@all"]);
+        for key in ["damaged1", "damaged2"] {
+            server.ask(&["SET", &format!("dlock:{{{key}}}:record"), "text"]);
+        }
+        let hosts = Hosts::at(store, "02:58");
+        let job = |name| format!("# dlock: {name}\n0 3 * * * {NOTE}\n");
+        let jobs = ["damaged1", "damaged2", "job", "other"].map(job).concat();
+        hosts.write(&format!("DLOCK_STORE={}\n{jobs}", server.url().replace("//", "//app:app@")));
+        let running = hosts.start_without_store("web1");
+        running.await_log(OUTAGE);
+        hosts.set("03:00");
+        running.await_log("'job' has succeeded");
+        hosts.pass("03:01", &[&running]);
+        let counts = ["'damaged1'", "'damaged2'", "'other'"].map(|key| running.count(key));
+        assert_eq!((counts, running.count(END)), ([1, 1, 1], 0), "{}", running.log());
+    });
+}

@@ -119,3 +119,14 @@ fn process_1_reaps_orphans_and_ends_after_its_jobs() {
     let_job_end(&store);
     assert!(running.ends().ends_with(": exit 3\n"));
 }
+
+#[test]
+fn a_job_whose_process_is_frozen_is_stopped_too() {
+    let store = Store::new();
+    write(&store, &due_job(&store, "k", HOLD));
+    let running = Loop::start(&store, &["--stop-after", "0"]);
+    running.await_output("ready");
+    let process = store.status("k")["holders"][0]["pid"].as_i64().and_then(|pid| pid.try_into().ok()).expect("it runs");
+    kill(Pid::from_raw(process), nix::sys::signal::Signal::SIGSTOP).expect("it runs");
+    assert!(running.stop().ends_with(": it was stopped\n"));
+}

@@ -99,11 +99,9 @@ fn the_retry_comes_after_a_minute_on_another_host() {
     let loops = [hosts.start("web1"), hosts.start("web2")];
     let attempts = || loops.each_ref().map(|running| running.count("'k' has failed"));
     hosts.pass("03:00", &loops.each_ref());
-    // The trace of a skipped run follows its request for a turn.
-    wait_for("both hosts to ask", || {
-        let history = hosts.run(&["history", "k"]).stdout;
-        attempts().contains(&1) && history.contains("web1") && history.contains("web2")
-    });
+    let has_asked =
+        || fs::read(store.key_file("k")).is_ok_and(|it| String::from_utf8_lossy(&it).contains("untried asked"));
+    wait_for("a failure, and the other host to ask", || attempts().contains(&1) && has_asked());
     assert_eq!(starts(&store), ["k 03:00 1"]);
     hosts.set("03:03");
     wait_for("the retry", || attempts().iter().sum::<usize>() == 2);
@@ -151,7 +149,7 @@ fn a_store_that_loses_an_attempt_gets_no_further_one_for_that_time() {
     hosts.write(&format!("# dlock: k --attempts 9\n0 3,4 * * * {NOTE}; false\n"));
     let running = hosts.start("web1");
     hosts.pass("03:00", &[&running]);
-    wait_for("the look after the failure", || hosts.run(&["history", "k"]).stdout.contains("skipped"));
+    running.await_log("'k' has failed");
     fs::remove_file(store.key_file("k")).expect("it is there");
     hosts.pass("03:05", &[&running]);
     running.await_log("the store has lost the record of 'k', which had an attempt for 2025-03-01T03:00");
@@ -160,4 +158,71 @@ fn a_store_that_loses_an_attempt_gets_no_further_one_for_that_time() {
     hosts.set("04:00");
     running.await_count("'k' has failed", 2);
     assert_eq!((starts(&store), running.count("has lost")), (vec!["k 03:00 1".into(), "k 04:00 1".into()], 1));
+}
+
+#[test]
+fn a_clock_that_was_far_ahead_costs_no_run_after_it_is_corrected() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write("");
+    let running = hosts.start("web1");
+    for minute in ["03:00", "23:00", "03:01", "03:02"] {
+        hosts.pass(minute, &[&running]);
+    }
+    assert_eq!(running.count("has lost"), 0);
+}
+
+#[test]
+fn a_time_that_an_earlier_run_keeps_out_is_logged_once() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: often\n* * * * * {HOLD}\n# dlock: rare\n0,20 * * * * {HOLD}\n"));
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_output("often: ready");
+    running.await_output("rare: ready");
+    let refuse = |minute, key| {
+        hosts.pass(minute, &[&running]);
+        wait_for("the refusal", || hosts.run(&["history", key]).stdout.contains("skipped"));
+    };
+    refuse("03:01", "often");
+    hosts.pass("03:02", &[&running]);
+    running.await_log("'often' has not started for 2025-03-01T03:01");
+    refuse("03:20", "rare");
+    hosts.pass("03:31", &[&running]);
+    running.await_log("'rare' has not started for 2025-03-01T03:20");
+    assert_eq!(running.count("has not started"), 2, "{}", running.log());
+}
+
+#[test]
+fn an_overdue_job_that_was_moved_starts_after_a_restart_within_its_new_window() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:00");
+    for (time, hour) in [("02:00", 3), ("05:00", 6), ("06:01", 6)] {
+        hosts.set(time);
+        hosts.write(&format!("# dlock: k\n0 {hour} * * * {NOTE}\n"));
+        let running = hosts.start(&format!("at{time}"));
+        match time {
+            "02:00" => hosts.await_due("k", "2025-03-01T03:00"),
+            "05:00" => running.await_log("in place of"),
+            _ => running.await_log("'k' has succeeded"),
+        }
+    }
+    assert_eq!(starts(&store), ["k 06:00 1"]);
+}
+
+#[test]
+fn jobs_with_a_common_key_follow_each_other_within_their_minute() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let job = |number| format!("# dlock: job{number}\n0 3 * * * {NOTE}; while [ -e hold ]; do sleep 0.05; done\n");
+    hosts.write(&format!("DLOCK_OPTIONS=--also db\n{}DLOCK_OPTIONS=\n", [1, 2, 3].map(job).concat()));
+    fs::write(store.path("hold"), "").expect("a file");
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    let is_refused = |key: &&str| hosts.run(&["history", key]).stdout.contains("skipped");
+    wait_for("two refusals", || ["job1", "job2", "job3"].into_iter().filter(is_refused).count() == 2);
+    fs::remove_file(store.path("hold")).expect("it is there");
+    wait_for("all jobs", || starts(&store).len() == 3);
+    assert!(!running.log().contains("T03:01"), "{}", running.log());
 }

@@ -1,0 +1,123 @@
+//! Notices that the crontab has changed, and loads it again. A file with an error leaves the jobs as they are.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::file::{CrontabFile, SETTLING};
+use super::jobs::{self, Jobs};
+use crate::cli::args;
+use crate::clock::BootInstant;
+use crate::codes::log_error;
+use crate::crontab::Remark;
+use crate::output::Level;
+
+/// How often the loop reads the file.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often the loop loads an unchanged file. The rules of its time zones may have changed.
+const REFRESH: Duration = Duration::from_secs(3600);
+
+/// The text of the file, or why it cannot be read.
+type Text = Result<Vec<u8>, String>;
+
+/// Reads a file again and again.
+pub(super) struct Watch {
+    /// The last text that has counted.
+    known: Text,
+    /// A text that has been read only once.
+    candidate: Option<Text>,
+    /// The warnings about the loaded text. They are not printed again.
+    warnings: Vec<Remark>,
+    next_read: BootInstant,
+    next_refresh: BootInstant,
+    /// Whether the user has asked for a reload.
+    is_requested: bool,
+}
+
+/// The jobs of a file that was loaded again.
+pub(super) struct Reloaded {
+    pub(super) jobs: Jobs,
+    /// Whether the user expects a message, because of an edit or a signal.
+    pub(super) is_expected: bool,
+}
+
+impl Watch {
+    /// Begins to watch a file whose `text` was loaded with these `warnings`.
+    pub(super) fn new(text: Vec<u8>, warnings: Vec<Remark>) -> Self {
+        let now = BootInstant::now();
+        Self {
+            known: Ok(text),
+            candidate: None,
+            warnings,
+            next_read: now.after(INTERVAL),
+            next_refresh: now.after(REFRESH),
+            is_requested: false,
+        }
+    }
+
+    /// Makes the file count as changed, and reads it at once.
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+        if self.candidate.is_none() {
+            self.next_read = BootInstant::now();
+        }
+    }
+
+    pub(super) const fn next_read(&self) -> BootInstant {
+        self.next_read
+    }
+
+    /// Reads the file if it is time for that. Returns the jobs that replace the `loaded` ones.
+    pub(super) fn poll(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Option<Reloaded> {
+        let is_expected = self.read(file)?;
+        match self.load(file, global, loaded) {
+            Ok(jobs) => return Some(Reloaded { jobs, is_expected }),
+            Err(why) if is_expected => log_error!(Config, "{why}; the jobs stay as they were"),
+            Err(_) => {}
+        }
+        None
+    }
+
+    /// Takes a text as known once two reads have found it. Returns `None` until then, and else whether it is news.
+    fn read(&mut self, file: &CrontabFile) -> Option<bool> {
+        let now = BootInstant::now();
+        if now < self.next_read {
+            return None;
+        }
+        self.next_read = now.after(INTERVAL);
+        let text = if file.is_stream() { self.known.clone() } else { file.read().map_err(|it| it.error.to_string()) };
+        let is_expected = self.is_requested || text != self.known;
+        let candidate = self.candidate.take();
+        if !is_expected && now < self.next_refresh {
+            return None;
+        }
+        if candidate.as_ref() != Some(&text) {
+            self.candidate = Some(text);
+            self.next_read = BootInstant::now().after(SETTLING);
+            return None;
+        }
+        self.known = text;
+        self.next_refresh = now.after(REFRESH);
+        self.is_requested = false;
+        Some(is_expected)
+    }
+
+    /// Returns the jobs in the known text, and prints its new warnings. The error is the first one of the text.
+    fn load(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Result<Jobs, String> {
+        let reading = jobs::read(self.known.as_ref()?, global, Some(loaded));
+        match &reading.errors[..] {
+            [] => {}
+            [only] => return Err(file.describe(only)),
+            [first, rest @ ..] => {
+                return Err(format!("{} ('--dry-run' lists {} more)", file.describe(first), rest.len()));
+            }
+        }
+        // The numbers of lines change with each edit.
+        let subject = |warning: &Remark| warning.message.split(" (also in line").next().map(String::from);
+        let known: BTreeSet<_> = self.warnings.iter().map(subject).collect();
+        let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&subject(it))).cloned().collect();
+        file.report(&new, Level::Warn);
+        self.warnings = reading.warnings;
+        Ok(reading.jobs.expect("a file without errors has a store"))
+    }
+}
