@@ -128,8 +128,9 @@ impl<'a> Past<'a> {
     fn is_stored(self, stint: &Stint, time: Timestamp, moment: Timestamp) -> bool {
         let same =
             self.contacts_until(moment).take_while(|contact| self.stint(contact.stint).schedule == stint.schedule);
-        // A record cannot show that a job was due at a time that the store has not reached.
-        time <= moment && same.into_iter().any(|contact| !contact.asks && contact.at < time && contact.time < time)
+        // The loop looks for a past time only when it loads the line. No record shows a time that the store has not reached then.
+        stint.load.is_some_and(|load| time <= self.stint(load).span.start)
+            && same.into_iter().any(|contact| !contact.asks && contact.at < time && contact.time < time)
     }
 
     /// Returns whether the store has lost an attempt that counts for this time. A loop that has seen it must give up.
@@ -327,7 +328,15 @@ fn needless_look(past: Past) -> Option<Timestamp> {
     let successes = past.log.attempts.iter().filter(|attempt| attempt.is_success);
     let mut done: BTreeMap<_, _> =
         successes.rev().map(|success| ((success.stint, success.time), success.held.start)).collect();
-    let errors: BTreeSet<_> = past.log.errors.iter().map(|(moment, host)| (*host, *moment)).collect();
+    let mut errors: BTreeSet<_> = past.log.errors.iter().map(|(moment, host)| (*host, *moment)).collect();
+    // An edit is complete only when the last run of the old schedule has ended. That run may store its schedule again.
+    let runs = past.log.contacts.iter().filter(|contact| !contact.is_look).map(|contact| (contact.stint, contact.at));
+    for (old, end) in runs.chain(past.log.attempts.iter().map(|attempt| (attempt.stint, attempt.held.end))) {
+        let Stint { host, schedule, .. } = *past.stint(old);
+        if past.loops().any(|new| new.host == host && new.schedule != schedule && new.span.contains(&end)) {
+            errors.insert((host, end));
+        }
+    }
     for contact in &past.log.contacts {
         let key = (contact.stint, contact.time);
         let host = past.stint(contact.stint).host;
