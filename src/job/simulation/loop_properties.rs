@@ -276,8 +276,13 @@ fn early_retry(past: Past) -> Option<Timestamp> {
 fn successors<'a>(past: Past<'a>, failure: &Attempt, span: &Range<Timestamp>) -> impl Iterator<Item = &'a Stint> {
     let count = past.used_attempts(failure);
     let time = failure.time;
+    // A host with a third schedule may try a time for which an earlier success counts in the schedule of a loop.
+    let earlier = past.attempts_until(failure.held.start);
+    let is_done =
+        move |stint| earlier.iter().any(|run| run.is_success && past.counts_for(run, past.times(stint), time));
     past.loops().filter(move |stint| {
         count < attempts(stint)
+            && !is_done(stint)
             && past.may_start(stint, time, span)
             && !past.has_lost(stint, time, span.end)
             && (stint.loaded_at < time || past.is_stored(stint, time, span.end))

@@ -351,6 +351,8 @@ impl<'a> Loops<'a> {
                 self.log.kinds.insert("passed turn");
                 finding.map(|finding| finding.passed(own_start))
             }
+            // A run whose clock is far ahead ends with an error.
+            (_, None) => return self.report_error(stint),
             _ => finding,
         };
         self.report(stint, finding);
