@@ -37,6 +37,8 @@ pub(crate) struct Agenda {
     seen: Option<Seen>,
     /// The scheduled time of the last finding.
     looked_for: Option<Timestamp>,
+    /// The last scheduled time for which the loop has stopped asking.
+    given_up: Option<Timestamp>,
     /// When to look at the record. It is `None` once the job is done, or no start is possible.
     next_look: Option<Timestamp>,
 }
@@ -90,7 +92,7 @@ pub(crate) enum Notice {
 impl Agenda {
     /// Returns the agenda of a schedule that is loaded `now`. Its first look stores the schedule.
     pub(crate) const fn new(now: Timestamp) -> Self {
-        Self { loaded_at: now, now, latest: None, seen: None, looked_for: None, next_look: Some(now) }
+        Self { loaded_at: now, now, latest: None, seen: None, looked_for: None, given_up: None, next_look: Some(now) }
     }
 
     /// Returns when to look at the record next. At the latest, that is the next scheduled time.
@@ -133,7 +135,9 @@ impl Agenda {
     pub(crate) fn learn(&mut self, finding: Finding, calendar: &Calendar, now: Timestamp) {
         self.next_look(calendar, now);
         let attempt = finding.attempt.map(|fence| Seen { time: finding.time, is_lost: false, fence });
-        self.seen = self.seen_at(finding.store_time).max(attempt).max(finding.lost);
+        self.forget_future(finding.store_time);
+        self.seen = self.seen.max(attempt).max(finding.lost);
+        self.given_up = finding.next_look.map_or(Some(finding.time), |_| self.given_up);
         self.looked_for = Some(finding.time);
         if self.latest.is_some_and(|latest| latest.time == finding.time) {
             self.next_look = finding.next_look;
@@ -144,9 +148,13 @@ impl Agenda {
         }
     }
 
-    /// Returns what the loop has seen, unless the store ignores that now, because a clock was far ahead then.
-    fn seen_at(&self, store_time: Timestamp) -> Option<Seen> {
-        self.seen.filter(|seen| seen.time.since(store_time) <= MAX_AHEAD)
+    /// Forgets an attempt that the store ignores now, because a clock was far ahead then.
+    ///
+    /// That attempt has replaced all that was known about the present time. So the job counts as just loaded.
+    fn forget_future(&mut self, store_time: Timestamp) {
+        if self.seen.take_if(|seen| seen.time.since(store_time) > MAX_AHEAD).is_some() {
+            self.loaded_at = self.now;
+        }
     }
 
     /// Returns the scheduled time before `time` if it is the first of a row without an attempt, and was open until its end.
@@ -180,8 +188,8 @@ impl Agenda {
             return Some(Look { finding, asks: finding.next_look.is_some(), schedule, mark: None, notice: None });
         };
 
-        let seen = self.seen_at(clocks.store);
-        let lost = seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
+        self.forget_future(clocks.store);
+        let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
         if lost.is_some() || time <= self.loaded_at {
             let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
             if lost.is_some() || !is_open(job, timetable, &schedule, time) {
@@ -194,8 +202,10 @@ impl Agenda {
                 return Some(Look { finding: settled, asks: false, schedule, mark: None, notice });
             }
         }
-        let is_missed = finding.next_look.is_none() && finding.attempt.is_none();
-        let notice = if is_missed { Some(time) } else { self.passed_over(job, timetable, time) }.map(Notice::Missed);
+        let is_missed = finding.next_look.is_none() && finding.attempt.is_none() && self.given_up != Some(time);
+        let missed = if is_missed { Some(time) } else { self.passed_over(job, timetable, time) };
+        // A user who has paused the job knows why it does not start.
+        let notice = missed.filter(|_| record.pauses().next().is_none()).map(Notice::Missed);
         if finding.next_look.is_some() && matches!(decision.verdict, Verdict::Due) && !is_running(job, finding) {
             return Some(Look { finding, asks: true, schedule: None, mark: None, notice });
         }

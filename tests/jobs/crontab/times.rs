@@ -161,15 +161,20 @@ fn a_store_that_loses_an_attempt_gets_no_further_one_for_that_time() {
 }
 
 #[test]
-fn a_clock_that_was_far_ahead_costs_no_run_after_it_is_corrected() {
+fn after_a_clock_was_far_ahead_the_jobs_go_on_and_repeat_nothing() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "02:59");
-    hosts.write("");
+    hosts.write(&format!("# dlock: k --attempts 2\n0 3,23 * * * {NOTE}\n"));
     let running = hosts.start("web1");
-    for minute in ["03:00", "23:00", "03:01", "03:02"] {
+    for (count, minute) in (1..).zip(["03:00", "23:00"]) {
         hosts.pass(minute, &[&running]);
+        running.await_count("'k' has succeeded", count);
     }
-    assert_eq!(running.count("has lost"), 0);
+    hosts.set("05:00");
+    hosts.await_due("tick@web1", "2025-03-01T05:01");
+    hosts.pass("05:01", &[&running]);
+    hosts.pass("05:02", &[&running]);
+    assert_eq!((starts(&store).len(), running.count("has lost")), (2, 0), "{}", running.log());
 }
 
 #[test]
