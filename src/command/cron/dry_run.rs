@@ -80,7 +80,7 @@ fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for part in jobs.all.chunks(probe::KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|job| job.key.clone()).collect();
-        let (records, clocks) = retry(settings, store, || probe::read(store, &keys, true))?;
+        let (records, clocks) = retry(settings, store, || probe::read(store, &keys))?;
         for (job, record) in part.iter().zip(records) {
             table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }

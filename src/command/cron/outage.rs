@@ -1,6 +1,6 @@
 //! Logs each outage of the store once, and its end, however many jobs and minutes it has.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -28,39 +28,34 @@ pub(super) struct Trouble {
 pub(super) struct Kind {
     /// The exit code that a run would have.
     code: u8,
-    /// The key, if only its record is damaged.
-    record: Option<Key>,
+    scope: Scope,
 }
 
-/// The outages that go on.
+/// What has failed.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Scope {
+    Login,
+    /// The requests for some or all jobs.
+    Jobs,
+    /// The record of one job, which is damaged.
+    Record(Key),
+}
+
+/// The outages that go on, each with its beginning.
 #[derive(Default)]
-pub(super) struct Outages {
-    kinds: BTreeSet<Kind>,
-    /// Since when the store itself has had an outage.
-    since: Option<Timestamp>,
-    refusal: Option<Refusal>,
-}
+pub(super) struct Outages(BTreeMap<Kind, Timestamp>);
 
-/// The last probe whose reads the store has refused.
-#[derive(Clone, Copy)]
-struct Refusal {
-    at: Timestamp,
-    delay: Duration,
-    what: Refused,
-}
-
-/// What a store has refused.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refused {
-    /// All of a probe. That is probably its login.
-    All,
-    /// Some keys, or the login at one server of a group.
-    Keys,
-}
+/// A delay that doubles with each refusal. By default there is none.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Backoff(Option<(Timestamp, Duration)>);
 
 impl Kind {
     pub(super) fn is(&self, code: Code) -> bool {
         self.code == code.number()
+    }
+
+    const fn is_of_store(&self) -> bool {
+        !matches!(self.scope, Scope::Record(_))
     }
 }
 
@@ -74,7 +69,7 @@ pub(super) fn about_record(key: &Key, mut error: StoreError) -> ExitError {
 
 impl Trouble {
     pub(super) const fn new(code: Code, message: String) -> Self {
-        Self { kind: Kind { code: code.number(), record: None }, message }
+        Self { kind: Kind { code: code.number(), scope: Scope::Jobs }, message }
     }
 
     pub(super) fn of(error: &ExitError) -> Self {
@@ -86,8 +81,18 @@ impl Trouble {
     pub(super) fn of_record(key: &Key, error: StoreError) -> Self {
         let is_damaged = !error.is_temporary() && matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted);
         let mut trouble = Self::of(&about_record(key, error));
-        trouble.kind.record = is_damaged.then(|| key.clone());
+        if is_damaged {
+            trouble.kind.scope = Scope::Record(key.clone());
+        }
         trouble
+    }
+
+    /// Marks a refusal as that of a whole probe. It is another outage than that of a key which is always refused.
+    pub(super) fn of_probe(mut self) -> Self {
+        if self.kind.is(Code::Refused) {
+            self.kind.scope = Scope::Login;
+        }
+        self
     }
 
     /// Prints the error, followed by a `consequence`.
@@ -99,66 +104,45 @@ impl Trouble {
 
 impl Outages {
     /// Returns whether the store itself is known to fail.
-    pub(super) const fn has_any(&self) -> bool {
-        self.since.is_some()
+    pub(super) fn has_any(&self) -> bool {
+        self.0.keys().any(Kind::is_of_store)
     }
 
     /// Logs a trouble, unless its outage is known.
     pub(super) fn note(&mut self, trouble: &Trouble, now: Timestamp) {
-        if trouble.kind.record.is_none() {
-            self.since.get_or_insert(now);
-        }
-        if self.kinds.insert(trouble.kind.clone()) {
+        self.0.entry(trouble.kind.clone()).or_insert_with(|| {
             trouble.report("; dlock keeps trying");
-        }
+            now
+        });
     }
 
-    /// Forgets the outages that no job `has` any more, and logs the end of the last one. The store must have answered.
+    /// Forgets the outages that no job `has` any more, and logs their end. The store must have answered.
     pub(super) fn end_unless(&mut self, has: impl Fn(&Kind) -> bool, now: Timestamp) {
-        self.kinds.retain(has);
-        if self.kinds.iter().all(|kind| !kind.is(Code::Refused)) {
-            self.refusal = None;
-        }
-        if let Some(since) = self.since.take_if(|_| self.kinds.iter().all(|kind| kind.record.is_some())) {
-            let message = format!("the store works again, after {}", messages::span(now.since(since)));
+        let beginnings = |is_over: bool| {
+            let of_store = self.0.iter().filter(|(kind, _)| kind.is_of_store() && has(kind) != is_over);
+            of_store.map(|(_, began)| *began).collect::<BTreeSet<_>>()
+        };
+        // If another error has taken the place of the first one, the end of that error is the news.
+        if let Some(began) = beginnings(true).first().filter(|began| beginnings(false).last() < Some(began)) {
+            let message = format!("the store works again, after {}", messages::span(now.since(*began)));
             output::print_always(Level::Info, MessageCode::StoreBack, &message);
         }
+        self.0.retain(|kind, _| has(kind));
+    }
+}
+
+impl Backoff {
+    pub(super) fn double(&mut self, now: Timestamp) {
+        let delay = self.0.map_or(FIRST_LOGIN_DELAY, |(_, last)| (last * 2).min(MAX_LOGIN_DELAY));
+        self.0 = Some((now, delay));
     }
 
-    /// Doubles the delay before the next look at any job.
-    pub(super) fn note_refused_login(&mut self, now: Timestamp) {
-        self.note_refusal(Refused::All, now);
+    pub(super) const fn has_begun(self) -> bool {
+        self.0.is_some()
     }
 
-    /// Doubles the delay before the next look at the refused jobs. Call this before [`Self::note`].
-    pub(super) fn note_refusal_of_key(&mut self, now: Timestamp) {
-        // What seemed to be a refused login has been logged without the name of the job.
-        if self.refused() == Some(Refused::All) {
-            self.kinds.retain(|kind| !kind.is(Code::Refused));
-        }
-        self.note_refusal(Refused::Keys, now);
-    }
-
-    fn note_refusal(&mut self, what: Refused, now: Timestamp) {
-        let delay = self.refusal.map_or(FIRST_LOGIN_DELAY, |last| (last.delay * 2).min(MAX_LOGIN_DELAY));
-        self.refusal = Some(Refusal { at: now, delay, what });
-    }
-
-    pub(super) fn refused(&self) -> Option<Refused> {
-        self.refusal.map(|last| last.what)
-    }
-
-    /// Ends that delay, because the user may have corrected the login.
-    pub(super) fn allow_login(&mut self) {
-        self.refusal =
-            self.refusal.map(|last| Refusal { at: Timestamp::default(), delay: FIRST_LOGIN_DELAY / 2, ..last });
-    }
-
-    /// Returns whether a job whose last look had this `trouble` may have another one.
-    pub(super) fn allows_look(&self, trouble: Option<&Kind>, now: Timestamp) -> bool {
-        let Some(Refusal { at, delay, what }) = self.refusal else { return true };
-        let is_refused = what == Refused::All || trouble.is_some_and(|kind| kind.is(Code::Refused));
+    pub(super) fn is_over(self, now: Timestamp) -> bool {
         // The clock may have been set back.
-        !is_refused || now.distance(at) >= delay
+        self.0.is_none_or(|(refused, delay)| now.distance(refused) >= delay)
     }
 }

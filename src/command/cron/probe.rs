@@ -2,7 +2,7 @@
 //!
 //! The child is a fork, so it has the jobs and their agendas. It ends after one look, and with it all connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::job_process::check_store;
 use super::jobs::Job;
-use super::outage::{Refused, Trouble, about_record};
+use super::outage::{Trouble, about_record};
 use super::scheduler::SIGNALS;
 use super::tell;
 use crate::clock::{BootInstant, jitter};
-use crate::codes::{MessageCode, log_error, log_warn};
+use crate::codes::{MessageCode, log_error};
 use crate::command::{catch_bugs, open, retry};
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -47,8 +47,6 @@ pub(super) struct Probe {
     channel: Option<OwnedFd>,
     pub(super) began: BootInstant,
     last_news: BootInstant,
-    /// Whether the store has refused one of its reads.
-    pub(super) is_refused: bool,
 }
 
 /// A job for a probe.
@@ -66,8 +64,8 @@ pub(super) struct Situation {
     pub(super) is_first: bool,
     /// Whether the store is known to fail, so that a retry would only delay the answer.
     pub(super) is_outage: bool,
-    /// What the store has refused the last time.
-    pub(super) refused: Option<Refused>,
+    /// Whether the store has refused the last login.
+    pub(super) was_refused: bool,
 }
 
 /// A look that may need a write.
@@ -120,7 +118,7 @@ impl Probe {
             sys::end_fork();
         };
         let now = BootInstant::now();
-        Ok(Self { pid, channel: Some(channel), began: now, last_news: now, is_refused: false })
+        Ok(Self { pid, channel: Some(channel), began: now, last_news: now })
     }
 
     pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
@@ -161,7 +159,7 @@ fn serve(settings: &Settings, questions: &[Question], situation: Situation, chan
         let _ = channel::send(channel, &answer, &[]);
     };
     if let Err(error) = look(settings.clone(), questions, situation, &send) {
-        send(Answer::Aborted(Trouble::of(&error)));
+        send(Answer::Aborted(Trouble::of(&error).of_probe()));
     }
 }
 
@@ -182,7 +180,7 @@ fn look(
     settings.store.value = address;
     let store = &*open(&settings, OpenMode::Lock)?;
     // If it is the login that the store refuses, this is the only attempt at it.
-    if situation.refused == Some(Refused::All)
+    if situation.was_refused
         && let Err(error) = store.ask_clock()
         && error.kind() == ErrorKind::Refused
     {
@@ -191,7 +189,7 @@ fn look(
     let mut postponed = Vec::new();
     for part in questions.chunks(KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
-        let read = || read(store, &keys, situation.refused.is_some());
+        let read = || read(store, &keys);
         let (records, clocks) = if situation.is_outage { read()? } else { retry(&settings, store, read)? };
         log::set_max_level(level);
         send(Answer::Connected);
@@ -218,13 +216,15 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
     postponed.sort_by_cached_key(|it| (!it.look.asks, jitter(REQUEST_TIMEOUT)));
     // After a write has got no answer, all further writes to that server would take as long to fail.
     let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
+    let mut refusing = BTreeSet::new();
     for Postponed { question, look, stored } in postponed {
         let key = &question.job.key;
         let server = store.connections().shard_of(key);
         match failures.get(&server).cloned().map_or_else(|| write(store, question, &look), Err) {
             Ok(()) => send(conclude(question.job, &look, stored.as_deref())),
             Err(error) => {
-                if error.is_temporary() {
+                // One refusal may be about its key. A second one is rather about the server, and costs a connection.
+                if error.is_temporary() || error.refused && !refusing.insert(server.clone()) {
                     failures.insert(server, error.clone());
                 }
                 send(Answer::Unwritten(key.clone(), Trouble::of(&about_record(key, error))));
@@ -234,16 +234,10 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
 }
 
 /// Returns the records of these keys, and the time. A key that was never used has an empty record.
-///
-/// Some stores refuse all keys for the sake of one. If the caller `may_split` the request, it learns which key that is.
-pub(super) fn read(
-    store: &dyn Store,
-    keys: &[Key],
-    may_split: bool,
-) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
+pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
     let records = match store.inspect_all(keys) {
-        Err(error) if may_split && error.kind() == ErrorKind::Refused => {
-            // If the login is refused, each key would try it again.
+        Err(error) if error.kind() == ErrorKind::Refused => {
+            // Some stores refuse all keys for the sake of one. But if the login is refused, each key would try it again.
             store.ask_clock()?;
             keys.iter().map(|key| store.inspect_head(key)).collect()
         }
@@ -286,7 +280,7 @@ fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>) -> Answer {
              that time, so check whether the job has done its work",
             calendar.format(time)
         ),
-        Some(Notice::Missed(time)) => log_warn!(
+        Some(Notice::Missed(time)) => log_error!(
             WindowClosed,
             "'{key}' has not started for {}, and its window has closed; 'dlock history' shows what has kept it out",
             calendar.format(time)

@@ -13,7 +13,7 @@ use super::ending::Ending;
 use super::file::CrontabFile;
 use super::job_process::News;
 use super::jobs::{Job, Jobs};
-use super::outage::{Kind, Outages, Trouble};
+use super::outage::{Backoff, Kind, Outages, Trouble};
 use super::probe::{Answer, Probe, Question, Situation};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
@@ -61,6 +61,8 @@ struct Scheduler<'a> {
     is_connected: bool,
     runs: Runs,
     outages: Outages,
+    /// The delay of all probes after a refused login.
+    login: Backoff,
     ending: Option<Ending>,
 }
 
@@ -77,6 +79,8 @@ struct State {
     start_at: Option<BootInstant>,
     /// The kind of error of its last look or run.
     trouble: Option<Kind>,
+    /// The delay of its looks, if the server of one of its keys has refused it.
+    backoff: Backoff,
 }
 
 impl Options {
@@ -112,6 +116,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         is_connected: false,
         runs: Runs::default(),
         outages: Outages::default(),
+        login: Backoff::default(),
         ending: None,
     };
     scheduler.tell_loaded();
@@ -124,8 +129,16 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
 }
 
 impl State {
-    const fn new(index: usize, now: Timestamp) -> Self {
-        Self { index, agenda: Agenda::new(now), is_probed: false, is_hurried: false, start_at: None, trouble: None }
+    fn new(index: usize, now: Timestamp) -> Self {
+        Self {
+            index,
+            agenda: Agenda::new(now),
+            is_probed: false,
+            is_hurried: false,
+            start_at: None,
+            trouble: None,
+            backoff: Backoff::default(),
+        }
     }
 }
 
@@ -156,17 +169,14 @@ impl Scheduler<'_> {
     /// Starts a probe for the jobs whose agendas ask for a look. Returns when the next look is due.
     fn start_probe(&mut self) -> Option<BootInstant> {
         let now = host_time();
-        if self.probe.is_some() {
+        if self.probe.is_some() || !self.login.is_over(now) {
             return None;
         }
         let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
         for (key, state) in &mut self.states {
-            if state.start_at.is_some()
-                || asking.contains(key)
-                || !self.outages.allows_look(state.trouble.as_ref(), now)
-            {
+            if state.start_at.is_some() || asking.contains(key) || !state.backoff.is_over(now) {
                 continue;
             }
             let job = &self.jobs.all[state.index];
@@ -187,7 +197,7 @@ impl Scheduler<'_> {
             let situation = Situation {
                 is_first: !self.was_connected,
                 is_outage: self.outages.has_any(),
-                refused: self.outages.refused(),
+                was_refused: self.login.has_begun(),
             };
             self.is_connected = false;
             match Probe::start(&self.jobs.settings, &questions, situation) {
@@ -223,9 +233,12 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended { trouble: Some(trouble), .. } => self.fail(&key, &trouble),
+                News::Ended { trouble: Some(trouble), .. } => self.fail_at_login(&key, &trouble),
                 News::Ended { has_run: true, .. } => self.hurry_competitors(&key),
-                News::Starting | News::Ended { .. } => {}
+                News::Starting => {
+                    self.states.entry(key).and_modify(|state| state.backoff = Backoff::default());
+                }
+                News::Ended { .. } => {}
             }
         }
         while let Some(probe) = &mut self.probe
@@ -233,7 +246,10 @@ impl Scheduler<'_> {
         {
             let began = probe.began;
             match answer {
-                Answer::Connected => (self.was_connected, self.is_connected) = (true, true),
+                Answer::Connected => {
+                    (self.was_connected, self.is_connected) = (true, true);
+                    self.login = Backoff::default();
+                }
                 Answer::Found { key, finding, asks } => {
                     // A reload may have changed the job.
                     let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
@@ -242,12 +258,7 @@ impl Scheduler<'_> {
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
                 }
-                Answer::Unread(key, trouble) => {
-                    if trouble.kind.is(Code::Refused) && !mem::replace(&mut probe.is_refused, true) {
-                        self.outages.note_refusal_of_key(host_time());
-                    }
-                    self.fail(&key, &trouble);
-                }
+                Answer::Unread(key, trouble) => self.fail_at_login(&key, &trouble),
                 Answer::Unwritten(key, trouble) => self.fail(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
             }
@@ -268,6 +279,14 @@ impl Scheduler<'_> {
         }
     }
 
+    /// Does the same as [`Self::fail`] for a request that may have logged in to a further server of a group.
+    fn fail_at_login(&mut self, key: &Key, trouble: &Trouble) {
+        if let Some(state) = self.states.get_mut(key).filter(|_| trouble.kind.is(Code::Refused)) {
+            state.backoff.double(host_time());
+        }
+        self.fail(key, trouble);
+    }
+
     /// Notes that a look or a run of a job has failed, and plans the next look.
     fn fail(&mut self, key: &Key, trouble: &Trouble) {
         let now = host_time();
@@ -286,7 +305,7 @@ impl Scheduler<'_> {
     /// Notes that the probe has failed for all jobs that it has not answered for.
     fn fail_probe(&mut self, trouble: &Trouble) {
         if trouble.kind.is(Code::Refused) {
-            self.outages.note_refused_login(host_time());
+            self.login.double(host_time());
         }
         let open: Vec<Key> =
             self.states.iter().filter(|(_, state)| state.is_probed).map(|(key, _)| key.clone()).collect();
@@ -336,8 +355,12 @@ impl Scheduler<'_> {
         let Some(Reloaded { jobs, is_expected }) = self.watch.poll(&self.file, self.global, &self.jobs) else { return };
         self.replace_jobs(jobs);
         if is_expected {
-            self.outages.allow_login();
-            self.states.values_mut().for_each(|state| state.is_hurried |= state.trouble.is_some());
+            // The user may have corrected the login.
+            self.login = Backoff::default();
+            for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
+                state.backoff = Backoff::default();
+                state.is_hurried = true;
+            }
             self.tell_loaded();
         }
     }

@@ -67,7 +67,8 @@ fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
         let refusals = || statistic(server, "errorstat_WRONGPASS");
         let is_idle =
             || fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).is_ok_and(|it| it.is_empty());
-        for (count, time) in (1..).zip(["03:00", "03:01:30", "03:04", "03:08:30"]) {
+        // The first probe asks once more, because the server may have refused only a key.
+        for (count, time) in (2..).zip(["03:00", "03:01:30", "03:04", "03:08:30"]) {
             hosts.set(time);
             wait_for("a login", || refusals() >= count && is_idle());
         }
@@ -76,7 +77,7 @@ fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
         hosts.write("?\n");
         running.signal(SIGHUP);
         running.await_log("the jobs stay");
-        assert_eq!((refusals(), running.count(OUTAGE)), (4, 1));
+        assert_eq!((refusals(), running.count(OUTAGE)), (5, 1));
         hosts.write(&file("new"));
         running.await_log(END);
         wait_for("all jobs", || starts(store).len() == 30);
@@ -154,7 +155,7 @@ fn a_key_that_is_refused_or_damaged_is_named_and_stops_no_other_job() {
         let jobs = ["damaged1", "damaged2", "job", "other"].map(job).concat();
         hosts.write(&format!("DLOCK_STORE={}\n{jobs}", server.url().replace("//", "//app:app@")));
         let running = hosts.start_without_store("web1");
-        running.await_log(OUTAGE);
+        hosts.await_due("job", "2025-03-01T03:00");
         hosts.set("03:00");
         running.await_log("'job' has succeeded");
         hosts.pass("03:01", &[&running]);
