@@ -257,6 +257,13 @@ impl Finding {
         }
     }
 
+    /// Returns whether a run has found less than the `look` that has asked for it.
+    ///
+    /// The store has lost the record since then, or the clock was set back. Only a new look can tell whether to start.
+    pub(crate) fn falls_behind(self, look: Self) -> bool {
+        (self.time, self.attempt) < (look.time, look.attempt)
+    }
+
     /// Returns the finding of a run that has passed its turn `now`.
     pub(crate) fn passed(self, now: Timestamp) -> Self {
         Self { next_look: Some(now.after(self.turn)), ..self }
@@ -267,7 +274,7 @@ impl Finding {
         Self { attempt: Some(fence), next_look: None, ..self }
     }
 
-    /// Returns the finding of a run whose attempt has failed `now`. The record tells whether there will be another.
+    /// Returns the finding of a run that has failed `now`. The record tells whether there will be another attempt.
     pub(crate) const fn failed(self, now: Timestamp) -> Self {
         Self { next_look: Some(now), ..self }
     }

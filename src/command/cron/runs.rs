@@ -12,6 +12,7 @@ use super::job_process::{Halt, MARKER, News, Order, STOP_SIGNAL};
 use super::jobs::{Job, Jobs};
 use super::slips;
 use crate::cli::args::{self, LogFormat};
+use crate::job::Finding;
 use crate::model::Key;
 use crate::os::channel;
 use crate::sys;
@@ -32,10 +33,17 @@ struct Process {
 }
 
 impl Runs {
-    /// Starts a `dlock run` for a job.
-    pub(super) fn start(&mut self, jobs: &Jobs, job: &Job, has_prefix: bool, global: &args::Global) -> io::Result<()> {
+    /// Starts a `dlock run` for a job that a `look` has found due.
+    pub(super) fn start(
+        &mut self,
+        jobs: &Jobs,
+        job: &Job,
+        look: Option<Finding>,
+        has_prefix: bool,
+        global: &args::Global,
+    ) -> io::Result<()> {
         let (channel, other_end) = channel::pair()?;
-        let order = Order { has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
+        let order = Order { look, has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
         channel::send(&channel, &order, &[])?;
         let further = [
             Some("--cron"),

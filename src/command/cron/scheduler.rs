@@ -77,6 +77,8 @@ struct State {
     is_hurried: bool,
     /// When to start a run, if the probe has found it due.
     start_at: Option<BootInstant>,
+    /// What its last look has found.
+    look: Option<Finding>,
     /// The kind of error of its last look or run.
     trouble: Option<Kind>,
     /// The delay of its looks, if the server of one of its keys has refused it.
@@ -136,6 +138,7 @@ impl State {
             is_probed: false,
             is_hurried: false,
             start_at: None,
+            look: None,
             trouble: None,
             backoff: Backoff::default(),
         }
@@ -214,7 +217,7 @@ impl Scheduler<'_> {
         for state in self.states.values_mut() {
             let job = &self.jobs.all[state.index];
             if state.start_at.take_if(|at| at.left().is_zero()).is_some()
-                && let Err(error) = self.runs.start(&self.jobs, job, self.options.has_prefix, self.global)
+                && let Err(error) = self.runs.start(&self.jobs, job, state.look, self.options.has_prefix, self.global)
             {
                 failures.push((
                     job.key.clone(),
@@ -255,6 +258,7 @@ impl Scheduler<'_> {
                     let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
                     state.is_probed = false;
                     state.trouble = None;
+                    state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
                 }

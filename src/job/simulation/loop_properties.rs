@@ -212,7 +212,7 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
 /// Returns whether a contact shows that the job is meant to run at this `time`.
 ///
 /// An ordinary line cannot know when it was installed. So it stands for its latest time, as it does without loops.
-/// So does a stray run: it is an ordinary `dlock run`, and does not know what the look of its loop has found.
+/// So does a stray run, whose look no longer holds: it stores its schedule as an ordinary line does.
 fn vouches_for(past: Past, contact: &Contact, time: Timestamp) -> bool {
     let stint = past.stint(contact.stint);
     let is_early = stint.loaded_at < time || contact.at < time;

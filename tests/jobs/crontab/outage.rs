@@ -163,3 +163,19 @@ fn a_key_that_is_refused_or_damaged_is_named_and_stops_no_other_job() {
         assert_eq!((counts, running.count(END)), ([1, 1, 1], 0), "{}", running.log());
     });
 }
+
+#[test(quick(redis), calm)]
+fn a_run_starts_nothing_if_the_store_has_lost_the_record_since_the_look() {
+    on_own_server(|store| {
+        write(store, &due_job(store, "k --replace", NOTE));
+        store.run(&["pause", "k", "--for", "1h"]).is(0, "", "");
+        let running = Loop::start(store, &[]);
+        store.await_waiting("k", 1);
+        store.server().ask(&["FLUSHALL"]);
+        // The waiter asks again when its connection ends.
+        store.server().ask(&["CLIENT", "KILL", "TYPE", "normal"]);
+        wait_for("a start or the error", || running.count("has started") + running.count("has lost the record") > 0);
+        assert_eq!(starts(store), [""; 0]);
+        running.await_log("has lost the record");
+    });
+}

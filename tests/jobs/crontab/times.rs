@@ -146,7 +146,7 @@ fn a_job_whose_process_is_killed_gets_its_next_attempt() {
 fn a_store_that_loses_an_attempt_gets_no_further_one_for_that_time() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "02:59");
-    hosts.write(&format!("# dlock: k --attempts 9\n0 3,4 * * * {NOTE}; false\n"));
+    hosts.write(&format!("# dlock: k --attempts 9 --retry-after 30m\n0 3,4 * * * {NOTE}; false\n"));
     let running = hosts.start("web1");
     hosts.pass("03:00", &[&running]);
     running.await_log("'k' has failed");
