@@ -19,7 +19,7 @@ struct Cost {
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
 const COSTS: [Cost; 2] = [
-    Cost { name: "instructions", of: instructions, on_files: 4.68, on_redis: 3.67 },
+    Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.43 },
     Cost { name: "system calls", of: system_calls, on_files: 4.33, on_redis: 4.38 },
 ];
 
