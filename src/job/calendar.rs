@@ -144,9 +144,10 @@ impl Calendar {
         time.display_with_offset(self.zone.rules.to_offset(time)).to_string()
     }
 
-    /// Returns whether both have the same expression, and the same zone with the same rules.
-    pub(crate) fn is_identical(&self, other: &Self) -> bool {
-        self.expression.text == other.expression.text && self.zone == other.zone
+    /// Returns whether both have the same expression and zone, and the same times around `now`. The rules of a zone can change.
+    pub(crate) fn is_identical(&self, other: &Self, now: Timestamp) -> bool {
+        (self.expression(), self.zone()) == (other.expression(), other.zone())
+            && self.occurrence_at(now) == other.occurrence_at(now)
     }
 
     /// Returns whether a stored schedule has the same times, although it may be written in another way.
@@ -204,6 +205,18 @@ mod tests {
 
     fn stamp(time: Instant) -> Timestamp {
         Timestamp::from_micros(time.as_microsecond().unsigned_abs())
+    }
+
+    #[test]
+    fn a_calendar_is_not_identical_once_new_rules_move_its_times() {
+        let now = stamp("2025-03-01T12:00Z".parse().expect("a time"));
+        let with = |text, name, offset| {
+            Calendar::new(Expression::parse(text).expect("valid"), Zone::fixed(name, offset).expect("an offset"))
+        };
+        let loaded = with("0 3 * * *", "A", 0);
+        let others = [("0 3 * * *", "A", 0), ("0 3 * * *", "A", 3600), ("0 3 * * *", "B", 0), ("0 3 * 1-6 *", "A", 0)];
+        let results = others.map(|(text, name, offset)| loaded.is_identical(&with(text, name, offset), now));
+        assert_eq!(results, [true, false, false, false]);
     }
 
     /// The text of a field, and the values that it stands for.

@@ -8,7 +8,9 @@ use jiff::tz::{self, TimeZone};
 static MAY_READ: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// A time zone with the name that users see.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// Do not compare rules. For that, `jiff` links a table of all zones, whose 1,200 relocations slow down each start of dlock.
+#[derive(Clone, Debug)]
 pub(crate) struct Zone {
     pub(crate) name: String,
     pub(crate) rules: TimeZone,

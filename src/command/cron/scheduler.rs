@@ -378,7 +378,7 @@ impl Scheduler<'_> {
             let new = job.timetable();
             let old = old_states.remove(&job.key).map(|state| (old_jobs.all[state.index].timetable(), state));
             let mut state = State::new(index, now);
-            if let Some((old, known)) = old.filter(|(old, _)| old.calendar.is_identical(&new.calendar)) {
+            if let Some((old, known)) = old.filter(|(old, _)| old.calendar.is_identical(&new.calendar, now)) {
                 state = State { index, ..known };
                 if old.limits != new.limits {
                     state.is_probed = false;
