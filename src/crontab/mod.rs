@@ -45,6 +45,8 @@ pub(crate) struct Variable {
 pub(crate) struct Remark {
     pub(crate) line: usize,
     pub(crate) message: String,
+    /// The later lines for which the message holds, too.
+    pub(crate) further_lines: Vec<usize>,
 }
 
 const NO_NAME: &str =
@@ -102,7 +104,7 @@ impl Crontab {
 
 impl Remark {
     pub(crate) fn new(line: usize, message: impl Into<String>) -> Self {
-        Self { line, message: message.into() }
+        Self { line, message: message.into(), further_lines: Vec::new() }
     }
 }
 

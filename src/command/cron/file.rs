@@ -24,6 +24,9 @@ const OTHERS_WRITE: u32 = 0o002;
 /// The most errors or warnings that are printed.
 const MAX_REMARKS: usize = 1000;
 
+/// How many further lines a message names.
+const MAX_LINES: usize = 10;
+
 /// For how long a text must stay the same, so that a half-written file does not count.
 pub(super) const SETTLING: Duration = Duration::from_secs(1);
 
@@ -98,11 +101,16 @@ impl CrontabFile {
     }
 
     /// Returns a message with its place. The line 0 stands for the whole file.
-    pub(super) fn describe(&self, remark: &Remark) -> String {
-        match remark.line {
-            0 => format!("{}: {}", self.0.display(), remark.message),
-            line => format!("{}:{line}: {}", self.0.display(), remark.message),
-        }
+    pub(super) fn describe(&self, Remark { line, message, further_lines }: &Remark) -> String {
+        let place = if *line == 0 { String::new() } else { format!(":{line}") };
+        let numbers = further_lines.iter().take(MAX_LINES).map(usize::to_string).collect::<Vec<_>>().join(", ");
+        let others = match further_lines.len() {
+            0 => String::new(),
+            1 => format!(" (also in line {numbers})"),
+            2..=MAX_LINES => format!(" (also in lines {numbers})"),
+            _ => format!(" (also in lines {numbers}, …)"),
+        };
+        format!("{}{place}: {message}{others}", self.0.display())
     }
 
     /// Prints errors or warnings, even with `-q`.

@@ -113,9 +113,8 @@ impl Watch {
             }
         }
         // The numbers of lines change with each edit.
-        let subject = |warning: &Remark| warning.message.split(" (also in line").next().map(String::from);
-        let known: BTreeSet<_> = self.warnings.iter().map(subject).collect();
-        let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&subject(it))).cloned().collect();
+        let known: BTreeSet<_> = self.warnings.iter().map(|warning| &warning.message).collect();
+        let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&it.message)).cloned().collect();
         file.report(&new, Level::Warn);
         self.warnings = reading.warnings;
         Ok(reading.jobs.expect("a file without errors has a store"))

@@ -19,9 +19,6 @@ use crate::job::Rule;
 /// The variables of dlock that may differ from job to job.
 pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
 
-/// How many further lines a warning names.
-const MAX_LINES: usize = 10;
-
 /// The warnings about a file, each with its lines. A warning is printed once, however many lines it has.
 #[derive(Default)]
 pub(super) struct Slips(BTreeMap<String, Vec<usize>>);
@@ -82,24 +79,14 @@ impl Slips {
         if env::var_os(OPTIONS).is_some() && variables.iter().all(|variable| variable.name != OPTIONS) {
             self.add(0, format!("dlock reads {OPTIONS} only from the crontab; set it there"));
         }
-        self.0.into_iter().map(|(message, lines)| with_lines(message, &lines)).collect()
+        let remark =
+            |(message, lines): (_, Vec<_>)| Remark { line: lines[0], message, further_lines: lines[1..].to_vec() };
+        self.0.into_iter().map(remark).collect()
     }
 
     fn add(&mut self, line: usize, message: impl Into<String>) {
         self.0.entry(message.into()).or_default().push(line);
     }
-}
-
-/// Returns a warning at the first of its `lines`, which names the others.
-fn with_lines(message: String, lines: &[usize]) -> Remark {
-    let further: Vec<String> = lines.iter().skip(1).take(MAX_LINES).map(usize::to_string).collect();
-    let more = if lines.len() > MAX_LINES + 1 { ", …" } else { "" };
-    let message = match further.len() {
-        0 => message,
-        1 => format!("{message} (also in line {})", further[0]),
-        _ => format!("{message} (also in lines {}{more})", further.join(", ")),
-    };
-    Remark::new(lines[0], message)
 }
 
 /// Returns an error if a command begins with the name of a user, as in `/etc/crontab`.
