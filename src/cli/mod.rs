@@ -6,7 +6,7 @@ mod help;
 mod job_options;
 mod lease_args;
 pub(crate) mod parser;
-mod shorthands;
+pub(crate) mod shorthands;
 mod suggestions;
 
 use clap::{Command, CommandFactory as _};

@@ -10,7 +10,7 @@ const NAMED_SCHEDULES: [&str; 8] =
     ["@reboot", "@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
 /// Sets the options that `--cron` and `--catch-up` imply, unless the line has others in their place.
-pub(super) fn expand(run: &mut Run, global: &mut Global) {
+pub(crate) fn expand(run: &mut Run, global: &mut Global) {
     // The user adds `--catch-up` to the line of the job, and does not mean to stop a run with it.
     run.replace &= !run.catch_up;
     if (run.cron || run.catch_up) && run.terms.wait.is_none() && !run.replace {

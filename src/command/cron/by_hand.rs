@@ -8,8 +8,8 @@ use nix::unistd::dup2_stdin;
 use super::file::CrontabFile;
 use super::job_process::Order;
 use super::jobs::{Job, Jobs};
-use crate::cli::args;
 use crate::cli::parser::JobParser;
+use crate::cli::{args, shorthands};
 use crate::codes::{MessageCode, log_warn};
 use crate::command::run::{self, Stop};
 use crate::config;
@@ -24,10 +24,8 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
         Err(status) => return Ok(status),
     };
     let job = find(&jobs, name, file)?;
-    let (mut args, own) = JobParser::new().parse(&job.arguments(&["--catch-up"])).map_err(ExitError::usage)?;
-    // These follow from `--catch-up`.
-    args.replace = false;
-    args.terms.nonblock = true;
+    let (mut args, mut own) = JobParser::new().parse(&job.arguments(&["--catch-up"])).map_err(ExitError::usage)?;
+    shorthands::expand(&mut args, &mut own);
     let variables = jobs.variables_of(job);
     args.terms.note = args.terms.note.or_else(|| Some(variables.get("DLOCK_NOTE")?.to_str()?.into()));
     args.terms.owner = variables.get("DLOCK_OWNER").filter(|owner| !owner.is_empty()).map(Into::into);
