@@ -138,7 +138,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     });
     // The loop reports an error of the store once for all jobs.
     if let (Err(error), None) = (&result, &trouble) {
-        crate::command::report_error(error);
+        log::error!(code = MessageCode::from(error.code); "'{key}' has not started: {:#}", error.error);
     }
     if let Some(started) = process.started {
         let took = messages::span(BootInstant::now().since(started));

@@ -93,3 +93,12 @@ fn a_closed_output_ends_no_job() {
     wait_for("the success", || store.status("k")["schedule"]["last_success"].is_object());
     child.kill().and_then(|()| child.wait()).expect("it is a child");
 }
+
+#[test]
+fn an_error_before_the_start_names_its_job() {
+    let store = Store::new();
+    write(&store, &due_job(&store, "k --report missing/report", "echo never"));
+    let running = Loop::start(&store, &[]);
+    running.await_log("'k' has not started: cannot write");
+    assert_eq!(running.read("out"), "");
+}
