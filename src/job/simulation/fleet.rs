@@ -178,7 +178,7 @@ impl<'a> Fleet<'a> {
     fn run(&mut self, host: usize, line: &Line) -> bool {
         let ahead = self.month.hosts[host].ahead;
         let (duration, code) = self.fate(host);
-        let Outcome { occurrence, result, .. } = self.store.run(line, ahead, duration + MINUTE / 2);
+        let Outcome { occurrence, result, .. } = self.store.run(line, ahead, duration + MINUTE / 2, None);
         let occurrence = occurrence.expect("no clock is far ahead");
         let attempt = self.log.attempts.len();
         let (lease, missed_since) = match result {
@@ -189,7 +189,7 @@ impl<'a> Fleet<'a> {
                 return true;
             }
             Ending::Late => return true,
-            Ending::Passed | Ending::Deferred => return false,
+            Ending::Passed | Ending::Outdated | Ending::Deferred => return false,
         };
         let started = self.store.now.moved(ahead);
         self.log.attempts.push(Attempt { host, time: occurrence.time, started, succeeded: None, missed_since });

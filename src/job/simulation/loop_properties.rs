@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use super::loop_journal::{self, Attempt, Contact, Log, Stint};
 use super::loop_month::Month;
-use super::loops::next_minute;
-use super::times::{MINUTE, Times};
+use super::times::{MINUTE, Times, next_minute};
 use crate::model::Timestamp;
 
 /// How long a loop may take for a start: two random delays, and five seconds for a turn that no host takes.

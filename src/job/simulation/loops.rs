@@ -8,7 +8,7 @@ use super::dice::Dice;
 use super::loop_journal::{Attempt, Contact, Log, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
-use super::times::{MINUTE, SECOND};
+use super::times::{MINUTE, SECOND, next_minute};
 use crate::job::{Agenda, Finding, JobState, Line};
 use crate::model::{JobNote, LeaseId, Occurrence, Record, Timestamp};
 
@@ -29,8 +29,8 @@ enum Event {
     Hold(Range<Timestamp>),
     /// The loop or the cron of this host wakes up, unless a later plan has replaced this one.
     Wake(usize),
-    /// A run with the line of this stint begins.
-    Run(usize),
+    /// A run with the line of this stint begins, after a look with this finding.
+    Run(usize, Finding),
     End(Running),
 }
 
@@ -166,7 +166,7 @@ impl<'a> Loops<'a> {
             }
             Event::Wake(host) if self.month.ordinary == Some(host) => self.tick(host),
             Event::Wake(host) => self.wake(host),
-            Event::Run(stint) => self.run(stint),
+            Event::Run(stint, look) => self.run(stint, Some(look)),
             Event::End(running) => self.end(&running),
         }
     }
@@ -251,7 +251,7 @@ impl<'a> Loops<'a> {
     /// Lets cron start the ordinary line. Most ticks would find the job done, so the host sleeps through many.
     fn tick(&mut self, host: usize) {
         let now = self.own_time(host);
-        self.run(self.hosts[host].stint.expect("the host is up"));
+        self.run(self.hosts[host].stint.expect("the host is up"), None);
         let next = self.month.schedules[self.hosts[host].schedule].next(now);
         let tick = if self.dice.one_in(3) { next } else { next_minute(now.after(self.dice.up_to(MINUTE * 10))) };
         let delay = self.dice.up_to(SECOND * 2);
@@ -296,7 +296,7 @@ impl<'a> Loops<'a> {
         if look.asks {
             self.log.contacts.last_mut().expect("the look is noted").asks = true;
             let begin = self.store.now.after(self.dice.up_to(SECOND));
-            self.hosts[host].run = Some(self.plan(begin, Event::Run(stint)));
+            self.hosts[host].run = Some(self.plan(begin, Event::Run(stint, look.finding)));
         }
     }
 
@@ -325,7 +325,7 @@ impl<'a> Loops<'a> {
     }
 
     /// Takes the steps of a run with the line of a stint, and tells the loop what the run has found.
-    fn run(&mut self, stint: usize) {
+    fn run(&mut self, stint: usize, look: Option<Finding>) {
         let host = self.log.stints[stint].host;
         self.hosts[host].run = None;
         if self.is_down() {
@@ -337,7 +337,7 @@ impl<'a> Loops<'a> {
         let own_start = self.own_time(host);
         let (end, fate) = self.fate(stint);
         let Outcome { occurrence, finding, result } =
-            self.store.run(&self.lines[stint], self.hosts[host].ahead, end.since(start) + TTL);
+            self.store.run(&self.lines[stint], self.hosts[host].ahead, end.since(start) + TTL, look);
         let finding = match (result, occurrence.zip(finding)) {
             (Ending::Started { lease, fence, .. }, Some((occurrence, finding))) => {
                 let held = start..if fate == Fate::Error { end.after(TTL) } else { end };
@@ -351,6 +351,7 @@ impl<'a> Loops<'a> {
                 self.log.kinds.insert("passed turn");
                 finding.map(|finding| finding.passed(own_start))
             }
+            (Ending::Outdated, _) => finding.map(|finding| finding.failed(own_start)),
             // A run whose clock is far ahead ends with an error.
             (_, None) => return self.report_error(stint),
             _ => finding,
@@ -436,12 +437,7 @@ impl<'a> Loops<'a> {
         let now = self.own_time(host);
         self.log.errors.push((self.store.now, host));
         let Some(agenda) = self.agenda(stint) else { return };
-        agenda.look_at(next_minute(now));
+        agenda.postpone(now);
         self.plan_wake(host, now);
     }
-}
-
-/// Returns the start of the first minute after `now`.
-pub(super) fn next_minute(now: Timestamp) -> Timestamp {
-    Timestamp::from_micros((now.micros() + 1).next_multiple_of(MINUTE.as_secs() * 1_000_000))
 }

@@ -42,6 +42,8 @@ pub(super) enum Ending {
     Late,
     /// The host has passed its turn.
     Passed,
+    /// The run has found less than the look that has asked for it.
+    Outdated,
     /// The run is skipped, and a later run may start.
     Deferred,
 }
@@ -106,7 +108,9 @@ impl Store {
     }
 
     /// Takes the steps of a run until its command starts. The lease of its attempt expires after `ttl`.
-    pub(super) fn run(&mut self, line: &Line, ahead: i64, ttl: Duration) -> Outcome {
+    ///
+    /// The run of a loop has the finding of its `look`.
+    pub(super) fn run(&mut self, line: &Line, ahead: i64, ttl: Duration, look: Option<Finding>) -> Outcome {
         let mut memory = Memory::default();
         let (step, early) = self.check(line, ahead, Stage::Early, &mut memory);
         if !matches!(step, Step::Acquire) {
@@ -123,6 +127,10 @@ impl Store {
             self.record.release(&self.now, lease, None);
             return holding;
         };
+        if holding.finding.zip(look).is_some_and(|(own, look)| own.falls_behind(look)) {
+            self.record.release(&self.now, lease, None);
+            return Outcome { result: Ending::Outdated, ..holding };
+        }
         let starts = Starts { fence: grant.fence, ..start.starts };
         assert!(self.record.note_job(&self.now, &JobNote::Start { level: lease, starts }));
         Outcome { result: Ending::Started { lease, fence: grant.fence, passes_over: start.passes_over }, ..holding }

@@ -105,3 +105,8 @@ pub(super) fn extent(calendar: &Calendar, from: Timestamp, longest: Duration) ->
     let times = iter::successors(Some(from), |time| calendar.next_after(*time));
     times.take_while(|time| time.since(from) < longest).nth(MAX_TIMES).map_or(longest, |last| last.since(from))
 }
+
+/// Returns the start of the first minute after `now`. The properties use no code of the agenda.
+pub(super) fn next_minute(now: Timestamp) -> Timestamp {
+    Timestamp::from_micros((now.micros() + 1).next_multiple_of(MINUTE.as_secs() * 1_000_000))
+}
