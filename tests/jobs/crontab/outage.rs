@@ -6,7 +6,7 @@ use nix::sys::signal::Signal::SIGHUP;
 
 use super::{HOLD, Hosts, Loop, NOTE, cron, due_job, starts, write};
 use crate::support::activity::open_files;
-use crate::support::redis::{REDIS, Server};
+use crate::support::redis::{REDIS, Server, ServerList};
 use crate::support::{Store, has, wait_for};
 
 const OUTAGE: &str = "dlock keeps trying";
@@ -30,6 +30,11 @@ fn statistic(server: &Server, name: &str) -> u64 {
     let info: String = server.try_ask(&["INFO", "everything"]).expect("it answers");
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     value.map_or(0, |value| value.trim_start_matches("count=").parse().expect("a number"))
+}
+
+/// Returns whether a loop has no child, so that no look and no run is on its way.
+fn is_idle(running: &Loop) -> bool {
+    fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).is_ok_and(|it| it.is_empty())
 }
 
 #[test(quick(redis), calm)]
@@ -65,12 +70,10 @@ fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
         let running = hosts.start("web1");
         server.ask(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
         let refusals = || statistic(server, "errorstat_WRONGPASS");
-        let is_idle =
-            || fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).is_ok_and(|it| it.is_empty());
         // The first probe asks once more, because the server may have refused only a key.
         for (count, time) in (2..).zip(["03:00", "03:01:30", "03:04", "03:08:30"]) {
             hosts.set(time);
-            wait_for("a login", || refusals() >= count && is_idle());
+            wait_for("a login", || refusals() >= count && is_idle(&running));
         }
         // The next one is due after eight minutes. A reload with an error changes nothing.
         hosts.set("03:15");
@@ -177,5 +180,69 @@ fn a_run_starts_nothing_if_the_store_has_lost_the_record_since_the_look() {
         wait_for("a start or the error", || running.count("has started") + running.count("has lost the record") > 0);
         assert_eq!(starts(store), [""; 0]);
         running.await_log("has lost the record");
+    });
+}
+
+#[test(quick(redis), calm)]
+fn a_server_of_a_ring_that_refuses_the_login_is_tried_ever_more_rarely_and_stops_only_its_jobs() {
+    if !has(REDIS) {
+        return;
+    }
+    let nodes = ServerList::start(REDIS, 2, &[]);
+    for server in &nodes.0 {
+        server.ask(&["ACL", "SETUSER", "app", "on", ">app", "~*", "&*", "+@all"]);
+    }
+    let store = &Store::new().at(&nodes.url("ring", &[0, 1]).replace("//", "//app:app@"));
+    let hosts = Hosts::at(store, "02:59");
+    write(store, &thirty_jobs());
+    let running = hosts.start_without_store("web1");
+    let records = |server: &Server| server.keys().iter().filter(|key| key.ends_with(":record")).count();
+    wait_for("all schedules", || nodes.0.iter().map(records).sum::<usize>() == 30 && is_idle(&running));
+    let [good, refusing] = &nodes.0[..] else { unreachable!("the ring has two servers") };
+    refusing.ask(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
+    let refusals = || statistic(refusing, "errorstat_WRONGPASS");
+    hosts.set("03:00");
+    running.await_count("has succeeded", records(good));
+    for time in ["03:01:30", "03:04", "03:08:30"] {
+        wait_for("the end of the look", || is_idle(&running));
+        let before = refusals();
+        hosts.set(time);
+        wait_for("a login", || refusals() > before && is_idle(&running));
+    }
+    let before = refusals();
+    assert!(before <= 8, "{before} logins for four looks");
+    // The next one is due after eight minutes. A reload with an error changes nothing.
+    hosts.set("03:15");
+    write(store, "?\n");
+    running.signal(SIGHUP);
+    running.await_log("the jobs stay");
+    assert_eq!((refusals(), starts(store).len(), running.count(OUTAGE)), (before, records(good), 1));
+    refusing.ask(&["ACL", "SETUSER", "app", ">app"]);
+    hosts.set("03:17");
+    running.await_log(END);
+    wait_for("all jobs", || starts(store).len() == 30);
+}
+
+#[test(quick(redis), calm)]
+fn a_refused_key_of_also_is_tried_ever_more_rarely() {
+    on_own_server(|store| {
+        let server = store.server();
+        server.ask(&["ACL", "SETUSER", "app", "on", ">app", "~dlock:{[^o]*", "~dlock:[^{]*", "&*", "+@all"]);
+        let hosts = Hosts::at(store, "02:59");
+        let url = server.url().replace("//", "//app:app@");
+        hosts.write(&format!("DLOCK_STORE={url}\n# dlock: k --also other --start-within 1h\n0 3 * * * {NOTE}\n"));
+        let running = hosts.start("web1");
+        let refusals = || statistic(server, "errorstat_NOPERM");
+        for time in ["03:00", "03:01:30", "03:04", "03:08:30"] {
+            let before = refusals();
+            hosts.set(time);
+            wait_for("a request", || refusals() > before && is_idle(&running));
+        }
+        let before = refusals();
+        hosts.pass("03:15", &[&running]);
+        assert_eq!((refusals(), running.count(OUTAGE), running.count(END)), (before, 1, 0), "{}", running.log());
+        server.ask(&["ACL", "SETUSER", "app", "~*"]);
+        hosts.set("03:17");
+        running.await_log("'k' has succeeded");
     });
 }
