@@ -257,11 +257,12 @@ impl Finding {
         }
     }
 
-    /// Returns whether a run has found less than the `look` that has asked for it.
+    /// Returns the finding of a run that has found less than the `look` that has asked for it, or else `None`.
     ///
-    /// The store has lost the record since then, or the clock was set back. Only a new look can tell whether to start.
-    pub(crate) fn falls_behind(self, look: Self) -> bool {
-        (self.time, self.attempt) < (look.time, look.attempt)
+    /// The store has lost the record since then, or the clock was set back. Only a new look can tell whether to start. The run must
+    /// not even store its schedule, which would make a past time due.
+    pub(crate) fn behind(self, look: Self, now: Timestamp) -> Option<Self> {
+        ((self.time, self.attempt) < (look.time, look.attempt)).then(|| self.failed(now))
     }
 
     /// Returns the finding of a run that has passed its turn `now`.

@@ -76,8 +76,6 @@ struct JobProcess {
     output: Option<JobOutput>,
     /// When the command has started.
     started: Option<BootInstant>,
-    /// Whether the look that has asked for the run no longer holds.
-    is_outdated: bool,
 }
 
 impl Order {
@@ -97,7 +95,7 @@ impl Order {
         check_store(&self.store, &settings.store.value.identity())?;
         settings.time_zone = self.zone.as_deref().and_then(config::zone_of_crontab);
         let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
-        Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), report)
+        Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), self.look, report)
     }
 }
 
@@ -132,7 +130,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
         let result = result.or_else(Stop::into_result);
         trouble = result.as_ref().err().map(Trouble::of);
         failure = result.as_ref().ok().and_then(|status| report.failure(*status));
-        let has_failed = process.is_outdated || process.started.is_some() && failure.is_some();
+        let has_failed = process.started.is_some() && failure.is_some();
         finding = report.finding.map(|finding| if has_failed { finding.failed(host_time()) } else { finding });
         result
     });
@@ -162,7 +160,7 @@ impl JobProcess {
         let channel = io::stdin().as_fd().try_clone_to_owned()?;
         dup2_stdin(File::open("/dev/null")?)?;
         let (order, _) = channel::receive(&channel)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((Self { channel, output: None, started: None, is_outdated: false }, order))
+        Ok((Self { channel, output: None, started: None }, order))
     }
 
     /// Takes the steps of a run.
@@ -173,7 +171,7 @@ impl JobProcess {
         order: Order,
         report: &mut RunReport,
     ) -> Result<ExitStatus, Stop> {
-        let Order { look, has_prefix, is_quiet, .. } = order;
+        let Order { has_prefix, is_quiet, .. } = order;
         let name = args.key.to_string_lossy().into_owned();
         let plan = order.plan(args, Settings::from_args(global)?, report)?;
         let mut supervision = if has_prefix {
@@ -187,7 +185,6 @@ impl JobProcess {
         let mut run = Run::open_with(plan, supervision, report)?;
         run.step(Run::acquire)?;
         run.step(Run::admit)?;
-        self.is_outdated = run.finding().zip(look).is_some_and(|(own, look)| own.falls_behind(look));
         run.step(|_| self.prepare_start())?;
         // So far the run was quiet, because the loop has printed the warnings about its line.
         if !is_quiet {
@@ -201,13 +198,10 @@ impl JobProcess {
         Ok(run.finish())
     }
 
-    /// Ends the run if it is outdated, or if the loop has been asked to end. A loop that has died asks for nothing.
+    /// Ends the run if the loop has been asked to end. A loop that has died asks for nothing.
     ///
     /// The loop sends [`Halt`] before it looks for [`News::Starting`]. So it never takes a command that starts for one that does not.
     fn prepare_start(&mut self) -> Result<(), Stop> {
-        if self.is_outdated {
-            return Err(Stop::Status(ExitStatus::OK));
-        }
         let _ = self.send(&News::Starting);
         if channel::is_ready(&self.channel) && matches!(channel::receive(&self.channel), Ok(Some((Halt, _)))) {
             return Err(Stop::Status(ExitStatus::OK));

@@ -9,7 +9,7 @@ use crate::child::Environment;
 use crate::codes::log_info;
 use crate::command::lease::skip::{Skip, Trace};
 use crate::config::{RequestOptions, RunOptions};
-use crate::exit::ExitError;
+use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
 use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
@@ -45,6 +45,8 @@ pub(super) struct Job {
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
     pub(super) replacement: Replacement,
+    /// What the loop of `dlock cron` had found when it asked for the run.
+    pub(super) look: Option<Finding>,
     finding: Option<Finding>,
     /// The attempt that the holder is about to record.
     start: Option<Box<Start>>,
@@ -55,6 +57,8 @@ enum Checked {
     Due,
     Skipped(Box<Skip>),
     WrongClock(ExitError),
+    /// The look that has asked for the run no longer holds.
+    Outdated,
 }
 
 impl Job {
@@ -88,6 +92,7 @@ impl Job {
             memory: Memory::default(),
             occurrence: None,
             replacement,
+            look: None,
             finding: None,
             start: None,
         }
@@ -148,6 +153,10 @@ impl Job {
         self.occurrence = decision.occurrence;
         self.replacement = decision.replacement;
         self.finding = Finding::of(check, &decision);
+        if let Some(outdated) = self.finding.and_then(|own| own.behind(self.look?, clocks.host)) {
+            self.finding = Some(outdated);
+            return Ok(Checked::Outdated);
+        }
         if let Some(schedule) = &decision.writes.schedule {
             store.set_schedule(&self.key, schedule)?;
         }
@@ -198,6 +207,7 @@ impl Job {
         match checked {
             Checked::Due => Ok(()),
             Checked::Skipped(skip) => Err(Stop::Skip(skip)),
+            Checked::Outdated => Err(Stop::Status(ExitStatus::OK)),
             Checked::WrongClock(error) => {
                 Trace::new(options, &SkipReason::Clock, None).write(store);
                 Err(error.into())

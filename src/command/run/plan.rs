@@ -12,8 +12,8 @@ use crate::config::settings::Settings;
 use crate::config::slips::Slip;
 use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
-use crate::job::Rule;
 use crate::job::programs::is_placeholder;
+use crate::job::{Finding, Rule};
 use crate::model::{Key, LeaseId, Record, Schedule};
 use crate::store::Store;
 
@@ -48,15 +48,21 @@ impl Plan {
     }
 
     /// Resolves the arguments for a job of a crontab, whose slips `dlock cron` has reported.
+    ///
+    /// `look` is the finding for which the loop has started the run.
     pub(in crate::command) fn of_crontab(
         args: args::Run,
         settings: Settings,
         variables: Environment,
+        look: Option<Finding>,
         report: &mut RunReport,
     ) -> Result<Self, ExitError> {
         let mut plan = Self::resolve(args, None, settings, report)?;
         plan.catch_up.iter_mut().for_each(|catch_up| catch_up.may_differ = true);
-        plan.job.iter_mut().for_each(|job| job.line.emptied_file = None);
+        if let Some(job) = &mut plan.job {
+            job.line.emptied_file = None;
+            job.look = look;
+        }
         Ok(Self { variables, ..plan })
     }
 

@@ -189,7 +189,7 @@ impl<'a> Fleet<'a> {
                 return true;
             }
             Ending::Late => return true,
-            Ending::Passed | Ending::Outdated | Ending::Deferred => return false,
+            Ending::Passed | Ending::Deferred => return false,
         };
         let started = self.store.now.moved(ahead);
         self.log.attempts.push(Attempt { host, time: occurrence.time, started, succeeded: None, missed_since });

@@ -46,7 +46,7 @@ pub(super) struct Contact {
     pub(super) is_look: bool,
     /// Whether this look has left its writes to a run. That run may never reach the store.
     pub(super) asks: bool,
-    /// Whether the clock was set back, or the store has lost its data, between a look and this run.
+    /// Whether the store has lost its data between a look and this run.
     pub(super) is_stray: bool,
     /// The latest time of the line, by the host's clock.
     pub(super) time: Timestamp,

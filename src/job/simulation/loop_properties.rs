@@ -127,9 +127,9 @@ impl<'a> Past<'a> {
     fn is_stored(self, stint: &Stint, time: Timestamp, moment: Timestamp) -> bool {
         let same =
             self.contacts_until(moment).take_while(|contact| self.stint(contact.stint).schedule == stint.schedule);
-        // The loop looks for a past time only when it loads the line. No record shows a time that the store has not reached then.
-        stint.load.is_some_and(|load| time <= self.stint(load).span.start)
-            && same.into_iter().any(|contact| !contact.asks && contact.at < time && contact.time < time)
+        // The loop looks for a past time only when it loads the line. With a clock that is ahead, the store has not reached it then.
+        let end = time.min(self.stint(stint.load.expect("it is a loop")).span.start);
+        same.into_iter().any(|contact| !contact.asks && contact.at < end && contact.time < time)
     }
 
     /// Returns whether the store has lost an attempt that counts for this time. A loop that has seen it must give up.
@@ -211,7 +211,7 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
 /// Returns whether a contact shows that the job is meant to run at this `time`.
 ///
 /// An ordinary line cannot know when it was installed. So it stands for its latest time, as it does without loops.
-/// So does a stray run, whose look no longer holds: it stores its schedule as an ordinary line does.
+/// So does a stray run: its look has found the time due in a record that the store has lost since.
 fn vouches_for(past: Past, contact: &Contact, time: Timestamp) -> bool {
     let stint = past.stint(contact.stint);
     let is_early = stint.loaded_at < time || contact.at < time;

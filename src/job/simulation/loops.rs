@@ -306,7 +306,7 @@ impl<'a> Loops<'a> {
         let mut is_stray = false;
         if !is_look && load.is_some() {
             let look = self.log.contacts.iter().rfind(|contact| contact.stint == stint).expect("a look has asked");
-            is_stray = time < look.time || self.month.era(look.at) < self.month.era(self.store.now);
+            is_stray = time >= look.time && self.month.era(look.at) < self.month.era(self.store.now);
         }
         let record = &self.store.record;
         let started = record.starts.as_ref().map(|starts| starts.time);
@@ -351,9 +351,11 @@ impl<'a> Loops<'a> {
                 self.log.kinds.insert("passed turn");
                 finding.map(|finding| finding.passed(own_start))
             }
-            (Ending::Outdated, _) => finding.map(|finding| finding.failed(own_start)),
             // A run whose clock is far ahead ends with an error.
-            (_, None) => return self.report_error(stint),
+            (_, None) => {
+                assert!(own_start.since(start) > MINUTE * 5, "a run with a usable clock has found nothing");
+                return self.report_error(stint);
+            }
             _ => finding,
         };
         self.report(stint, finding);

@@ -42,8 +42,6 @@ pub(super) enum Ending {
     Late,
     /// The host has passed its turn.
     Passed,
-    /// The run has found less than the look that has asked for it.
-    Outdated,
     /// The run is skipped, and a later run may start.
     Deferred,
 }
@@ -112,38 +110,44 @@ impl Store {
     /// The run of a loop has the finding of its `look`.
     pub(super) fn run(&mut self, line: &Line, ahead: i64, ttl: Duration, look: Option<Finding>) -> Outcome {
         let mut memory = Memory::default();
-        let (step, early) = self.check(line, ahead, Stage::Early, &mut memory);
+        let (step, early) = self.check(line, ahead, look, Stage::Early, &mut memory);
         if !matches!(step, Step::Acquire) {
             return early;
         }
         let lease = self.new_lease();
         let AcquireResult::Granted(grant) = self.record.acquire(&self.now, &request(lease, &line.info, ttl)) else {
-            let (_, refused) = self.check(line, ahead, Stage::Refused, &mut memory);
+            let (_, refused) = self.check(line, ahead, look, Stage::Refused, &mut memory);
             self.record.note_refusal(&self.now, &RefusedRun::new(SkipReason::Held.name(), &line.info, None));
             return refused;
         };
-        let (step, holding) = self.check(line, ahead, Stage::Holding, &mut memory);
+        let (step, holding) = self.check(line, ahead, look, Stage::Holding, &mut memory);
         let Step::Start(start) = step else {
             self.record.release(&self.now, lease, None);
             return holding;
         };
-        if holding.finding.zip(look).is_some_and(|(own, look)| own.falls_behind(look)) {
-            self.record.release(&self.now, lease, None);
-            return Outcome { result: Ending::Outdated, ..holding };
-        }
         let starts = Starts { fence: grant.fence, ..start.starts };
         assert!(self.record.note_job(&self.now, &JobNote::Start { level: lease, starts }));
         Outcome { result: Ending::Started { lease, fence: grant.fence, passes_over: start.passes_over }, ..holding }
     }
 
     /// Decides, and carries out the writes. The outcome holds if the run takes no further step.
-    fn check(&mut self, line: &Line, ahead: i64, stage: Stage, memory: &mut Memory) -> (Step, Outcome) {
+    fn check(
+        &mut self,
+        line: &Line,
+        ahead: i64,
+        look: Option<Finding>,
+        stage: Stage,
+        memory: &mut Memory,
+    ) -> (Step, Outcome) {
         let clocks = self.clocks(ahead);
         let is_first = stage == Stage::Early;
         let check = Check { line, record: &self.record, clocks, stage, is_first, memory: *memory };
         let decision = check.decide();
         *memory = decision.memory;
         let finding = Finding::of(check, &decision);
+        if let finding @ Some(_) = finding.and_then(|own| own.behind(look?, clocks.host)) {
+            return (Step::Stop, Outcome { occurrence: decision.occurrence, finding, result: Ending::Deferred });
+        }
         let (step, result) = match decision.verdict {
             Verdict::Due => (Step::Acquire, Ending::Deferred),
             Verdict::Start(start) => (Step::Start(start), Ending::Deferred),

@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal::SIGHUP;
 
-use super::{HOLD, Hosts, Loop, NOTE, cron, due_job, starts, write};
+use super::{HOLD, Hosts, Loop, NOTE, check, cron, due_job, starts, write};
 use crate::support::activity::open_files;
 use crate::support::redis::{REDIS, Server, ServerList};
 use crate::support::{Store, has, wait_for};
@@ -180,6 +180,11 @@ fn a_run_starts_nothing_if_the_store_has_lost_the_record_since_the_look() {
         wait_for("a start or the error", || running.count("has started") + running.count("has lost the record") > 0);
         assert_eq!(starts(store), [""; 0]);
         running.await_log("has lost the record");
+        // The run has not made that time due again for a loop that has seen nothing.
+        wait_for("the schedule", || store.status("k")["schedule"].is_object() && is_idle(&running));
+        let jobs =
+            check(store, &fs::read_to_string(store.path("crontab")).expect("it is there"), &["--dry-run"]).stdout;
+        assert!(jobs.contains("\nk ") && !jobs.contains(" now\n"), "{jobs}");
     });
 }
 
