@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::command::view::messages;
 use crate::exit::{Code, ExitError};
@@ -41,9 +42,14 @@ enum Scope {
     Record(Key),
 }
 
-/// The outages that go on, each with its beginning.
+/// The outages that go on.
 #[derive(Default)]
-pub(super) struct Outages(BTreeMap<Kind, Timestamp>);
+pub(super) struct Outages(BTreeMap<Kind, Outage>);
+
+struct Outage {
+    began: Timestamp,
+    logged_at: BootInstant,
+}
 
 /// A delay that doubles with each refusal. By default there is none.
 #[derive(Clone, Copy, Default)]
@@ -108,19 +114,23 @@ impl Outages {
         self.0.keys().any(Kind::is_of_store)
     }
 
-    /// Logs a trouble, unless its outage is known.
-    pub(super) fn note(&mut self, trouble: &Trouble, now: Timestamp) {
-        self.0.entry(trouble.kind.clone()).or_insert_with(|| {
+    /// Logs the trouble of a job, unless its outage is known.
+    ///
+    /// If the job has worked since the known error, it has another one. Only a connection may come and go in one outage.
+    pub(super) fn note(&mut self, trouble: &Trouble, worked_at: Option<BootInstant>, now: Timestamp) {
+        let known = self.0.get(&trouble.kind);
+        if known.is_none_or(|known| !trouble.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {
             trouble.report("; dlock keeps trying");
-            now
-        });
+            let outage = Outage { began: known.map_or(now, |known| known.began), logged_at: BootInstant::now() };
+            self.0.insert(trouble.kind.clone(), outage);
+        }
     }
 
     /// Forgets the outages that no job `has` any more, and logs their end. The store must have answered.
     pub(super) fn end_unless(&mut self, has: impl Fn(&Kind) -> bool, now: Timestamp) {
         let beginnings = |is_over: bool| {
             let of_store = self.0.iter().filter(|(kind, _)| kind.is_of_store() && has(kind) != is_over);
-            of_store.map(|(_, began)| *began).collect::<BTreeSet<_>>()
+            of_store.map(|(_, outage)| outage.began).collect::<BTreeSet<_>>()
         };
         // If another error has taken the place of the first one, the end of that error is the news.
         if let Some(began) = beginnings(true).first().filter(|began| beginnings(false).last() < Some(began)) {

@@ -86,9 +86,8 @@ pub(super) enum Answer {
         finding: Option<Finding>,
         asks: bool,
     },
-    /// The record of this job cannot be read.
-    Unread(Key, Trouble),
-    Unwritten(Key, Trouble),
+    /// The record of this job cannot be read or written.
+    Failed(Key, Trouble),
     /// The probe ends with this trouble, which holds for all jobs that have no answer yet.
     Aborted(Trouble),
 }
@@ -196,7 +195,7 @@ fn look(
         for (question, record) in part.iter().zip(records) {
             let Question { job, agenda, had_trouble } = question;
             match record.map(|record| (agenda.look(&job.line, &record, clocks), record.schedule)) {
-                Err(error) => send(Answer::Unread(job.key.clone(), Trouble::of_record(&job.key, error))),
+                Err(error) => send(Answer::Failed(job.key.clone(), Trouble::of_record(&job.key, error))),
                 Ok((None, _)) => send(Answer::Found { key: job.key.clone(), finding: None, asks: false }),
                 Ok((Some(look), _)) if look.asks && look.schedule.is_none() && !had_trouble => {
                     send(conclude(job, &look, None));
@@ -227,7 +226,7 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
                 if error.is_temporary() || error.refused && !refusing.insert(server.clone()) {
                     failures.insert(server, error.clone());
                 }
-                send(Answer::Unwritten(key.clone(), Trouble::of(&about_record(key, error))));
+                send(Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));
             }
         }
     }
@@ -235,12 +234,15 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
 
 /// Returns the records of these keys, and the time. A key that was never used has an empty record.
 pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
-    let records = match store.inspect_all(keys) {
-        Err(error) if error.kind() == ErrorKind::Refused => {
-            // Some stores refuse all keys for the sake of one. But if the login is refused, each key would try it again.
-            store.ask_clock()?;
-            keys.iter().map(|key| store.inspect_head(key)).collect()
-        }
+    let is_refusal = |error: &StoreError| error.kind() == ErrorKind::Refused;
+    let records = store.inspect_all(keys);
+    if records.as_ref().map_or_else(is_refusal, |all| all.iter().all(|one| one.as_ref().is_err_and(is_refusal))) {
+        // This needs no key, so it fails if it is the login that the store refuses.
+        store.ask_clock()?;
+    }
+    let records = match records {
+        // Some stores refuse all keys for the sake of one.
+        Err(error) if is_refusal(&error) => keys.iter().map(|key| store.inspect_head(key)).collect(),
         records => records?,
     };
     let is_down = records.iter().all(|record| record.as_ref().is_err_and(StoreError::is_temporary));

@@ -81,8 +81,8 @@ struct State {
     look: Option<Finding>,
     /// The kind of error of its last look or run.
     trouble: Option<Kind>,
-    /// The delay of its looks, if the server of one of its keys has refused it.
-    backoff: Backoff,
+    /// When the store has last done all that the job needed.
+    worked_at: Option<BootInstant>,
 }
 
 impl Options {
@@ -140,7 +140,7 @@ impl State {
             start_at: None,
             look: None,
             trouble: None,
-            backoff: Backoff::default(),
+            worked_at: None,
         }
     }
 }
@@ -179,7 +179,7 @@ impl Scheduler<'_> {
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
         for (key, state) in &mut self.states {
-            if state.start_at.is_some() || asking.contains(key) || !state.backoff.is_over(now) {
+            if state.start_at.is_some() || asking.contains(key) {
                 continue;
             }
             let job = &self.jobs.all[state.index];
@@ -236,10 +236,10 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended { trouble: Some(trouble), .. } => self.fail_at_login(&key, &trouble),
+                News::Ended { trouble: Some(trouble), .. } => self.fail(&key, &trouble),
                 News::Ended { has_run: true, .. } => self.hurry_competitors(&key),
                 News::Starting => {
-                    self.states.entry(key).and_modify(|state| state.backoff = Backoff::default());
+                    self.states.entry(key).and_modify(|state| state.worked_at = Some(BootInstant::now()));
                 }
                 News::Ended { .. } => {}
             }
@@ -258,12 +258,12 @@ impl Scheduler<'_> {
                     let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
                     state.is_probed = false;
                     state.trouble = None;
+                    state.worked_at = if asks { state.worked_at } else { Some(BootInstant::now()) };
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
                 }
-                Answer::Unread(key, trouble) => self.fail_at_login(&key, &trouble),
-                Answer::Unwritten(key, trouble) => self.fail(&key, &trouble),
+                Answer::Failed(key, trouble) => self.fail(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
             }
         }
@@ -283,18 +283,10 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Does the same as [`Self::fail`] for a request that may have logged in to a further server of a group.
-    fn fail_at_login(&mut self, key: &Key, trouble: &Trouble) {
-        if let Some(state) = self.states.get_mut(key).filter(|_| trouble.kind.is(Code::Refused)) {
-            state.backoff.double(host_time());
-        }
-        self.fail(key, trouble);
-    }
-
     /// Notes that a look or a run of a job has failed, and plans the next look.
     fn fail(&mut self, key: &Key, trouble: &Trouble) {
         let now = host_time();
-        self.outages.note(trouble, now);
+        self.outages.note(trouble, self.states.get(key).and_then(|state| state.worked_at), now);
         if let Some(state) = self.states.get_mut(key) {
             state.is_probed = false;
             state.trouble = Some(trouble.kind.clone());
@@ -362,7 +354,6 @@ impl Scheduler<'_> {
             // The user may have corrected the login.
             self.login = Backoff::default();
             for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
-                state.backoff = Backoff::default();
                 state.is_hurried = true;
             }
             self.tell_loaded();

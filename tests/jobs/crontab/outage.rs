@@ -189,65 +189,76 @@ fn a_run_starts_nothing_if_the_store_has_lost_the_record_since_the_look() {
 }
 
 #[test(quick(redis), calm)]
-fn a_server_of_a_ring_that_refuses_the_login_is_tried_ever_more_rarely_and_stops_only_its_jobs() {
+fn a_ring_has_a_delay_only_if_all_its_servers_refuse_the_login() {
     if !has(REDIS) {
         return;
     }
     let nodes = ServerList::start(REDIS, 2, &[]);
-    for server in &nodes.0 {
-        server.ask(&["ACL", "SETUSER", "app", "on", ">app", "~*", "&*", "+@all"]);
-    }
+    let set_password = |server: &Server, password| {
+        server.ask(&["ACL", "SETUSER", "app", "on", "resetpass", password, "~*", "&*", "+@all"]);
+    };
+    let [first, second] = &nodes.0[..] else { unreachable!("the ring has two servers") };
+    set_password(first, ">app");
+    set_password(second, ">app");
     let store = &Store::new().at(&nodes.url("ring", &[0, 1]).replace("//", "//app:app@"));
     let hosts = Hosts::at(store, "02:59");
     write(store, &thirty_jobs());
     let running = hosts.start_without_store("web1");
     let records = |server: &Server| server.keys().iter().filter(|key| key.ends_with(":record")).count();
-    wait_for("all schedules", || nodes.0.iter().map(records).sum::<usize>() == 30 && is_idle(&running));
-    let [good, refusing] = &nodes.0[..] else { unreachable!("the ring has two servers") };
-    refusing.ask(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
-    let refusals = || statistic(refusing, "errorstat_WRONGPASS");
-    hosts.set("03:00");
-    running.await_count("has succeeded", records(good));
-    for time in ["03:01:30", "03:04", "03:08:30"] {
-        wait_for("the end of the look", || is_idle(&running));
+    wait_for("all schedules", || records(first) + records(second) == 30 && is_idle(&running));
+    let refusals = || statistic(second, "errorstat_WRONGPASS");
+    let refuse_at = |time| {
         let before = refusals();
         hosts.set(time);
         wait_for("a login", || refusals() > before && is_idle(&running));
-    }
-    let before = refusals();
-    assert!(before <= 8, "{before} logins for four looks");
+    };
+
+    set_password(second, ">new");
+    refuse_at("03:00");
+    running.await_count("has succeeded", records(first));
+    ["03:01", "03:02", "03:03"].into_iter().for_each(refuse_at);
+    assert_eq!((starts(store).len(), running.count(OUTAGE)), (records(first), 1));
+
+    set_password(first, ">new");
+    ["03:04", "03:05:30", "03:08", "03:12:30"].into_iter().for_each(refuse_at);
     // The next one is due after eight minutes. A reload with an error changes nothing.
-    hosts.set("03:15");
+    let before = refusals();
+    hosts.set("03:19");
     write(store, "?\n");
     running.signal(SIGHUP);
     running.await_log("the jobs stay");
-    assert_eq!((refusals(), starts(store).len(), running.count(OUTAGE)), (before, records(good), 1));
-    refusing.ask(&["ACL", "SETUSER", "app", ">app"]);
-    hosts.set("03:17");
-    running.await_log(END);
+    assert_eq!(refusals(), before);
+    set_password(first, ">app");
+    set_password(second, ">app");
+    hosts.set("03:21");
     wait_for("all jobs", || starts(store).len() == 30);
 }
 
 #[test(quick(redis), calm)]
-fn a_refused_key_of_also_is_tried_ever_more_rarely() {
+fn a_key_that_is_refused_later_is_logged_too_and_tried_each_minute() {
     on_own_server(|store| {
         let server = store.server();
-        server.ask(&["ACL", "SETUSER", "app", "on", ">app", "~dlock:{[^o]*", "~dlock:[^{]*", "&*", "+@all"]);
-        let hosts = Hosts::at(store, "02:59");
-        let url = server.url().replace("//", "//app:app@");
-        hosts.write(&format!("DLOCK_STORE={url}\n# dlock: k --also other --start-within 1h\n0 3 * * * {NOTE}\n"));
+        let allow = |keys| {
+            server.ask(&["ACL", "SETUSER", "app", "on", ">app", "resetkeys", keys, "~dlock:[^{]*", "&*", "+@all"])
+        };
+        allow("~dlock:{[^a]*");
+        let hosts = Hosts::at(store, "02:58");
+        let job = |name| format!("# dlock: {name}\n0 3 * * * {NOTE}\n");
+        let jobs = ["always", "later", "k --also locked"].map(job).concat();
+        hosts.write(&format!("DLOCK_STORE={}\n{jobs}", server.url().replace("//", "//app:app@")));
         let running = hosts.start("web1");
-        let refusals = || statistic(server, "errorstat_NOPERM");
-        for time in ["03:00", "03:01:30", "03:04", "03:08:30"] {
-            let before = refusals();
-            hosts.set(time);
-            wait_for("a request", || refusals() > before && is_idle(&running));
+        hosts.await_due("later", "2025-03-01T03:00");
+        hosts.pass("02:59", &[&running]);
+        allow("~dlock:{[^al]*");
+        for minute in ["03:00", "03:01", "03:02", "03:03", "03:04"] {
+            hosts.pass(minute, &[&running]);
+            wait_for("the end of the runs", || is_idle(&running));
         }
-        let before = refusals();
-        hosts.pass("03:15", &[&running]);
-        assert_eq!((refusals(), running.count(OUTAGE), running.count(END)), (before, 1, 0), "{}", running.log());
-        server.ask(&["ACL", "SETUSER", "app", "~*"]);
-        hosts.set("03:17");
+        let counts = ["'always'", "'later'", OUTAGE].map(|words| running.count(words));
+        assert_eq!((counts, starts(store).len()), ([1, 1, 2], 0), "{}", running.log());
+        allow("~dlock:*");
+        hosts.set("03:05");
+        running.await_log("'later' has succeeded");
         running.await_log("'k' has succeeded");
     });
 }
