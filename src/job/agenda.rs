@@ -257,10 +257,10 @@ impl Finding {
         }
     }
 
-    /// Returns the finding of a run that has found less than the `look` that has asked for it, or else `None`.
+    /// Returns a finding that demands a new look, if this one has an earlier time or attempt than the last `look`.
     ///
-    /// The store has lost the record since then, or the clock was set back. Only a new look can tell whether to start. The run must
-    /// not even store its schedule, which would make a past time due.
+    /// The store has then lost the record, or the clock was set back. The run must neither start nor store its schedule, which would
+    /// make a past time due.
     pub(crate) fn behind(self, look: Self, now: Timestamp) -> Option<Self> {
         ((self.time, self.attempt) < (look.time, look.attempt)).then(|| self.failed(now))
     }

@@ -9,7 +9,7 @@ static MAY_READ: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// A time zone with the name that users see.
 ///
-/// Do not compare rules. For that, `jiff` links a table of all zones, whose 1,200 relocations slow down each start of dlock.
+/// Do not compare `rules` with `==`. That links a table of all zones, whose 1,200 relocations slow down each start of dlock.
 #[derive(Clone, Debug)]
 pub(crate) struct Zone {
     pub(crate) name: String,

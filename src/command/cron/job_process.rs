@@ -48,7 +48,7 @@ pub(super) struct Order {
     pub(super) zone: Option<String>,
     /// The variables of the crontab. They must not change what dlock itself does.
     pub(super) variables: Vec<(String, OsString)>,
-    /// What the look has found that has asked for the run.
+    /// The finding for which the loop has started the run.
     pub(super) look: Option<Finding>,
     pub(super) has_prefix: bool,
     pub(super) is_quiet: bool,

@@ -116,7 +116,8 @@ impl Outages {
 
     /// Logs the trouble of a job, unless its outage is known.
     ///
-    /// If the job has worked since the known error, it has another one. Only a connection may come and go in one outage.
+    /// If the job has worked since that outage was logged, its error has another cause, and is logged too. That does not hold for
+    /// an unreachable store, which may answer now and then during one outage.
     pub(super) fn note(&mut self, trouble: &Trouble, worked_at: Option<BootInstant>, now: Timestamp) {
         let known = self.0.get(&trouble.kind);
         if known.is_none_or(|known| !trouble.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {

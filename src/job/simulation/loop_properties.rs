@@ -127,7 +127,7 @@ impl<'a> Past<'a> {
     fn is_stored(self, stint: &Stint, time: Timestamp, moment: Timestamp) -> bool {
         let same =
             self.contacts_until(moment).take_while(|contact| self.stint(contact.stint).schedule == stint.schedule);
-        // The loop looks for a past time only when it loads the line. With a clock that is ahead, the store has not reached it then.
+        // The loop looks for a past time only when it loads the line. So the store must have the schedule before that.
         let end = time.min(self.stint(stint.load.expect("it is a loop")).span.start);
         same.into_iter().any(|contact| !contact.asks && contact.at < end && contact.time < time)
     }
