@@ -72,12 +72,17 @@ impl Details {
 }
 
 impl OwnerInfo {
+    /// Returns [`Details::is_scheduled`] without the cost of the other details.
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.unknown.contains_key("scheduled")
+    }
+
     /// Reads the details from their stored form.
     pub(crate) fn details(&self) -> Details {
         let fields = &self.unknown;
         Details {
             terms: read(fields, "terms").unwrap_or_default(),
-            is_scheduled: fields.contains_key("scheduled"),
+            is_scheduled: self.is_scheduled(),
             is_resource: fields.contains_key("resource"),
             busy_key: read(fields, "busy_key"),
             job_of: read(fields, "job_of"),

@@ -124,7 +124,7 @@ impl Record {
 impl Event {
     /// Returns whether this is the end of a scheduled run that was not skipped.
     pub(crate) fn ends_attempt(&self) -> bool {
-        self.info.details().is_scheduled
-            && (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
+        (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
+            && self.info.is_scheduled()
     }
 }
