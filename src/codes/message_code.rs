@@ -96,6 +96,8 @@ stable_ids! {
     JobSucceeded "job-succeeded"
     JobFailed "job-failed"
     JobRemoved "job-removed"
+    AlarmSent "alarm-sent"
+    AlarmFailed "alarm-failed"
     RecordLost "record-lost"
     StoreBack "store-back"
     Stopping "stopping"

@@ -1,9 +1,10 @@
 //! The rules of a job, which has to succeed once for each time of a schedule, or once within a period.
 //!
-//! Nothing here reads a clock, uses a store or prints. There are four questions:
+//! Nothing here reads a clock, uses a store or prints. There are five questions:
 //!
 //! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
 //! - [`Agenda`] tells the loop of `dlock cron` when to start such a run.
+//! - [`Lookout`] tells that loop when to raise an alarm.
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 //! - [`Month`] tells how its runs have ended in each of the last hours and days.
 
@@ -13,6 +14,8 @@ mod change;
 mod check;
 mod decision;
 mod expression;
+mod fault;
+mod lookout;
 mod missed;
 mod month;
 mod open_times;
@@ -34,6 +37,8 @@ pub(crate) use self::calendar::Calendar;
 pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
+pub(crate) use self::fault::{Fault, Reason};
+pub(crate) use self::lookout::{Lookout, Sent, Sighting};
 pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
 pub(crate) use self::replacement::spares_since_at_further_key;

@@ -12,6 +12,8 @@ const ID_COPY_PREFIX: &str = "dlock:id:";
 const ID_COPIES: usize = 127;
 const TRIAL_PREFIX: &str = "dlock:doctor:";
 
+const ALARM_PREFIX: &str = "dlock:alarm:";
+
 /// The name of a lock: 1 to 200 bytes of UTF-8 without control characters and without whitespace at either end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -86,10 +88,15 @@ impl Key {
         Self(format!("{TRIAL_PREFIX}{number}"))
     }
 
+    /// Returns the key that a host holds while it sends the alarm for a `job`. Two jobs with the same one only take turns.
+    pub(crate) fn of_alarm(job: &Self) -> Self {
+        Self(format!("{ALARM_PREFIX}{}", crc32fast::hash(job.0.as_bytes())))
+    }
+
     /// Returns whether dlock uses the key for itself, so that no list shows it and no pattern includes it.
     pub(crate) fn is_hidden(&self) -> bool {
         let is_numbered = |prefix| self.0.strip_prefix(prefix).is_some_and(|rest| rest.parse::<usize>().is_ok());
-        ID_KEYS.contains(&self.as_str()) || [TRIAL_PREFIX, ID_COPY_PREFIX].into_iter().any(is_numbered)
+        ID_KEYS.contains(&self.as_str()) || [TRIAL_PREFIX, ALARM_PREFIX, ID_COPY_PREFIX].into_iter().any(is_numbered)
     }
 
     /// Returns the further keys under which Redis Cluster keeps the pauses of this one. Only the id of the store has any.

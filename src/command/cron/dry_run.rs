@@ -1,11 +1,12 @@
 //! `dlock cron --dry-run`: checks the file, the store and the commands. It starts, writes and creates nothing.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
-use super::jobs::{self, Job, Jobs};
+use super::jobs::{self, ALARM, Job, Jobs};
 use super::outage::about_record;
 use super::probe;
 use crate::child::Program;
@@ -56,6 +57,10 @@ pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitS
             errors.push(Remark::new(job.number, fault.error.to_string()));
             codes.push(fault.code);
         }
+    }
+    for (line, fault) in check_alarms(&jobs) {
+        errors.push(Remark::new(line, fault.error.to_string()));
+        codes.push(fault.code);
     }
     errors.sort();
     file.report(&errors, Level::Error);
@@ -111,12 +116,26 @@ fn row(job: &Job, record: &Record, clocks: Clocks) -> [String; COLUMNS.len()] {
     ]
 }
 
-/// Fails if the shell or the first program of a job cannot be started, or if its report cannot be written.
+/// Fails if the command of a job cannot be started, or if its report cannot be written.
 fn check_command(jobs: &Jobs, job: &Job) -> Result<(), ExitError> {
     job.report.as_deref().map(check_report_file).transpose()?;
+    check_text(jobs, job, job.command[2].clone())
+}
+
+/// Returns the lines whose alarm command cannot be started for one of their jobs.
+fn check_alarms(jobs: &Jobs) -> BTreeMap<usize, ExitError> {
+    let fault = |job: &Job| {
+        let fault = check_text(jobs, job, job.alarm.as_ref()?.command.clone()).err()?;
+        Some((jobs.variables.iter().rfind(|it| it.name == ALARM && it.line < job.number)?.line, fault))
+    };
+    jobs.all.iter().filter_map(fault).collect()
+}
+
+/// Fails if the shell of a job, or the first program in a `text` for that shell, cannot be started.
+fn check_text(jobs: &Jobs, job: &Job, text: OsString) -> Result<(), ExitError> {
     let variables = jobs.variables_of(job);
     let value_of = |name: &str| variables.get(name).map(OsString::from).or_else(|| env::var_os(name));
-    let [shell, option, text] = job.command.clone();
+    let [shell, option, _] = job.command.clone();
     let search = Search::with(value_of);
     // Users put a whole command into quotes, which makes it the name of a program.
     if let Some(text) = text.to_str().filter(|text| text.starts_with(['"', '\'']) && !text.contains(['$', '`']))

@@ -45,6 +45,11 @@ impl Ending {
         }
     }
 
+    /// Returns whether the jobs were told to stop.
+    pub(super) const fn has_stopped(&self) -> bool {
+        self.has_stopped
+    }
+
     /// Stops the jobs if it is time for that. Returns that time if it is still to come.
     pub(super) fn stop_if_due(&mut self, runs: &Runs) -> Option<BootInstant> {
         if self.stop_at.take_if(|at| at.left().is_zero()).is_some() && !mem::replace(&mut self.has_stopped, true) {

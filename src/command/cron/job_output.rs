@@ -1,21 +1,24 @@
-//! Passes the output of a job on, with its name in front of each line. Each stream has a thread, so that no heartbeat waits for it.
+//! Passes the output of a job on, with its name in front of each line, and keeps its end for an alarm.
 //!
-//! If the reader of dlock's output is slow, the command waits, as it would without dlock.
+//! Each stream has a thread, so that no heartbeat waits for it. If the reader of dlock's output is slow, the command waits, as it would without dlock.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read as _, Write as _};
 use std::mem;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::libc::PIPE_BUF;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 
+use super::alarm_text::MAX_OUTPUT;
 use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::exit::ExitError;
+use crate::os::mutex::lock;
 use crate::output::{self, Level};
 use crate::signal;
 
@@ -31,6 +34,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the output of a job that has ended waits for its reader. Otherwise each run would leave a process behind.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// How many bytes are kept. That is more than an alarm has, so that a secret at its start is still whole, and can be hidden.
+const KEPT: usize = MAX_OUTPUT * 3 / 2;
+
 /// Both output streams of a command.
 pub(super) struct JobOutput {
     /// The streams that have no thread yet.
@@ -41,11 +47,15 @@ pub(super) struct JobOutput {
     /// Each of these is disconnected once all threads have got that far.
     flushed: Receiver<()>,
     drained: Receiver<()>,
+    /// The end of both streams.
+    tail: Arc<Mutex<Vec<u8>>>,
 }
 
 /// Copies one stream.
 struct Copier {
-    name: String,
+    /// Without a name, the bytes are passed on as they are.
+    name: Option<String>,
+    tail: Arc<Mutex<Vec<u8>>>,
     input: PipeReader,
     output: File,
     /// This is closed when the job has ended.
@@ -63,7 +73,7 @@ struct Copier {
 impl JobOutput {
     /// Calls `fork` with pipes in place of stdout and stderr, so that only its child keeps them.
     pub(super) fn capture<T>(
-        name: String,
+        name: Option<String>,
         fork: impl FnOnce() -> Result<T, ExitError>,
     ) -> Result<(Self, T), ExitError> {
         let failure = |error: io::Error| ExitError::os("cannot capture the output of the job", &error);
@@ -76,10 +86,11 @@ impl JobOutput {
         Ok((capture, forked?))
     }
 
-    fn new(name: String) -> io::Result<(Self, Vec<PipeWriter>)> {
+    fn new(name: Option<String>) -> io::Result<(Self, Vec<PipeWriter>)> {
         let (end_reader, end) = io::pipe()?;
         let (flushed_sender, flushed) = mpsc::channel();
         let (drained_sender, drained) = mpsc::channel();
+        let tail = Arc::default();
         let mut copiers = Vec::new();
         let mut pipes = Vec::new();
         for (stream, name) in [(io::stdout().as_fd(), name.clone()), (io::stderr().as_fd(), name)] {
@@ -87,6 +98,7 @@ impl JobOutput {
             pipes.push(pipe);
             copiers.push(Copier {
                 name,
+                tail: Arc::clone(&tail),
                 input,
                 output: stream.try_clone_to_owned()?.into(),
                 end: end_reader.try_clone()?,
@@ -97,7 +109,7 @@ impl JobOutput {
                 blocked_since: None,
             });
         }
-        Ok((Self { copiers, go: Vec::new(), end: Some(end), flushed, drained }, pipes))
+        Ok((Self { copiers, go: Vec::new(), end: Some(end), flushed, drained, tail }, pipes))
     }
 
     /// Starts the threads. They wait for [`Self::begin`].
@@ -124,6 +136,11 @@ impl JobOutput {
         let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
     }
 
+    /// Returns the end of what the command has written.
+    pub(super) fn tail(&self) -> Vec<u8> {
+        lock(&self.tail).clone()
+    }
+
     /// Passes the output on until no process has the pipes any more.
     pub(super) fn drain(self) {
         drop((self.copiers, self.go, self.end));
@@ -143,7 +160,10 @@ impl Copier {
             let is_last_of_job = self.flushed.is_some() && self.await_input_or_end();
             if !is_last_of_job || is_ready(self.input.as_fd(), PollFlags::POLLIN, PollTimeout::ZERO) {
                 match self.input.read(&mut buffer) {
-                    Ok(count @ 1..) => self.push(&buffer[..count]),
+                    Ok(count @ 1..) => {
+                        self.keep(&buffer[..count]);
+                        self.push(&buffer[..count]);
+                    }
                     Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                     Ok(0) | Err(_) => return self.end_line(),
                 }
@@ -162,8 +182,19 @@ impl Copier {
         poll(&mut fds, PollTimeout::NONE).is_ok() && fds[1].any() == Some(true)
     }
 
+    fn keep(&self, bytes: &[u8]) {
+        let mut tail = lock(&self.tail);
+        tail.extend(&bytes[bytes.len().saturating_sub(KEPT)..]);
+        let excess = tail.len().saturating_sub(KEPT);
+        tail.drain(..excess);
+    }
+
     /// Passes on all lines that these bytes complete, and the pieces of a long line.
     fn push(&mut self, bytes: &[u8]) {
+        if self.name.is_none() {
+            self.lines.extend(bytes);
+            return self.write();
+        }
         let mut pending = mem::take(&mut self.pending);
         pending.extend(bytes);
         let mut rest = &pending[..];
@@ -191,7 +222,7 @@ impl Copier {
         let line = if output::is_json() {
             output::json_line(Level::Info, MessageCode::JobOutput.text(), None, &String::from_utf8_lossy(text)).into()
         } else {
-            [self.name.as_bytes(), b": ", text, b"\n"].concat()
+            [self.name.as_deref().unwrap_or_default().as_bytes(), b": ", text, b"\n"].concat()
         };
         // JSON may need six bytes for one.
         if line.len() > PIPE_BUF {

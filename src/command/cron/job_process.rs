@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
 use super::outage::Trouble;
-use super::tell;
+use super::{alarm_text, tell};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
@@ -28,6 +28,7 @@ use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::Finding;
+use crate::model::Fence;
 use crate::os::{channel, forced_exit};
 use crate::output;
 
@@ -51,6 +52,7 @@ pub(super) struct Order {
     /// The finding for which the loop has started the run.
     pub(super) look: Option<Finding>,
     pub(super) has_prefix: bool,
+    pub(super) has_alarm: bool,
     pub(super) is_quiet: bool,
 }
 
@@ -66,23 +68,43 @@ pub(super) enum News {
     Found(Finding),
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
     Ended {
-        has_run: bool,
+        /// This is `None` if the command has not started.
+        attempt: Option<Attempt>,
         trouble: Option<Trouble>,
+    },
+}
+
+/// How the command has ended.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Attempt {
+    Succeeded,
+    Failed {
+        fence: Fence,
+        /// The end of its output, as an alarm shows it.
+        output: String,
     },
 }
 
 struct JobProcess {
     channel: OwnedFd,
     output: Option<JobOutput>,
-    /// When the command has started.
-    started: Option<BootInstant>,
+    /// When the command has started, and with which fence.
+    started: Option<(BootInstant, Fence)>,
 }
 
 impl Order {
     pub(super) fn new(jobs: &Jobs, job: &Job) -> Self {
         let variables = jobs.variables_of(job).into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let store = jobs.settings.store.value.identity();
-        Self { store, zone: job.zone.clone(), variables, look: None, has_prefix: false, is_quiet: false }
+        Self {
+            store,
+            zone: job.zone.clone(),
+            variables,
+            look: None,
+            has_prefix: false,
+            has_alarm: job.alarm.is_some(),
+            is_quiet: false,
+        }
     }
 
     /// Returns the plan of the run with these arguments.
@@ -138,16 +160,19 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     if let (Err(error), None) = (&result, &trouble) {
         log::error!(code = MessageCode::from(error.code); "'{key}' has not started: {:#}", error.error);
     }
-    if let Some(started) = process.started {
+    let attempt = process.started.map(|(started, fence)| {
         let took = messages::span(BootInstant::now().since(started));
         process.output.iter_mut().for_each(JobOutput::flush);
-        match failure {
-            None => tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}")),
-            Some(how) => log_error!(JobFailed, "'{key}' has failed after {took}: {how}"),
-        }
-    }
+        let Some(how) = failure else {
+            tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}"));
+            return Attempt::Succeeded;
+        };
+        log_error!(JobFailed, "'{key}' has failed after {took}: {how}");
+        let output = process.output.as_ref().map(|output| alarm_text::of_output(&output.tail())).unwrap_or_default();
+        Attempt::Failed { fence, output }
+    });
     process.tell_loop(finding);
-    process.end(trouble);
+    process.end(attempt, trouble);
     Ok(ExitStatus::OK)
 }
 
@@ -171,11 +196,11 @@ impl JobProcess {
         order: Order,
         report: &mut RunReport,
     ) -> Result<ExitStatus, Stop> {
-        let Order { has_prefix, is_quiet, .. } = order;
+        let Order { has_prefix, has_alarm, is_quiet, .. } = order;
         let name = args.key.to_string_lossy().into_owned();
         let plan = order.plan(args, Settings::from_args(global)?, report)?;
-        let mut supervision = if has_prefix {
-            let (output, supervision) = JobOutput::capture(name, || Supervision::start(&plan))?;
+        let mut supervision = if has_prefix || has_alarm {
+            let (output, supervision) = JobOutput::capture(has_prefix.then_some(name), || Supervision::start(&plan))?;
             self.output = Some(output);
             supervision
         } else {
@@ -191,7 +216,7 @@ impl JobProcess {
             log::set_max_level(log::max_level().max(LevelFilter::Warn));
         }
         run.step(Run::start)?;
-        self.started = Some(BootInstant::now());
+        self.started = Some((BootInstant::now(), run.fence()));
         self.tell_loop(run.finding());
         tell(MessageCode::JobStarted, &run.describe_start());
         self.output.iter_mut().for_each(JobOutput::begin);
@@ -221,8 +246,8 @@ impl JobProcess {
     }
 
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
-    fn end(self, trouble: Option<Trouble>) {
-        if self.send(&News::Ended { has_run: self.started.is_some(), trouble: trouble.clone() }).is_err() {
+    fn end(self, attempt: Option<Attempt>, trouble: Option<Trouble>) {
+        if self.send(&News::Ended { attempt, trouble: trouble.clone() }).is_err() {
             trouble.inspect(|trouble| trouble.report(""));
         }
         drop(self.channel);

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
 
 use super::slips::{self, Slips};
 use crate::cli::args;
 use crate::cli::parser::JobParser;
 use crate::command::run::Search;
+use crate::command::view::job_state;
 use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides, RunOptions};
 use crate::crontab::{self, Crontab, Entry, Remark, Variable};
@@ -18,6 +20,9 @@ use crate::output;
 
 /// The variable with the default options for the jobs below it.
 pub(super) const OPTIONS: &str = "DLOCK_OPTIONS";
+
+/// The variable with the alarm command for the jobs below it.
+pub(super) const ALARM: &str = "DLOCK_ALARM";
 
 /// The most bytes in the variables of one job. They reach its command in two messages of limited size.
 const MAX_VARIABLES: usize = 16 << 10;
@@ -49,6 +54,15 @@ pub(super) struct Job {
     /// The name of the zone, unless that is the local one.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
+    pub(super) alarm: Option<Alarm>,
+}
+
+/// What the loop does if a job has no success.
+pub(super) struct Alarm {
+    /// The text for the job's shell.
+    pub(super) command: OsString,
+    /// How long after its scheduled time the job may take to succeed.
+    pub(super) grace: Duration,
 }
 
 /// What a crontab has turned out to be. Errors and warnings are in the order of their lines.
@@ -117,7 +131,7 @@ pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) ->
         }
     }
     errors.extend(unread.filter_map(|variable| reader.set(variable).err()));
-    warnings.extend(reader.slips.finish(&variables));
+    warnings.extend(reader.slips.finish(&variables, entries.last().map_or(0, |entry| entry.line)));
     errors.sort();
     errors.dedup();
     warnings.sort();
@@ -201,7 +215,8 @@ impl<'a> Reader<'a> {
         if let Some(first) = self.names.insert(key.clone(), entry.line - 1) {
             return Err(error(format!("the name '{key}' is in line {first}, too; give each job a name of its own")));
         }
-        let options = self.options(entry, own).map_err(error)?;
+        let mut options = self.options(entry, own).map_err(error)?;
+        let alarm = self.alarm(entry, &mut options).map_err(words).map_err(error)?;
         let (run, _) = self.parser.parse(&arguments(&key, &options, &[], &command)).map_err(error)?;
 
         let mut settings = self.settings.clone();
@@ -226,7 +241,18 @@ impl<'a> Reader<'a> {
             emptied_file: None,
         };
         let zone = settings.time_zone.map(|zone| zone.value);
-        Ok(Some(Job { key, also: resolved.also, number: entry.line, options, command, report, zone, line }))
+        Ok(Some(Job { key, also: resolved.also, number: entry.line, options, command, report, zone, line, alarm }))
+    }
+
+    /// Returns the alarm of a job. Takes `--grace` out of its `options`, because a run has no such option.
+    fn alarm(&mut self, entry: &Entry, options: &mut Vec<String>) -> Result<Option<Alarm>, ExitError> {
+        let option = options.extract_if(.., |option| option.starts_with("--grace=")).last();
+        let grace = job_state::grace(option.as_deref().and_then(|option| option.strip_prefix("--grace=")))?;
+        let Some(command) = self.variables.get(ALARM) else {
+            option.inspect(|_| self.slips.note_idle_grace(entry));
+            return Ok(None);
+        };
+        Ok((!command.is_empty()).then(|| Alarm { command: command.into(), grace }))
     }
 
     /// Returns the options of a job: its `own`, those of `DLOCK_OPTIONS`, and those that make it behave much as under cron.

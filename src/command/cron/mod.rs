@@ -1,14 +1,19 @@
 //! `dlock cron`: runs the jobs of a crontab, each on one of the hosts that have the file.
 //!
-//! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has two kinds of children:
+//! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has three kinds of children:
 //!
 //! - A [`probe`] reads the records of all jobs that may be due, over one connection, and stores new schedules.
 //! - A [`job_process`] is a `dlock run --schedule` for one job that the probe has found due. It needs no loop once its command runs.
+//! - An [`alarm_process`] runs the command of `DLOCK_ALARM` once.
 
+mod alarm_process;
+mod alarm_text;
+mod alarms;
 mod by_hand;
 mod dry_run;
 mod ending;
 mod file;
+mod fork;
 mod job_output;
 mod job_process;
 mod jobs;
@@ -18,6 +23,7 @@ mod reload;
 mod runs;
 mod scheduler;
 mod slips;
+mod state;
 
 use self::file::CrontabFile;
 pub(super) use self::job_process::{is_job_of_loop, run_job};

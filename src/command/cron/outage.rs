@@ -1,6 +1,7 @@
 //! Logs each outage of the store once, and its end, however many jobs and minutes it has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,7 @@ use crate::output::{self, Level};
 use crate::store::{ErrorKind, StoreError};
 
 /// The first delay after a refused login, and the longest one. A server may lock an account after a few refusals.
-const FIRST_LOGIN_DELAY: Duration = Duration::from_secs(60);
-const MAX_LOGIN_DELAY: Duration = Duration::from_secs(32 * 60);
+pub(super) const LOGIN_DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(32 * 60)];
 
 /// An error that has kept a child of the loop from its work.
 #[derive(Clone, Serialize, Deserialize)]
@@ -46,18 +46,28 @@ enum Scope {
 #[derive(Default)]
 pub(super) struct Outages(BTreeMap<Kind, Outage>);
 
-struct Outage {
+pub(super) struct Outage {
     began: Timestamp,
     logged_at: BootInstant,
+    /// The last error that was logged, and its time.
+    pub(super) message: String,
+    pub(super) since: Timestamp,
+    /// The alarm commands that have been told of that error.
+    pub(super) alarmed: BTreeSet<OsString>,
 }
 
-/// A delay that doubles with each refusal. By default there is none.
+/// A delay that doubles with each failure. By default there is none.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Backoff(Option<(Timestamp, Duration)>);
 
 impl Kind {
     pub(super) fn is(&self, code: Code) -> bool {
         self.code == code.number()
+    }
+
+    /// Returns whether the loop looks at no job while this goes on.
+    pub(super) const fn is_of_login(&self) -> bool {
+        matches!(self.scope, Scope::Login)
     }
 
     const fn is_of_store(&self) -> bool {
@@ -114,6 +124,10 @@ impl Outages {
         self.0.keys().any(Kind::is_of_store)
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Kind, &mut Outage)> {
+        self.0.iter_mut()
+    }
+
     /// Logs the trouble of a job, unless its outage is known.
     ///
     /// If the job has worked since that outage was logged, its error has another cause, and is logged too. That does not hold for
@@ -122,7 +136,13 @@ impl Outages {
         let known = self.0.get(&trouble.kind);
         if known.is_none_or(|known| !trouble.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {
             trouble.report("; dlock keeps trying");
-            let outage = Outage { began: known.map_or(now, |known| known.began), logged_at: BootInstant::now() };
+            let outage = Outage {
+                began: known.map_or(now, |known| known.began),
+                logged_at: BootInstant::now(),
+                message: trouble.message.clone(),
+                since: now,
+                alarmed: BTreeSet::new(),
+            };
             self.0.insert(trouble.kind.clone(), outage);
         }
     }
@@ -143,9 +163,11 @@ impl Outages {
 }
 
 impl Backoff {
-    pub(super) fn double(&mut self, now: Timestamp) {
-        let delay = self.0.map_or(FIRST_LOGIN_DELAY, |(_, last)| (last * 2).min(MAX_LOGIN_DELAY));
+    /// Notes a failure, and returns the new delay.
+    pub(super) fn double(&mut self, [first, longest]: [Duration; 2], now: Timestamp) -> Duration {
+        let delay = self.0.map_or(first, |(_, last)| (last * 2).min(longest));
         self.0 = Some((now, delay));
+        delay
     }
 
     pub(super) const fn has_begun(self) -> bool {
@@ -154,6 +176,6 @@ impl Backoff {
 
     pub(super) fn is_over(self, now: Timestamp) -> bool {
         // The clock may have been set back.
-        self.0.is_none_or(|(refused, delay)| now.distance(refused) >= delay)
+        self.0.is_none_or(|(failed, delay)| now.distance(failed) >= delay)
     }
 }

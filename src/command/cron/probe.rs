@@ -3,48 +3,38 @@
 //! The child is a fork, so it has the jobs and their agendas. It ends after one look, and with it all connections.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::CStr;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
-use nix::libc;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
-use nix::unistd::{ForkResult, Pid};
 use serde::{Deserialize, Serialize};
 
+use super::alarms::{Report, Subject};
 use super::job_process::check_store;
 use super::jobs::Job;
 use super::outage::{Trouble, about_record};
-use super::scheduler::SIGNALS;
-use super::tell;
+use super::{alarm_text, fork, tell};
 use crate::clock::{BootInstant, jitter};
 use crate::codes::{MessageCode, log_error};
-use crate::command::{catch_bugs, open, retry};
+use crate::command::{open, retry};
 use crate::config::settings::Settings;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{Code, ExitError};
 use crate::holder::{REQUEST_TIMEOUT, host_time};
-use crate::job::{Agenda, Clocks, Finding, Look, Notice};
+use crate::job::{Agenda, Clocks, Finding, JobState, Look, Lookout, Notice};
 use crate::model::{JobNote, Key, Mark, Record, Schedule};
-use crate::os::channel;
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
-use crate::{signal, sys};
 
 /// How many records are in memory at once.
 pub(super) const KEYS_AT_ONCE: usize = 500;
-
-const NAME: &CStr = c"lock-probe";
 
 /// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// A probe, as the loop sees it.
 pub(super) struct Probe {
-    pub(super) pid: Pid,
-    /// The channel, until the probe has closed it.
-    channel: Option<OwnedFd>,
+    pub(super) child: fork::Child,
     pub(super) began: BootInstant,
     last_news: BootInstant,
 }
@@ -52,7 +42,9 @@ pub(super) struct Probe {
 /// A job for a probe.
 pub(super) struct Question<'a> {
     pub(super) job: &'a Job,
-    pub(super) agenda: Agenda,
+    /// This is `None` if the look is only for the alarm.
+    pub(super) agenda: Option<Agenda>,
+    pub(super) lookout: Option<Lookout>,
     /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
     pub(super) had_trouble: bool,
 }
@@ -74,6 +66,7 @@ struct Postponed<'a> {
     look: Look,
     /// The schedule that the record had.
     stored: Option<Box<Schedule>>,
+    report: Option<Box<Report>>,
 }
 
 /// A message of a probe.
@@ -85,6 +78,7 @@ pub(super) enum Answer {
         key: Key,
         finding: Option<Finding>,
         asks: bool,
+        report: Option<Box<Report>>,
     },
     /// The record of this job cannot be read or written.
     Failed(Key, Trouble),
@@ -95,76 +89,44 @@ pub(super) enum Answer {
 impl Probe {
     /// Forks a probe.
     pub(super) fn start(settings: &Settings, questions: &[Question], situation: Situation) -> io::Result<Self> {
-        let (channel, other_end) = channel::pair()?;
-        let forked = signal::with_signals_blocked(|| {
-            let forked = sys::fork()?;
-            if forked.is_child() {
-                // The handlers would wake the loop.
-                for signal in SIGNALS {
-                    sys::restore_default(signal as i32);
-                }
+        let child = fork::start(c"lock-probe", |send| {
+            // This only changes when the process ends without its loop.
+            let _ = prctl::set_pdeathsig(Signal::SIGKILL);
+            if let Err(error) = look(settings, questions, situation, send) {
+                send(Answer::Aborted(Trouble::of(&error).of_probe()));
             }
-            Ok(forked)
         })?;
-        let ForkResult::Parent { child: pid } = forked else {
-            drop(channel);
-            catch_bugs(|| {
-                serve(settings, questions, situation, &other_end);
-                ExitStatus::OK
-            });
-            #[cfg(feature = "nfs")]
-            crate::store::nfs::end_helper();
-            sys::end_fork();
-        };
         let now = BootInstant::now();
-        Ok(Self { pid, channel: Some(channel), began: now, last_news: now })
-    }
-
-    pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
-        self.channel.as_ref().map(AsFd::as_fd)
+        Ok(Self { child, began: now, last_news: now })
     }
 
     /// Returns the next answer that has arrived. A probe that has been silent for too long is killed.
     pub(super) fn answer(&mut self, settings: &Settings) -> Option<Answer> {
-        let channel = self.channel.as_ref()?;
-        if channel::is_ready(channel) {
+        if let Some(answer) = self.child.receive() {
             self.last_news = BootInstant::now();
-            let answer = channel::receive(channel).ok().flatten().map(|(answer, _)| answer);
-            self.channel.take_if(|_| answer.is_none());
-            return answer;
+            return Some(answer);
         }
-        if !self.last_news.after(settings.store_timeout.value + MAX_SILENCE).left().is_zero() {
+        let limit = self.last_news.after(settings.store_timeout.value + MAX_SILENCE);
+        if self.child.channel().is_none() || !limit.left().is_zero() {
             return None;
         }
-        self.kill();
+        self.child.kill();
         Some(Answer::Aborted(Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
-    }
-
-    pub(super) fn kill(&mut self) {
-        self.channel = None;
-        // The loop has not waited for this child yet, so the id is still its own.
-        let _ = sys::kill(self.pid, libc::SIGKILL);
     }
 }
 
-/// Does the work of the child.
-fn serve(settings: &Settings, questions: &[Question], situation: Situation, channel: &OwnedFd) {
-    // These only change how the process is shown, and when it ends without its loop.
-    let _ = [prctl::set_pdeathsig(Signal::SIGKILL), prctl::set_name(NAME)];
-    sys::replace_arguments(b"probe");
-    let send = |answer: Answer| {
-        // An error means that the loop no longer listens.
-        let _ = poll(&mut [PollFd::new(channel.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
-        let _ = channel::send(channel, &answer, &[]);
-    };
-    if let Err(error) = look(settings.clone(), questions, situation, &send) {
-        send(Answer::Aborted(Trouble::of(&error).of_probe()));
-    }
+/// Opens the store of the loop with its present password.
+pub(super) fn open_again(settings: &Settings) -> Result<Arc<dyn Store>, ExitError> {
+    let mut settings = settings.clone();
+    let address = settings.read_store_again()?;
+    check_store(&settings.store.value.identity(), &address.identity())?;
+    settings.store.value = address;
+    open(&settings, OpenMode::Lock)
 }
 
 /// Answers the questions. Jobs that need no write come first, so that they start in time.
 fn look(
-    mut settings: Settings,
+    settings: &Settings,
     questions: &[Question],
     situation: Situation,
     send: &dyn Fn(Answer),
@@ -173,11 +135,7 @@ fn look(
     if !situation.is_first {
         log::set_max_level(log::LevelFilter::Error);
     }
-    // The password may have changed.
-    let address = settings.read_store_again()?;
-    check_store(&settings.store.value.identity(), &address.identity())?;
-    settings.store.value = address;
-    let store = &*open(&settings, OpenMode::Lock)?;
+    let store = &*open_again(settings)?;
     // If it is the login that the store refuses, this is the only attempt at it.
     if situation.was_refused
         && let Err(error) = store.ask_clock()
@@ -189,24 +147,48 @@ fn look(
     for part in questions.chunks(KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
         let read = || read(store, &keys);
-        let (records, clocks) = if situation.is_outage { read()? } else { retry(&settings, store, read)? };
+        let (records, clocks) = if situation.is_outage { read()? } else { retry(settings, store, read)? };
         log::set_max_level(level);
         send(Answer::Connected);
         for (question, record) in part.iter().zip(records) {
-            let Question { job, agenda, had_trouble } = question;
-            match record.map(|record| (agenda.look(&job.line, &record, clocks), record.schedule)) {
-                Err(error) => send(Answer::Failed(job.key.clone(), Trouble::of_record(&job.key, error))),
-                Ok((None, _)) => send(Answer::Found { key: job.key.clone(), finding: None, asks: false }),
-                Ok((Some(look), _)) if look.asks && look.schedule.is_none() && !had_trouble => {
-                    send(conclude(job, &look, None));
+            let Question { job, agenda, had_trouble, .. } = question;
+            let record = match record {
+                Ok(record) => record,
+                Err(error) => {
+                    send(Answer::Failed(job.key.clone(), Trouble::of_record(&job.key, error)));
+                    continue;
                 }
-                Ok((Some(look), stored)) => postponed.push(Postponed { question, look, stored }),
+            };
+            let look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
+            let stored = record.schedule.clone();
+            let report = report(question, record, look.as_ref(), clocks).map(Box::new);
+            match look {
+                None => send(Answer::Found { key: job.key.clone(), finding: None, asks: false, report }),
+                Some(look) if look.asks && look.schedule.is_none() && !had_trouble => {
+                    send(conclude(job, &look, None, report));
+                }
+                Some(look) => postponed.push(Postponed { question, look, stored, report }),
             }
         }
     }
     write_all(store, postponed, send);
     store.close();
     Ok(())
+}
+
+/// Returns what a `record` means for the alarm of a job, once the `look` of its agenda has made its writes.
+fn report(question: &Question, mut record: Record, look: Option<&Look>, clocks: Clocks) -> Option<Report> {
+    let job = question.job;
+    let (lookout, alarm) = question.lookout.zip(job.alarm.as_ref())?;
+    let is_lost = lookout.has_lost(JobState::of(&record, clocks.store));
+    look.and_then(|look| look.schedule.as_ref()).inspect(|schedule| record.set_schedule(schedule));
+    let (sighting, fault) = lookout.look(&job.line, alarm.grace, &record, clocks);
+    let alarm = fault.map(|fault| {
+        let subject =
+            Subject::Job { time: fault.time, reason: fault.reason, failure: fault.failure.map(|end| end.fence) };
+        (subject, alarm_text::of_fault(job, JobState::of(&record, clocks.store), fault))
+    });
+    Some(Report { sighting, is_lost, alarm })
 }
 
 /// Makes the writes of these looks, and answers for them.
@@ -216,11 +198,11 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
     // After a write has got no answer, all further writes to that server would take as long to fail.
     let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
     let mut refusing = BTreeSet::new();
-    for Postponed { question, look, stored } in postponed {
+    for Postponed { question, look, stored, report } in postponed {
         let key = &question.job.key;
         let server = store.connections().shard_of(key);
         match failures.get(&server).cloned().map_or_else(|| write(store, question, &look), Err) {
-            Ok(()) => send(conclude(question.job, &look, stored.as_deref())),
+            Ok(()) => send(conclude(question.job, &look, stored.as_deref(), report)),
             Err(error) => {
                 // One refusal may be about its key. A second one is rather about the server, and costs a connection.
                 if error.is_temporary() || error.refused && !refusing.insert(server.clone()) {
@@ -272,7 +254,7 @@ fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), Stor
 }
 
 /// Logs what a look has found besides its work, and returns the answer. `stored` is the schedule that the record had.
-fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>) -> Answer {
+fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>, report: Option<Box<Report>>) -> Answer {
     let key = &job.key;
     let calendar = &job.timetable().calendar;
     match look.notice {
@@ -300,5 +282,5 @@ fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>) -> Answer {
         );
         tell(MessageCode::OtherSchedule, &message);
     }
-    Answer::Found { key: key.clone(), finding: Some(look.finding), asks: look.asks }
+    Answer::Found { key: key.clone(), finding: Some(look.finding), asks: look.asks, report }
 }

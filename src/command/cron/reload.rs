@@ -7,7 +7,6 @@ use super::file::{CrontabFile, SETTLING};
 use super::jobs::{self, Jobs};
 use crate::cli::args;
 use crate::clock::BootInstant;
-use crate::codes::log_error;
 use crate::crontab::Remark;
 use crate::output::Level;
 
@@ -67,15 +66,18 @@ impl Watch {
         self.next_read
     }
 
-    /// Reads the file if it is time for that. Returns the jobs that replace the `loaded` ones.
-    pub(super) fn poll(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Option<Reloaded> {
+    /// Reads the file if it is time for that. Returns the jobs that replace the `loaded` ones, or a new error.
+    pub(super) fn poll(
+        &mut self,
+        file: &CrontabFile,
+        global: &args::Global,
+        loaded: &Jobs,
+    ) -> Option<Result<Reloaded, String>> {
         let is_expected = self.read(file)?;
         match self.load(file, global, loaded) {
-            Ok(jobs) => return Some(Reloaded { jobs, is_expected }),
-            Err(why) if is_expected => log_error!(Config, "{why}; the jobs stay as they were"),
-            Err(_) => {}
+            Ok(jobs) => Some(Ok(Reloaded { jobs, is_expected })),
+            Err(why) => is_expected.then_some(Err(why)),
         }
-        None
     }
 
     /// Takes a text as known once two reads have found it. Returns `None` until then, and else whether it is news.

@@ -1,4 +1,4 @@
-//! The loop of `dlock cron`. It carries out what the [`Agenda`] of each job says, reloads the file, and reacts to signals.
+//! The loop of `dlock cron`. It carries out what the agenda of each job says, reloads the file, and reacts to signals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd as _;
@@ -9,26 +9,28 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 
+use super::alarms::{Alarms, Report};
 use super::ending::Ending;
 use super::file::CrontabFile;
-use super::job_process::News;
+use super::job_process::{Attempt, News};
 use super::jobs::{Job, Jobs};
-use super::outage::{Backoff, Kind, Outages, Trouble};
+use super::outage::{Backoff, LOGIN_DELAYS, Outages, Trouble};
 use super::probe::{Answer, Probe, Question, Situation};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
+use super::state::{self, State};
 use super::tell;
 use crate::cli::args;
 use crate::clock::{BootInstant, jitter};
-use crate::codes::{MessageCode, log_error, log_warn};
+use crate::codes::{MessageCode, log_error};
 use crate::command::view::messages;
 use crate::config;
 use crate::event::Status;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::{Agenda, Finding};
-use crate::model::{Key, Timestamp};
+use crate::job::Finding;
+use crate::model::Key;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
 
@@ -61,28 +63,10 @@ struct Scheduler<'a> {
     is_connected: bool,
     runs: Runs,
     outages: Outages,
+    alarms: Alarms,
     /// The delay of all probes after a refused login.
     login: Backoff,
     ending: Option<Ending>,
-}
-
-/// What the loop knows about a job.
-struct State {
-    /// Its place among the jobs.
-    index: usize,
-    agenda: Agenda,
-    /// Whether the probe has yet to answer for it.
-    is_probed: bool,
-    /// Whether its next look is due at once. A run that is on its way may still have found the old obstacle.
-    is_hurried: bool,
-    /// When to start a run, if the probe has found it due.
-    start_at: Option<BootInstant>,
-    /// What its last look has found.
-    look: Option<Finding>,
-    /// The kind of error of its last look or run.
-    trouble: Option<Kind>,
-    /// When the store has last done all that the job needed.
-    worked_at: Option<BootInstant>,
 }
 
 impl Options {
@@ -118,31 +102,18 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         is_connected: false,
         runs: Runs::default(),
         outages: Outages::default(),
+        alarms: Alarms::default(),
         login: Backoff::default(),
         ending: None,
     };
+    scheduler.alarms.load(&scheduler.jobs, false);
     scheduler.tell_loaded();
     while let Some(until) = scheduler.step(&mut signals) {
-        let probe = scheduler.probe.as_ref().and_then(Probe::channel);
+        let probe = scheduler.probe.as_ref().and_then(|probe| probe.child.channel());
         let channels = scheduler.runs.channels().chain(probe).chain([signals.as_fd()]);
         events.wait(&channels.map(|channel| (channel, PollFlags::POLLIN)).collect::<Vec<_>>(), Some(until));
     }
     Ok(ExitStatus::OK)
-}
-
-impl State {
-    fn new(index: usize, now: Timestamp) -> Self {
-        Self {
-            index,
-            agenda: Agenda::new(now),
-            is_probed: false,
-            is_hurried: false,
-            start_at: None,
-            look: None,
-            trouble: None,
-            worked_at: None,
-        }
-    }
 }
 
 impl Scheduler<'_> {
@@ -160,16 +131,18 @@ impl Scheduler<'_> {
         let latest = BootInstant::now().after(MAX_SLEEP);
         if let Some(ending) = &mut self.ending {
             let stop_at = ending.stop_if_due(&self.runs);
-            return (!self.runs.is_empty()).then(|| stop_at.map_or(latest, |at| at.min(latest)));
+            let is_waiting = !self.runs.is_empty() || self.alarms.is_sending() && !ending.has_stopped();
+            return is_waiting.then(|| stop_at.map_or(latest, |at| at.min(latest)));
         }
         self.reload();
         let next_start = self.start_runs();
         self.end_outages();
+        self.raise_alarms();
         let next_look = self.start_probe();
         [next_start, next_look, Some(self.watch.next_read()), Some(latest)].into_iter().flatten().min()
     }
 
-    /// Starts a probe for the jobs whose agendas ask for a look. Returns when the next look is due.
+    /// Starts a probe for the jobs whose agendas or alarms ask for a look. Returns when the next look is due.
     fn start_probe(&mut self) -> Option<BootInstant> {
         let now = host_time();
         if self.probe.is_some() || !self.login.is_over(now) {
@@ -186,15 +159,22 @@ impl Scheduler<'_> {
             if mem::take(&mut state.is_hurried) {
                 state.agenda.hurry(now);
             }
-            match state.agenda.next_look(&job.timetable().calendar, now) {
-                Some(at) if at <= now => {
-                    state.agenda.postpone(now);
-                    state.is_probed = true;
-                    questions.push(Question { job, agenda: state.agenda, had_trouble: state.trouble.is_some() });
-                }
-                Some(at) => sleep = sleep.min(at.since(now)),
-                None => {}
+            let lookout = self.alarms.lookout(key);
+            let for_job = state.agenda.next_look(&job.timetable().calendar, now);
+            let for_alarm = lookout.as_ref().and_then(|lookout| lookout.next_look(now));
+            let Some(at) = for_job.into_iter().chain(for_alarm).min() else { continue };
+            if at > now {
+                sleep = sleep.min(at.since(now));
+                continue;
             }
+            // A look for the alarm must not start a job early. After an error, only a whole look shows that the store works.
+            let had_trouble = state.trouble.is_some();
+            let agenda = (had_trouble || for_job.is_some_and(|at| at <= now)).then(|| {
+                state.agenda.postpone(now);
+                state.agenda
+            });
+            state.is_probed = true;
+            questions.push(Question { job, agenda, lookout: lookout.map(|lookout| lookout.begin_look()), had_trouble });
         }
         if !questions.is_empty() {
             let situation = Situation {
@@ -236,12 +216,13 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended { trouble: Some(trouble), .. } => self.fail(&key, &trouble),
-                News::Ended { has_run: true, .. } => self.hurry_competitors(&key),
+                News::Ended { attempt, trouble } => {
+                    trouble.inspect(|trouble| self.fail(&key, trouble));
+                    attempt.into_iter().for_each(|attempt| self.end_attempt(&key, attempt));
+                }
                 News::Starting => {
                     self.states.entry(key).and_modify(|state| state.worked_at = Some(BootInstant::now()));
                 }
-                News::Ended { .. } => {}
             }
         }
         while let Some(probe) = &mut self.probe
@@ -253,7 +234,7 @@ impl Scheduler<'_> {
                     (self.was_connected, self.is_connected) = (true, true);
                     self.login = Backoff::default();
                 }
-                Answer::Found { key, finding, asks } => {
+                Answer::Found { key, finding, asks, report } => {
                     // A reload may have changed the job.
                     let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
                     state.is_probed = false;
@@ -262,6 +243,7 @@ impl Scheduler<'_> {
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
+                    report.into_iter().for_each(|report| self.learn_for_alarm(&key, *report));
                 }
                 Answer::Failed(key, trouble) => self.fail(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
@@ -275,9 +257,27 @@ impl Scheduler<'_> {
         }
     }
 
+    fn learn_for_alarm(&mut self, key: &Key, report: Report) {
+        let Some(state) = self.states.get(key) else { return };
+        if self.alarms.learn(&self.jobs.all[state.index], report, &self.file) {
+            // These looks find the other jobs that the store has lost, and store their schedules again.
+            self.states.values_mut().for_each(|state| state.agenda.look_at(host_time()));
+        }
+    }
+
+    /// Collects the alarms about the loop's own troubles, and sends all that are due.
+    fn raise_alarms(&mut self) {
+        self.alarms.check_outages(&self.jobs, &mut self.outages, |key| self.states.get(key)?.trouble.as_ref());
+        if self.probe.is_none() {
+            self.alarms.end_search(&self.jobs, &self.file);
+        }
+        self.alarms.send(&self.jobs, self.options.has_prefix);
+    }
+
     /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
-    fn hurry_competitors(&mut self, key: &Key) {
+    fn end_attempt(&mut self, key: &Key, attempt: Attempt) {
         let Some(ended) = self.states.get(key).map(|state| &self.jobs.all[state.index]) else { return };
+        self.alarms.note_end(ended, attempt);
         for state in self.states.values_mut().filter(|state| self.jobs.all[state.index].competes_with(ended)) {
             state.is_hurried = true;
         }
@@ -301,7 +301,7 @@ impl Scheduler<'_> {
     /// Notes that the probe has failed for all jobs that it has not answered for.
     fn fail_probe(&mut self, trouble: &Trouble) {
         if trouble.kind.is(Code::Refused) {
-            self.login.double(host_time());
+            self.login.double(LOGIN_DELAYS, host_time());
         }
         let open: Vec<Key> =
             self.states.iter().filter(|(_, state)| state.is_probed).map(|(key, _)| key.clone()).collect();
@@ -330,7 +330,8 @@ impl Scheduler<'_> {
             };
             // Its last messages may have arrived only just now.
             self.listen();
-            if self.probe.take_if(|probe| probe.pid == pid).is_some() && self.ending.is_none() {
+            self.alarms.reap(pid, &how);
+            if self.probe.take_if(|probe| probe.child.pid == pid).is_some() && self.ending.is_none() {
                 self.fail_probe(&Trouble::new(
                     Code::Unreachable,
                     format!("the look at the store has ended with {how}"),
@@ -348,8 +349,17 @@ impl Scheduler<'_> {
 
     /// Takes the jobs of a changed file.
     fn reload(&mut self) {
-        let Some(Reloaded { jobs, is_expected }) = self.watch.poll(&self.file, self.global, &self.jobs) else { return };
-        self.replace_jobs(jobs);
+        let Reloaded { jobs, is_expected } = match self.watch.poll(&self.file, self.global, &self.jobs) {
+            Some(Ok(reloaded)) => reloaded,
+            Some(Err(why)) => {
+                log_error!(Config, "{why}; the jobs stay as they were");
+                return self.alarms.note_broken_file(&self.jobs, &self.file, &why);
+            }
+            None => return,
+        };
+        self.states = state::carry_over(mem::take(&mut self.states), &self.jobs, &jobs, host_time());
+        self.jobs = jobs;
+        self.alarms.load(&self.jobs, is_expected);
         if is_expected {
             // The user may have corrected the login.
             self.login = Backoff::default();
@@ -357,32 +367,6 @@ impl Scheduler<'_> {
                 state.is_hurried = true;
             }
             self.tell_loaded();
-        }
-    }
-
-    /// Keeps what the loop knows about each job whose schedule stays the same.
-    fn replace_jobs(&mut self, jobs: Jobs) {
-        let now = host_time();
-        let old_jobs = mem::replace(&mut self.jobs, jobs);
-        let mut old_states = mem::take(&mut self.states);
-        for (index, job) in self.jobs.all.iter().enumerate() {
-            let new = job.timetable();
-            let old = old_states.remove(&job.key).map(|state| (old_jobs.all[state.index].timetable(), state));
-            let mut state = State::new(index, now);
-            if let Some((old, known)) = old.filter(|(old, _)| old.calendar.is_identical(&new.calendar, now)) {
-                state = State { index, ..known };
-                if old.limits != new.limits {
-                    state.is_probed = false;
-                    state.agenda.look_at(now);
-                }
-            }
-            self.states.insert(job.key.clone(), state);
-        }
-        for key in old_states.keys() {
-            log_warn!(
-                JobRemoved,
-                "'{key}' is no longer in the crontab; once no host has it, run 'dlock forget' for it, or it will be overdue"
-            );
         }
     }
 
@@ -400,7 +384,7 @@ impl Scheduler<'_> {
         if let Some(ending) = &mut self.ending {
             return ending.repeat(signal);
         }
-        self.probe.iter_mut().for_each(Probe::kill);
+        self.probe.iter_mut().for_each(|probe| probe.child.kill());
         self.ending = Some(Ending::begin(signal, self.options.stop_after, &mut self.runs));
     }
 }

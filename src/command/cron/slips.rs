@@ -7,7 +7,7 @@ use std::time::Duration;
 use memchr::memmem;
 use nix::unistd::User;
 
-use super::jobs::OPTIONS;
+use super::jobs::{ALARM, OPTIONS};
 use crate::cli::args;
 use crate::codes::MessageCode;
 use crate::command::run::Search;
@@ -61,12 +61,26 @@ impl Slips {
         }
     }
 
-    /// Checks the `variables`, and returns all warnings.
-    pub(super) fn finish(mut self, variables: &[Variable]) -> Vec<Remark> {
+    /// Notes a job that has `--grace`, but no alarm.
+    pub(super) fn note_idle_grace(&mut self, entry: &Entry) {
+        self.add(entry.line - 1, format!("'--grace' has no effect without an alarm; set {ALARM} above the job"));
+    }
+
+    /// Checks the `variables`, and returns all warnings. `last_job` is the line of the last job.
+    pub(super) fn finish(mut self, variables: &[Variable], last_job: usize) -> Vec<Remark> {
         for Variable { line, name, value } in variables {
-            let is_read = name == OPTIONS || Overrides::includes(name) || OF_JOB.contains(&&**name);
+            let is_read = name == OPTIONS || name == ALARM || Overrides::includes(name) || OF_JOB.contains(&&**name);
             if name == "MAILTO" && !value.is_empty() {
-                self.add(*line, "dlock sends no mail, and ignores MAILTO; the output of the jobs goes to its own");
+                self.add(
+                    *line,
+                    format!("dlock ignores MAILTO; for a mail when a job has failed, write '{ALARM}=mail ADDRESS'"),
+                );
+            } else if name == ALARM && *line > last_job {
+                self.add(*line, format!("{ALARM} holds only for the jobs below it; move it up"));
+            } else if name == ALARM && is_address(value.as_encoded_bytes()) {
+                self.add(*line, format!("{ALARM} needs a command; write 'mail' before an address, or 'curl --data-binary @-' before a URL"));
+            } else if !is_read && name.starts_with("DLOCK") && config::nearest(name, [ALARM].into_iter()).is_some() {
+                self.add(*line, format!("dlock does not read {name}; did you mean {ALARM}?"));
             } else if let Some(intended) = config::intended_variable(name) {
                 self.add(*line, format!("dlock does not read {name}; did you mean {intended}?"));
             } else if name.starts_with("DLOCK_") && !is_read {
@@ -76,8 +90,10 @@ impl Slips {
                 );
             }
         }
-        if env::var_os(OPTIONS).is_some() && variables.iter().all(|variable| variable.name != OPTIONS) {
-            self.add(0, format!("dlock reads {OPTIONS} only from the crontab; set it there"));
+        for name in [OPTIONS, ALARM] {
+            if env::var_os(name).is_some() && variables.iter().all(|variable| variable.name != name) {
+                self.add(0, format!("dlock reads {name} only from the crontab; set it there"));
+            }
         }
         let remark =
             |(message, lines): (_, Vec<_>)| Remark { line: lines[0], message, further_lines: lines[1..].to_vec() };
@@ -87,6 +103,13 @@ impl Slips {
     fn add(&mut self, line: usize, message: impl Into<String>) {
         self.0.entry(message.into()).or_default().push(line);
     }
+}
+
+/// Returns whether a value begins with a mail address or a URL.
+fn is_address(value: &[u8]) -> bool {
+    let word = value.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    let has = |part: &str| memmem::find(word, part.as_bytes()).is_some();
+    !has("=") && (has("://") || has("@") && !has("/"))
 }
 
 /// Returns an error if a command begins with the name of a user, as in `/etc/crontab`.

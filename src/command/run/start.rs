@@ -13,7 +13,7 @@ use crate::config::RequestOptions;
 use crate::event::Event;
 use crate::exit::ExitError;
 use crate::job::Finding;
-use crate::model::{Mode, SkipReason};
+use crate::model::{Fence, Mode, SkipReason};
 use crate::os::forced_exit;
 
 impl Run<'_> {
@@ -21,6 +21,11 @@ impl Run<'_> {
     pub(in crate::command) fn start(&mut self) -> Result<(), Stop> {
         let environment = self.environment();
         self.start_with(environment)
+    }
+
+    /// Returns the fence of the run's own key.
+    pub(in crate::command) fn fence(&self) -> Fence {
+        self.leases[&self.plan.options.request.key].fence()
     }
 
     /// Starts the command with these changes to its environment, and the variables for nested runs.

@@ -1,0 +1,125 @@
+//! Writes what an alarm command gets on stdin.
+
+use std::borrow::Cow;
+use std::path;
+
+use super::file::CrontabFile;
+use super::jobs::Job;
+use crate::command::view::job_state::{self, LastAttempt};
+use crate::command::view::messages;
+use crate::job::{Fault, JobState, Reason};
+use crate::model::Key;
+use crate::output;
+
+/// How many bytes of a job's output an alarm has.
+pub(super) const MAX_OUTPUT: usize = 4 << 10;
+
+/// How many jobs an alarm names.
+const MAX_NAMES: usize = 100;
+
+/// Returns the lines that say what has happened to a job, where and when.
+pub(super) fn of_fault(job: &Job, state: JobState, fault: Fault) -> String {
+    let calendar = &job.timetable().calendar;
+    let why = match fault.reason {
+        Reason::Attempts => "no attempt is left",
+        Reason::Window => "it is too late for a start",
+        Reason::Grace => "its grace is over",
+        Reason::Running => "its attempt still runs",
+    };
+    let mut lines = vec![format!("'{}' has no success for {}, and {why}.", job.key, calendar.format(fault.time))];
+    let attempt = LastAttempt::of(state).filter(|attempt| attempt.at >= fault.time || fault.reason == Reason::Running);
+    lines.push(match (fault.failure, attempt) {
+        (Some(end), _) => {
+            let starts = state.starts().filter(|starts| starts.fence == end.fence);
+            let attempt = starts.map_or_else(|| "An attempt".into(), |starts| format!("Attempt {}", starts.count));
+            let took = end.duration_of_run().map(|took| format!(" after {}", messages::span(took))).unwrap_or_default();
+            let (began, how) = (calendar.format(end.began()), job_state::ending_words(end));
+            format!("{attempt} began on {} at {began}, and has failed{took}: {how}.", end.info.host)
+        }
+        (None, Some(LastAttempt { at, info, words, .. })) => {
+            format!("The last try was on {} at {}: {words}.", info.host, calendar.format(at))
+        }
+        (None, None) => "No host has started it.".into(),
+    });
+    plain(&lines.join("\n"))
+}
+
+/// Returns the line that says what to do about a job.
+pub(super) fn remedy(job: &Job, file: &CrontabFile, reason: Reason) -> String {
+    let key = quote(job.key.as_str());
+    let run = format!("dlock cron {} --run {key}", name_of(file));
+    plain(&match reason {
+        Reason::Running => format!("To stop it: dlock unlock {key}\nTo run it again: {run}"),
+        _ => format!("To run it again: {run}"),
+    })
+}
+
+/// Returns the end of the `output` of a job, without secrets.
+pub(super) fn of_output(output: &[u8]) -> String {
+    let text = plain(&String::from_utf8_lossy(output));
+    let start = (text.len().saturating_sub(MAX_OUTPUT)..text.len()).find(|start| text.is_char_boundary(*start));
+    // The cut may have moved a tilde to the start of a line.
+    plain(&text[start.unwrap_or_default()..])
+}
+
+/// Returns the text about a store that has failed on this `host` for `span`.
+pub(super) fn of_outage(host: &str, span: &str, error: &str, due: &[Key]) -> String {
+    plain(&format!(
+        "dlock cron on {host} has not been able to use its store for {span}: {error}\nJobs that are due: {}\n\
+         dlock keeps trying. Times that jobs miss meanwhile raise no further alarm; afterwards, 'dlock overdue' lists them.",
+        names(due)
+    ))
+}
+
+/// Returns the text about jobs that the store has lost.
+pub(super) fn of_loss(host: &str, file: &CrontabFile, lost: &[Key]) -> String {
+    plain(&format!(
+        "dlock cron on {host} has found that its store has lost its data.\nJobs that the store has lost: {}\n\
+         They run again at their next times. Their history and their pauses are gone, so check whether they have done their work.\n\
+         To run one now: dlock cron {} --run NAME",
+        names(lost),
+        name_of(file)
+    ))
+}
+
+/// Returns the text about a file that the loop cannot load.
+pub(super) fn of_file(host: &str, file: &CrontabFile, error: &str, kept: &[Key]) -> String {
+    plain(&format!(
+        "dlock cron on {host} cannot load its crontab: {error}\nJobs that go on as before: {}\n\
+         dlock would not start with this file. To check it: dlock cron {} --dry-run",
+        names(kept),
+        name_of(file)
+    ))
+}
+
+fn names(keys: &[Key]) -> String {
+    let mut names: Vec<String> = keys.iter().take(MAX_NAMES).map(|key| format!("'{key}'")).collect();
+    if keys.len() > MAX_NAMES {
+        names.push(format!("and {} more", keys.len() - MAX_NAMES));
+    }
+    names.join(", ")
+}
+
+/// Returns a word by which a shell in any directory finds the file.
+fn name_of(file: &CrontabFile) -> String {
+    let path = path::absolute(file.path()).ok().filter(|_| !file.is_stream());
+    path.map_or_else(|| "FILE".into(), |path| quote(&path.to_string_lossy()).into())
+}
+
+fn quote(word: &str) -> Cow<'_, str> {
+    shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
+}
+
+/// Returns whole lines without secrets and control characters.
+fn plain(text: &str) -> String {
+    let mut plain = String::new();
+    for line in output::redact(text).lines() {
+        // mail(1) may take a line with a tilde for a command, and a dot for the end.
+        if line.starts_with('~') || line == "." {
+            plain.push(' ');
+        }
+        plain += &line.split('\t').map(output::escape).collect::<Vec<_>>().join("\t");
+        plain.push('\n');
+    }
+    plain
+}

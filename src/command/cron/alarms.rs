@@ -1,0 +1,286 @@
+//! The alarms of the loop: it collects them from its looks and its own troubles, and tries each until its command has succeeded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::mem;
+use std::time::Duration;
+
+use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
+
+use super::alarm_process::{self, Delivery};
+use super::file::CrontabFile;
+use super::job_process::Attempt;
+use super::jobs::{Job, Jobs};
+use super::outage::{Backoff, Kind, Outages};
+use super::{alarm_text, fork, tell};
+use crate::clock::BootInstant;
+use crate::codes::{MessageCode, log_error};
+use crate::command::view::messages;
+use crate::config;
+use crate::holder::host_time;
+use crate::job::{Lookout, Reason, Sighting};
+use crate::model::{Fence, Key, Timestamp};
+
+/// The first delay after a command has failed, and the longest one. The first retry comes before the other hosts try.
+const DELAYS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(3600)];
+
+/// The delay after another host had the lock.
+const BUSY_DELAY: Duration = Duration::from_secs(5);
+
+/// How long the store may fail before that is an alarm.
+const LONG_OUTAGE: Duration = Duration::from_secs(5 * 60);
+
+/// How long the loop looks for further lost jobs, so that one alarm has them all.
+const SEARCH: Duration = Duration::from_secs(3);
+
+/// The alarms of all jobs that have one.
+#[derive(Default)]
+pub(super) struct Alarms {
+    lookouts: BTreeMap<Key, Lookout>,
+    /// The end of the output of each job's last failed attempt on this host.
+    outputs: BTreeMap<Key, (Fence, String)>,
+    letters: Vec<Letter>,
+    /// The jobs that the store has lost, and when the search for further ones ends.
+    lost: Option<(BTreeSet<Key>, BootInstant)>,
+    is_file_broken: bool,
+}
+
+/// What a probe has found for the alarm of a job.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) sighting: Sighting,
+    pub(super) is_lost: bool,
+    /// The alarm to raise, with its first lines.
+    pub(super) alarm: Option<(Subject, String)>,
+}
+
+/// What an alarm is about.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Subject {
+    Job { time: Timestamp, reason: Reason, failure: Option<Fence> },
+    Store,
+    Loss,
+    File,
+}
+
+/// An alarm that has yet to be sent.
+pub(super) struct Letter {
+    pub(super) subject: Subject,
+    /// The jobs that it is about. It goes to the present command of the first one that still has an alarm.
+    keys: Vec<Key>,
+    facts: String,
+    remedy: String,
+    output: String,
+    backoff: Backoff,
+    not_before: Option<BootInstant>,
+    process: Option<fork::Child>,
+}
+
+impl Subject {
+    /// Returns the value of `DLOCK_REASON`.
+    pub(super) const fn word(self) -> &'static str {
+        match self {
+            Self::Job { .. } => "overdue",
+            Self::Store => "store",
+            Self::Loss => "lost",
+            Self::File => "file",
+        }
+    }
+}
+
+impl Letter {
+    fn new(subject: Subject, keys: Vec<Key>, facts: String) -> Self {
+        let (remedy, output, backoff) = Default::default();
+        Self { subject, keys, facts, remedy, output, backoff, not_before: None, process: None }
+    }
+
+    /// Returns the input of the command.
+    pub(super) fn text(&self, has_succeeded: bool) -> String {
+        let remedy = if has_succeeded { "The job has succeeded since.\n" } else { &self.remedy };
+        let heading = if self.output.is_empty() { "" } else { "\nThe end of its output:\n" };
+        [&self.facts, remedy, heading, &self.output].concat()
+    }
+
+    fn name(&self) -> String {
+        match self.subject {
+            Subject::Job { .. } => format!("the alarm for '{}'", self.keys[0]),
+            Subject::Store | Subject::Loss => "the alarm about the store".into(),
+            Subject::File => "the alarm about the crontab".into(),
+        }
+    }
+
+    fn fail(&mut self, why: &str) {
+        let delay = messages::span(self.backoff.double(DELAYS, host_time()));
+        log_error!(AlarmFailed, "{} has failed: {why}; dlock tries again in {delay}", self.name());
+    }
+}
+
+impl Alarms {
+    /// Follows a file that was loaded. `is_edit` tells that the user may have corrected a command or changed a grace.
+    pub(super) fn load(&mut self, jobs: &Jobs, is_edit: bool) {
+        let now = host_time();
+        let mut old = mem::take(&mut self.lookouts);
+        for (job, alarm) in jobs.all.iter().filter_map(|job| Some((job, job.alarm.as_ref()?))) {
+            let mut lookout = old.remove(&job.key).unwrap_or_else(|| Lookout::new(job.timetable(), alarm.grace, now));
+            if is_edit && lookout.is_due(now) {
+                lookout.look_after(Duration::ZERO, now);
+            }
+            self.lookouts.insert(job.key.clone(), lookout);
+        }
+        self.outputs.retain(|key, _| self.lookouts.contains_key(key));
+        self.is_file_broken = false;
+        if is_edit {
+            self.letters.iter_mut().for_each(|letter| letter.backoff = Backoff::default());
+        }
+    }
+
+    pub(super) fn lookout(&mut self, key: &Key) -> Option<&mut Lookout> {
+        self.lookouts.get_mut(key)
+    }
+
+    /// Notes the end of an attempt on this host.
+    pub(super) fn note_end(&mut self, job: &Job, attempt: Attempt) {
+        let Some(lookout) = self.lookouts.get_mut(&job.key) else { return };
+        match attempt {
+            Attempt::Succeeded => lookout.succeeded(&job.timetable().calendar, host_time()),
+            Attempt::Failed { fence, output } => {
+                lookout.failed(fence, host_time());
+                self.outputs.insert(job.key.clone(), (fence, output));
+            }
+        }
+    }
+
+    /// Takes the result of a look. Returns whether it is the first sign of a loss, so that all jobs need a look.
+    pub(super) fn learn(&mut self, job: &Job, report: Report, file: &CrontabFile) -> bool {
+        let Some(lookout) = self.lookouts.get_mut(&job.key) else { return false };
+        lookout.learn(report.sighting, host_time());
+        if let Some((subject @ Subject::Job { reason, failure, .. }, facts)) = report.alarm {
+            let mut letter = Letter::new(subject, vec![job.key.clone()], facts);
+            letter.remedy = alarm_text::remedy(job, file, reason);
+            let own = self.outputs.get(&job.key).filter(|(fence, _)| Some(*fence) == failure);
+            letter.output = own.map(|(_, output)| output.clone()).unwrap_or_default();
+            self.post(letter);
+        }
+        let is_first = report.is_lost && self.lost.is_none();
+        if report.is_lost {
+            self.lost
+                .get_or_insert_with(|| (BTreeSet::new(), BootInstant::now().after(SEARCH)))
+                .0
+                .insert(job.key.clone());
+        }
+        is_first
+    }
+
+    /// Raises the alarm about lost jobs once the search for them is over. No probe must be running.
+    pub(super) fn end_search(&mut self, jobs: &Jobs, file: &CrontabFile) {
+        let Some((lost, _)) = self.lost.take_if(|(_, end)| end.left().is_zero()) else { return };
+        for keys in by_command(jobs.all.iter().filter(|job| lost.contains(&job.key))).into_values() {
+            let facts = alarm_text::of_loss(&host(), file, &keys);
+            self.post(Letter::new(Subject::Loss, keys, facts));
+        }
+    }
+
+    /// Raises the alarm about a file with this `error`, unless the last version was broken, too.
+    pub(super) fn note_broken_file(&mut self, jobs: &Jobs, file: &CrontabFile, error: &str) {
+        if !mem::replace(&mut self.is_file_broken, true) {
+            for keys in by_command(jobs.all.iter()).into_values() {
+                let facts = alarm_text::of_file(&host(), file, error, &keys);
+                self.post(Letter::new(Subject::File, keys, facts));
+            }
+        }
+    }
+
+    /// Raises the alarm about each long outage that keeps a due job from its work. `trouble` returns the last error of a job.
+    pub(super) fn check_outages<'a>(
+        &mut self,
+        jobs: &Jobs,
+        outages: &mut Outages,
+        trouble: impl Fn(&Key) -> Option<&'a Kind>,
+    ) {
+        let now = host_time();
+        for (kind, outage) in outages.iter_mut().filter(|(_, outage)| now.since(outage.since) >= LONG_OUTAGE) {
+            let concerned = jobs.all.iter().filter(|job| kind.is_of_login() || trouble(&job.key) == Some(kind));
+            for (command, keys) in by_command(concerned) {
+                let is_due = |key: &&Key| self.lookouts.get(*key).is_some_and(|lookout| lookout.is_due(now));
+                let due: Vec<Key> = keys.iter().filter(is_due).cloned().collect();
+                if !due.is_empty() && outage.alarmed.insert(command.into()) {
+                    let facts =
+                        alarm_text::of_outage(&host(), &messages::span(now.since(outage.since)), &outage.message, &due);
+                    self.post(Letter::new(Subject::Store, due, facts));
+                }
+                for key in keys.iter().filter(|_| outage.alarmed.contains(command)) {
+                    self.lookouts.entry(key.clone()).and_modify(|lookout| lookout.excuse_outage(outage.since, now));
+                }
+            }
+        }
+    }
+
+    /// Adds a letter. It takes the place and the delay of an unsent one of its kind about the same job.
+    fn post(&mut self, letter: Letter) {
+        let is_same = |old: &&mut Letter| old.subject.word() == letter.subject.word() && old.keys[0] == letter.keys[0];
+        match self.letters.iter_mut().find(is_same) {
+            None => self.letters.push(letter),
+            Some(old) if old.process.is_some() => {}
+            Some(old) => *old = Letter { backoff: old.backoff, not_before: old.not_before, ..letter },
+        }
+    }
+
+    /// Starts a process for each letter whose delay is over.
+    pub(super) fn send(&mut self, jobs: &Jobs, has_prefix: bool) {
+        let now = host_time();
+        self.letters.retain_mut(|letter| {
+            if letter.process.is_some() || !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now())
+            {
+                return true;
+            }
+            let Some(job) = jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key)) else {
+                return false;
+            };
+            match alarm_process::start(jobs, job, letter, has_prefix) {
+                Ok(process) => letter.process = Some(process),
+                Err(error) => letter.fail(&format!("cannot start a process: {error}")),
+            }
+            true
+        });
+    }
+
+    /// Returns whether an alarm is on its way.
+    pub(super) fn is_sending(&self) -> bool {
+        self.letters.iter().any(|letter| letter.process.is_some())
+    }
+
+    /// Takes the result of a child that has ended, if it was for an alarm. `how` is its exit status.
+    pub(super) fn reap(&mut self, pid: Pid, how: &str) {
+        let is_its = |letter: &Letter| letter.process.as_ref().is_some_and(|process| process.pid == pid);
+        let Some(index) = self.letters.iter().position(is_its) else { return };
+        let letter = &mut self.letters[index];
+        let was_sent_here = match letter.process.take().and_then(|mut process| process.receive()) {
+            Some(Delivery::Sent) => true,
+            Some(Delivery::Needless) => false,
+            Some(Delivery::Busy) => return letter.not_before = Some(BootInstant::now().after(BUSY_DELAY)),
+            Some(Delivery::Failed(why)) => return letter.fail(&why),
+            None => return letter.fail(&format!("its process has ended with {how}")),
+        };
+        let letter = self.letters.remove(index);
+        if was_sent_here {
+            tell(MessageCode::AlarmSent, &format!("{} is sent", letter.name()));
+        }
+        if let (Subject::Job { time, .. }, Some(lookout)) = (letter.subject, self.lookouts.get_mut(&letter.keys[0])) {
+            lookout.delivered(time, was_sent_here, host_time());
+        }
+    }
+}
+
+/// Returns the names of the jobs for each alarm command.
+fn by_command<'a>(jobs: impl Iterator<Item = &'a Job>) -> BTreeMap<&'a OsStr, Vec<Key>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (job, alarm) in jobs.filter_map(|job| Some((job, job.alarm.as_ref()?))) {
+        groups.entry(&*alarm.command).or_default().push(job.key.clone());
+    }
+    groups
+}
+
+fn host() -> String {
+    config::info(None, None).host
+}

@@ -1,0 +1,235 @@
+//! When the loop of `dlock cron` looks at a job for the sake of its alarm, and when it raises that alarm.
+//!
+//! The record tells the faults and the last alarm, so all hosts come to the same result. Times are the store's, unless a host's is named.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::fault::{self, Fault, Faults};
+use super::{Calendar, Clocks, JobState, Line, Month, Timetable};
+use crate::model::{EventKind, Fence, Forgotten, Mark, Record, RefusedRun, SkipReason, Timestamp};
+
+/// The shortest time between two alarms for a job.
+const QUIET: Duration = Duration::from_secs(3600);
+
+/// The time between two looks while an attempt may fail. For as long, the other hosts leave the alarm to the host that has the output.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// The names of the marks with the fields of [`Sent`].
+const SENT_FOR: &str = "alarm for";
+const SENT_AT: &str = "alarm at";
+
+/// What a loop remembers for the alarm of one job.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lookout {
+    /// When the next look was planned and when it is due, by the host's clock.
+    plan: Option<(Timestamp, Timestamp)>,
+    known: Known,
+    /// The last failed attempt of this loop.
+    own_failure: Option<Fence>,
+    /// The last alarm of this loop. The store may not have got its marks.
+    sent: Sent,
+    /// [`Known::outage`] by the host's clock, until the next look.
+    outage: Option<(Timestamp, Timestamp)>,
+}
+
+/// What the looks have found.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Known {
+    first_look: Option<Timestamp>,
+    /// The first scheduled time without a success or an alarm.
+    due: Option<Timestamp>,
+    /// Up to this moment, a time without an attempt is excused. The record soon forgets why.
+    excused_until: Timestamp,
+    /// The start and the end of the last outage that has had its own alarm.
+    outage: (Timestamp, Timestamp),
+    /// The record, if it had a schedule.
+    record: Option<Trace>,
+}
+
+/// Enough of a record to tell it from a new one.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Trace {
+    /// Its fence, if a run has ended.
+    fence: Option<Fence>,
+    forgotten: Option<Forgotten>,
+}
+
+/// The result of a look.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    known: Known,
+    /// The time until the next look.
+    wait: Option<Duration>,
+}
+
+/// The last alarm for a job. By default there was none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    /// The scheduled time that it was for.
+    pub(crate) time: Timestamp,
+    pub(crate) at: Timestamp,
+}
+
+impl Sent {
+    /// Returns the alarm that the record tells of. A mark from a clock that was far ahead must not silence the job.
+    pub(crate) fn of(job: JobState) -> Self {
+        let [time, at] = [SENT_FOR, SENT_AT].map(|name| {
+            let mark = job.record.marks.iter().find(|mark| mark.name == name);
+            mark.map(|mark| Timestamp::from_micros(mark.rank)).filter(|it| !job.is_far_ahead(*it)).unwrap_or_default()
+        });
+        Self { time, at }
+    }
+
+    /// Returns whether the `next` alarm may follow this one.
+    pub(crate) fn allows(self, next: Self) -> bool {
+        self.time < next.time && self.at.after(QUIET) <= next.at
+    }
+
+    /// Returns the marks in the order in which to raise them. If only the first is stored, the alarm comes again after an hour.
+    pub(crate) fn marks(self) -> [Mark; 2] {
+        [(SENT_AT, self.at), (SENT_FOR, self.time)].map(|(name, time)| Mark { name: name.into(), rank: time.micros() })
+    }
+}
+
+impl Lookout {
+    /// Returns the lookout for a job that is loaded `now`. Until the first look, a time that has only just passed counts as due.
+    pub(crate) fn new(Timetable { calendar, limits }: &Timetable, grace: Duration, now: Timestamp) -> Self {
+        let due = calendar.next_after(now.before(limits.start_within().map_or(grace, |window| window.min(grace))));
+        let known = Known { due, ..Known::default() };
+        Self { plan: Some((now, now)), known, own_failure: None, sent: Sent::default(), outage: None }
+    }
+
+    /// Returns when to look next, by the host's clock. The lookout also takes part in each look of the job's agenda.
+    pub(crate) fn next_look(&self, now: Timestamp) -> Option<Timestamp> {
+        // A clock that is set back must not delay the look.
+        self.plan.map(|(planned, at)| if now < planned { now } else { at })
+    }
+
+    /// Plans a look after `wait`, unless an earlier one is planned.
+    pub(crate) fn look_after(&mut self, wait: Duration, now: Timestamp) {
+        let at = now.after(wait);
+        self.plan = Some((now, self.next_look(now).map_or(at, |planned| planned.min(at))));
+    }
+
+    /// Notes that a look begins, and returns the lookout for it. If the look fails, the agenda plans the next one.
+    pub(crate) const fn begin_look(&mut self) -> Self {
+        self.plan = None;
+        *self
+    }
+
+    pub(crate) fn learn(&mut self, sighting: Sighting, now: Timestamp) {
+        (self.known, self.outage) = (sighting.known, None);
+        sighting.wait.inspect(|wait| self.look_after(*wait, now));
+    }
+
+    /// Returns whether the job is due, as far as the loop knows.
+    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
+        self.known.due.is_some_and(|due| due <= now)
+    }
+
+    /// Notes that an attempt of this loop has succeeded `now`.
+    pub(crate) fn succeeded(&mut self, calendar: &Calendar, now: Timestamp) {
+        self.known.due = calendar.next_after(now);
+    }
+
+    /// Notes that the attempt of this loop with this `fence` has failed `now`.
+    pub(crate) fn failed(&mut self, fence: Fence, now: Timestamp) {
+        self.own_failure = Some(fence);
+        self.look_after(Duration::ZERO, now);
+    }
+
+    /// Notes that the alarm for a scheduled `time` needs no further try.
+    pub(crate) fn delivered(&mut self, time: Timestamp, was_sent_here: bool, now: Timestamp) {
+        if was_sent_here {
+            self.sent = Sent { time, at: now };
+        }
+        self.look_after(INTERVAL, now);
+    }
+
+    /// Leaves out all that happens to the job from `began` until `now`, because the outage has had its own alarm.
+    pub(crate) const fn excuse_outage(&mut self, began: Timestamp, now: Timestamp) {
+        self.outage = Some((began, now));
+    }
+
+    /// Returns whether the store has lost the job since the last look. Another host may have stored the schedule again.
+    pub(crate) fn has_lost(&self, job: JobState) -> bool {
+        let Some(old) = self.known.record.filter(|old| old.forgotten >= job.record.forgotten) else { return false };
+        let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
+        job.schedule().is_none() || old.fence.is_some_and(is_new)
+    }
+
+    /// Looks at the `record` of a job. Returns the fault for which to raise the alarm now, if there is one.
+    pub(crate) fn look<'a>(
+        &self,
+        line: &Line,
+        grace: Duration,
+        record: &'a Record,
+        clocks: Clocks,
+    ) -> (Sighting, Option<Fault<'a>>) {
+        let now = clocks.store;
+        let job = JobState::of(record, now);
+        let mut known = self.remember(job, clocks);
+        let outage = known.outage.0..=known.outage.1;
+        let mut excuses = vec![outage.clone(), Timestamp::default()..=known.excused_until];
+        if !line.info.details().terms.ignore_pause {
+            excuses.extend(fault::pauses(record, now));
+        }
+        let Some(faults) = Faults::new(job, grace, excuses) else { return (Sighting { known, wait: None }, None) };
+        let stored = Sent::of(job);
+        let sent = if self.sent.time > stored.time && !job.is_far_ahead(self.sent.at) { self.sent } else { stored };
+        known.excused_until = known.excused_until.max(faults.excused_until(sent.time));
+        known.due = faults.first_after(sent.time);
+
+        let end_of_quiet = sent.at.after(QUIET);
+        let mut next = faults.may_fail(sent.time, now.max(clocks.host)).then(|| now.after(INTERVAL).max(end_of_quiet));
+        let mut latest: Option<Fault> = None;
+        for fault in faults.after(sent.time) {
+            let death = fault.failure.filter(|end| end.kind == EventKind::Expired);
+            // Some stores date the end of a lease when they notice it.
+            if outage.contains(&fault.since)
+                || death.is_some_and(|end| end.began() <= *outage.end() && end.at >= *outage.start())
+            {
+                continue;
+            }
+            let mut moment = fault.since.max(end_of_quiet);
+            // After a success, the alarm is only for what this loop has only just missed.
+            if fault
+                .ended
+                .is_some_and(|ended| ended < moment || Some(moment) < known.first_look || now.since(moment) > QUIET)
+            {
+                continue;
+            }
+            if fault.failure.is_some_and(|end| end.ending.is_some() && Some(end.fence) != self.own_failure) {
+                moment = moment.after(INTERVAL);
+            }
+            if moment > now {
+                next = Some(next.map_or(moment, |next| next.min(moment)));
+            } else if latest.is_none_or(|latest| latest.time < fault.time) {
+                latest = Some(fault);
+            }
+        }
+        (Sighting { known, wait: next.map(|next| next.since(now)) }, latest)
+    }
+
+    /// Returns what the loop knows after this look.
+    fn remember(&self, job: JobState, clocks: Clocks) -> Known {
+        let mut known = self.known;
+        known.first_look = Some(known.first_look.map_or(job.now, |first| first.min(job.now)));
+        known.due = None;
+        // A pause of a key of `--also` shows only in the refusals.
+        let is_paused = |run: &&RefusedRun| run.skip_reason() == SkipReason::Paused && run.is_at_further_key();
+        let refusals = job.record.refused_runs().iter().filter(is_paused).map(|run| run.at);
+        known.excused_until =
+            refusals.chain([known.excused_until]).filter(|at| *at <= job.now).max().unwrap_or_default();
+        if let Some((began, ended)) = self.outage {
+            let by_store = |moment| job.now.before(clocks.host.since(moment));
+            // The store may have failed a while before the loop asked it.
+            known.outage = (by_store(began).before(INTERVAL), by_store(ended));
+        }
+        let fence = Month::of(job).counts_since().map(|_| job.record.fence);
+        known.record = job.schedule().map(|_| Trace { fence, forgotten: job.record.forgotten });
+        known
+    }
+}
