@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::loop_month::Month;
 use super::times::HOUR;
+use crate::job::Reason;
 use crate::model::{Limits, Timestamp};
 
 #[derive(Default)]
@@ -14,10 +15,16 @@ pub(super) struct Log {
     pub(super) attempts: Vec<Attempt>,
     /// When a pause or a run without a schedule has held the key.
     pub(super) blocked: Vec<Range<Timestamp>>,
-    /// The first moment of each alarm. A success or a loss of data begins a new alarm if the job is still overdue.
-    pub(super) alarms: Vec<Timestamp>,
+    /// The first moment of each span in which the job is overdue, with its due time. A success or a loss of data ends a span.
+    pub(super) overdue: Vec<(Timestamp, Timestamp)>,
+    /// The alarms that the loops have sent.
+    pub(super) alarms: Vec<Alarm>,
+    /// The spans in which a pause has held the key.
+    pub(super) pauses: Vec<Range<Timestamp>>,
     /// The runs that were killed or have ended with an error of the store, with their hosts.
     pub(super) errors: Vec<(Timestamp, usize)>,
+    /// When a look for the alarm has found an outage or a loss, so that its host looks at the job again.
+    pub(super) repeated_looks: Vec<(Timestamp, usize)>,
     /// The kinds of events that have occurred.
     pub(super) kinds: BTreeSet<&'static str>,
 }
@@ -55,6 +62,15 @@ pub(super) struct Contact {
     pub(super) succeeded: Option<Timestamp>,
 }
 
+/// An alarm for a scheduled time.
+pub(super) struct Alarm {
+    pub(super) at: Timestamp,
+    pub(super) time: Timestamp,
+    pub(super) reason: Reason,
+    /// Whether `dlock overdue` has listed the job at that moment.
+    pub(super) was_listed: bool,
+}
+
 /// A start of the command.
 pub(super) struct Attempt {
     pub(super) stint: usize,
@@ -78,7 +94,8 @@ impl Log {
         lines.extend(month.losses.iter().map(|loss| (*loss, "the store loses its data".into())));
         lines.extend(month.outages.iter().map(|down| (down.start, format!("outage until {}", format(down.end)))));
         lines.extend(self.blocked.iter().map(|held| (held.start, format!("key held until {}", format(held.end)))));
-        lines.extend(self.alarms.iter().map(|alarm| (*alarm, "alarm".into())));
+        lines.extend(self.overdue.iter().map(|(moment, due)| (*moment, format!("overdue since {}", format(*due)))));
+        lines.extend(self.alarms.iter().map(|it| (it.at, format!("alarm for {}: {:?}", format(it.time), it.reason))));
         let who =
             |stint: usize| format!("host {} with schedule {}", self.stints[stint].host, self.stints[stint].schedule);
         let near = self.contacts.partition_point(|contact| contact.at < around);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::dice::Dice;
 use super::times::{DAY, EPOCH, EUROPE, HOUR, MAX_SKEW, MINUTE, SECOND, Times, ZONES, calendar, calendars, extent};
-use crate::job::Calendar;
+use crate::job::{Calendar, GRACE};
 use crate::model::{Limits, Timestamp};
 
 /// The largest step of a clock.
@@ -27,6 +27,7 @@ pub(super) struct Month {
     /// The old and the new limits.
     pub(super) limits: [Limits; 2],
     pub(super) retry_after: Duration,
+    pub(super) grace: Duration,
     /// For each host, whether the job always fails there.
     pub(super) is_broken: Vec<bool>,
     /// The host on which cron starts an ordinary line in place of a loop.
@@ -91,6 +92,7 @@ impl Month {
             span,
             limits: [limits(dice), limits(dice)],
             retry_after: SECOND * dice.pick(&[60, 60, 60, 10, 300]),
+            grace: GRACE,
             is_broken: (0..hosts).map(|_| dice.one_in(6)).collect(),
             ordinary,
             incidents: Vec::new(),
@@ -108,6 +110,7 @@ impl Month {
         }
         month.incidents.sort_by_key(|incident| incident.at);
         month.add_troubles_of_store(dice);
+        month.grace = dice.pick(&[GRACE, GRACE, MINUTE * 2, MINUTE * 20, HOUR * 5]);
         month
     }
 
@@ -221,8 +224,11 @@ impl fmt::Display for Month {
         for Times { calendar, .. } in &self.schedules {
             write!(f, "'{}' in {}, ", calendar.expression(), calendar.zone())?;
         }
-        let Self { limits, retry_after, is_broken, ordinary, .. } = self;
-        writeln!(f, "\n{limits:?}, retry after {retry_after:?}, broken {is_broken:?}, ordinary line on {ordinary:?}")
+        let Self { limits, retry_after, grace, is_broken, ordinary, .. } = self;
+        writeln!(
+            f,
+            "\n{limits:?}, retry after {retry_after:?}, grace {grace:?}, broken {is_broken:?}, ordinary line on {ordinary:?}"
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use std::iter;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::loop_alarm_properties;
 use super::loop_journal::{self, Attempt, Contact, Log, Stint};
 use super::loop_month::Month;
 use super::times::{MINUTE, Times, next_minute};
@@ -20,13 +21,13 @@ const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 
 /// A month and its log.
 #[derive(Clone, Copy)]
-struct Past<'a> {
-    month: &'a Month,
-    log: &'a Log,
+pub(super) struct Past<'a> {
+    pub(super) month: &'a Month,
+    pub(super) log: &'a Log,
 }
 
 /// Returns a moment at which a promise is broken, if there is one.
-type Property = fn(Past) -> Option<Timestamp>;
+pub(super) type Property = fn(Past) -> Option<Timestamp>;
 
 /// Checks all promises. The error describes the first one that the month has broken.
 pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
@@ -36,14 +37,14 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("a start is outside its window", start_outside_window),
         ("a time does not start", lost_time),
         ("a time starts that no line had before it came", surprise),
-        ("an alarm has no time without a success", false_alarm),
+        ("the job is overdue without a time that lacks a success", falsely_overdue),
         ("a loop repeats a time that the store has lost", repeat_after_loss),
         ("a retry is too early", early_retry),
         ("a retry does not come", missing_retry),
         ("a retry is on the host of the failure", retry_on_same_host),
         ("a loop looks at a job that is done", needless_look),
     ];
-    for (fault, find) in properties {
+    for (fault, find) in properties.into_iter().chain(loop_alarm_properties::ALL) {
         if let Some(moment) = find(Past { month, log }) {
             return Err(format!("{}: {fault}\n{month}{}", loop_journal::format(moment), log.describe(month, moment)));
         }
@@ -60,12 +61,12 @@ impl<'a> Past<'a> {
         &self.log.stints[index]
     }
 
-    fn loops(self) -> impl Iterator<Item = &'a Stint> {
+    pub(super) fn loops(self) -> impl Iterator<Item = &'a Stint> {
         self.log.stints.iter().filter(|stint| stint.load.is_some())
     }
 
     /// Returns the attempts that have started in the era of `moment`, up to that moment.
-    fn attempts_until(self, moment: Timestamp) -> &'a [Attempt] {
+    pub(super) fn attempts_until(self, moment: Timestamp) -> &'a [Attempt] {
         let attempts = &self.log.attempts;
         let era = self.month.era(moment);
         let first = attempts.partition_point(|attempt| self.month.era(attempt.held.start) < era);
@@ -80,7 +81,7 @@ impl<'a> Past<'a> {
     }
 
     /// Returns the earlier attempts for the same time in the same era.
-    fn predecessors(self, attempt: &Attempt) -> impl DoubleEndedIterator<Item = &'a Attempt> {
+    pub(super) fn predecessors(self, attempt: &Attempt) -> impl DoubleEndedIterator<Item = &'a Attempt> {
         self.attempts_until(attempt.held.start)
             .iter()
             .filter(|other| other.time == attempt.time && other.held != attempt.held)
@@ -140,15 +141,15 @@ impl<'a> Past<'a> {
     }
 }
 
-fn overlaps(one: &Range<Timestamp>, other: &Range<Timestamp>) -> bool {
+pub(super) fn overlaps(one: &Range<Timestamp>, other: &Range<Timestamp>) -> bool {
     one.start <= other.end && other.start <= one.end
 }
 
-fn window(stint: &Stint) -> Duration {
+pub(super) fn window(stint: &Stint) -> Duration {
     stint.limits.start_within_ms.map_or(Duration::MAX, Duration::from_millis)
 }
 
-fn attempts(stint: &Stint) -> usize {
+pub(super) fn attempts(stint: &Stint) -> usize {
     stint.limits.attempts.expect("each line has a limit") as usize
 }
 
@@ -226,8 +227,8 @@ fn surprise(past: Past) -> Option<Timestamp> {
     })
 }
 
-fn false_alarm(past: Past) -> Option<Timestamp> {
-    past.log.alarms.iter().copied().find(|alarm| {
+fn falsely_overdue(past: Past) -> Option<Timestamp> {
+    past.log.overdue.iter().map(|(moment, _)| *moment).find(|alarm| {
         let is_success = |attempt: &&Attempt| attempt.is_success && attempt.held.end <= *alarm;
         let success = past.attempts_until(*alarm).iter().rfind(is_success);
         let mut until = *alarm;
@@ -332,7 +333,8 @@ fn needless_look(past: Past) -> Option<Timestamp> {
     let successes = past.log.attempts.iter().filter(|attempt| attempt.is_success);
     let mut done: BTreeMap<_, _> =
         successes.rev().map(|success| ((success.stint, success.time), success.held.start)).collect();
-    let mut errors: BTreeSet<_> = past.log.errors.iter().map(|(moment, host)| (*host, *moment)).collect();
+    let mut errors: BTreeSet<_> =
+        past.log.errors.iter().chain(&past.log.repeated_looks).map(|(moment, host)| (*host, *moment)).collect();
     // An edit is complete only when the last run of the old schedule has ended. That run may store its schedule again.
     let runs = past.log.contacts.iter().filter(|contact| !contact.is_look).map(|contact| (contact.stint, contact.at));
     for (old, end) in runs.chain(past.log.attempts.iter().map(|attempt| (attempt.stint, attempt.held.end))) {

@@ -5,18 +5,17 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::dice::Dice;
+use super::loop_alarms::Watcher;
+use super::loop_fate::{self, Fate};
 use super::loop_journal::{Attempt, Contact, Log, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{MINUTE, SECOND, next_minute};
 use crate::job::{Agenda, Finding, JobState, Line};
-use crate::model::{JobNote, LeaseId, Occurrence, Record, Timestamp};
+use crate::model::{Fence, JobNote, LeaseId, Occurrence, Record, Timestamp};
 
 /// How long a lease outlasts its last heartbeat.
 const TTL: Duration = Duration::from_secs(30);
-
-/// How long a holder takes at most to notice that its lease is gone.
-const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// The most looks and runs in a month. A loop that exceeds this number spins.
 const MAX_CONTACTS: usize = 100_000;
@@ -38,17 +37,10 @@ enum Event {
 struct Running {
     attempt: usize,
     lease: LeaseId,
+    fence: Fence,
     occurrence: Occurrence,
     finding: Finding,
     fate: Fate,
-}
-
-/// How an attempt ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Exit(i32),
-    /// The run is killed, or cannot release the key. Its lease expires.
-    Error,
 }
 
 #[derive(Default)]
@@ -56,6 +48,7 @@ struct Host {
     /// The present stint. It is `None` while the loop is down.
     stint: Option<usize>,
     agenda: Option<Agenda>,
+    watcher: Option<Watcher>,
     /// When the present loop has started.
     started: Timestamp,
     renames: usize,
@@ -130,9 +123,10 @@ impl<'a> Loops<'a> {
 
     /// Asks `dlock overdue`.
     fn watch(&mut self) {
-        let is_overdue = JobState::of(&self.store.record, self.store.now).is_overdue();
+        let job = JobState::of(&self.store.record, self.store.now).with_grace(self.month.grace);
+        let is_overdue = job.is_overdue();
         if is_overdue && !self.is_alarmed {
-            self.log.alarms.push(self.store.now);
+            self.log.overdue.push((self.store.now, job.due().expect("the store's clock is right")));
         }
         self.is_alarmed = is_overdue;
     }
@@ -156,6 +150,7 @@ impl<'a> Loops<'a> {
             Event::Pause(span) => {
                 self.store.pause(span.end.since(span.start));
                 self.log.kinds.insert("pause");
+                self.log.pauses.push(span.clone());
                 self.log.blocked.push(span);
             }
             Event::Hold(span) => {
@@ -192,7 +187,7 @@ impl<'a> Loops<'a> {
                 for key in [host.wake.take(), host.run.take()].into_iter().flatten() {
                     self.events.remove(&key);
                 }
-                host.agenda = None;
+                (host.agenda, host.watcher) = (None, None);
                 return;
             }
             Change::NewSchedule => host.schedule += 1,
@@ -233,6 +228,7 @@ impl<'a> Loops<'a> {
                 }
                 _ => host.agenda = Some(Agenda::new(now)),
             }
+            host.watcher.get_or_insert_with(|| Watcher::new(&line, self.month.grace, now));
         }
         host.stint = Some(index);
         self.log.stints.push(stint);
@@ -264,15 +260,41 @@ impl<'a> Loops<'a> {
         let host = &mut self.hosts[number];
         let (Some(stint), Some(agenda)) = (host.stint, &mut host.agenda) else { return };
         let calendar = &self.month.schedules[host.schedule].calendar;
-        let next = agenda.next_look(calendar, now).expect("the schedule has times");
+        let for_job = agenda.next_look(calendar, now).expect("the schedule has times");
+        let next = host.watcher.as_ref().and_then(|it| it.lookout.next_look(now)).map_or(for_job, |at| at.min(for_job));
         if next > now {
             self.plan_wake(number, next);
         } else if host.run.is_none() {
             let mut agenda = *agenda;
-            self.look(stint, &mut agenda);
+            self.look_with_alarm(stint, &mut agenda, for_job <= now);
             self.hosts[number].agenda = Some(agenda);
             self.plan_wake(number, now);
         }
+    }
+
+    /// Looks at the record for the alarm, and for the `agenda` if that is due.
+    fn look_with_alarm(&mut self, stint: usize, agenda: &mut Agenda, is_agenda_due: bool) {
+        let Stint { host, ahead, .. } = self.log.stints[stint];
+        let now = self.own_time(host);
+        let mut watcher = self.hosts[host].watcher.take().expect("a loop has one");
+        watcher.lookout.begin_look();
+        let is_lost = !self.is_down() && watcher.has_lost(self.month, &self.store);
+        if is_agenda_due {
+            self.look(stint, agenda);
+        }
+        if is_lost {
+            self.log.kinds.insert("noticed loss");
+            agenda.look_at(now);
+        }
+        if self.is_down() {
+            agenda.retry(now);
+        } else {
+            watcher.look(&self.lines[stint], self.month, &mut self.store, ahead, &mut self.log);
+        }
+        if is_lost || self.is_down() && !is_agenda_due {
+            self.log.repeated_looks.push((self.store.now, host));
+        }
+        self.hosts[host].watcher = Some(watcher);
     }
 
     fn look(&mut self, stint: usize, agenda: &mut Agenda) {
@@ -335,7 +357,7 @@ impl<'a> Loops<'a> {
         self.note_contact(stint, false);
         let start = self.store.now;
         let own_start = self.own_time(host);
-        let (end, fate) = self.fate(stint);
+        let (end, fate) = loop_fate::draw(self.month, &mut self.dice, &self.log.stints[stint], start);
         let Outcome { occurrence, finding, result } =
             self.store.run(&self.lines[stint], self.hosts[host].ahead, end.since(start) + TTL, look);
         let finding = match (result, occurrence.zip(finding)) {
@@ -344,7 +366,7 @@ impl<'a> Loops<'a> {
                 let attempt = self.log.attempts.len();
                 self.log.attempts.push(Attempt { stint, time: occurrence.time, held, own_start, is_success: false });
                 let finding = finding.started(fence);
-                self.plan(end, Event::End(Running { attempt, lease, occurrence, finding, fate }));
+                self.plan(end, Event::End(Running { attempt, lease, fence, occurrence, finding, fate }));
                 Some(finding)
             }
             (Ending::Passed, _) => {
@@ -361,47 +383,6 @@ impl<'a> Loops<'a> {
         self.report(stint, finding);
     }
 
-    /// Returns when and how an attempt would end that starts now.
-    fn fate(&mut self, stint: usize) -> (Timestamp, Fate) {
-        let Stint { host, schedule, .. } = self.log.stints[stint];
-        let now = self.store.now;
-        let times = &self.month.schedules[schedule];
-        // The other loops look at a running attempt once in each `retry_after`. This limits the number of those looks.
-        let long = (times.next(now).since(times.latest(now)) * 3).min(self.month.retry_after.min(MINUTE) * 75);
-        let at_once = SECOND / 50;
-        let (longest, mut fate) = if self.month.is_broken[host] {
-            (at_once, Fate::Exit(1))
-        } else if self.month.is_flaky {
-            let code = self.dice.pick(&[0, 0, 1]);
-            let fate = if self.dice.one_in(12) { Fate::Error } else { Fate::Exit(code) };
-            (
-                self.dice.pick(&[
-                    at_once,
-                    at_once,
-                    at_once,
-                    at_once,
-                    at_once,
-                    SECOND * 20,
-                    SECOND * 20,
-                    MINUTE * 2,
-                    long,
-                ]),
-                fate,
-            )
-        } else {
-            (SECOND * 5, Fate::Exit(0))
-        };
-        let mut end = now.after(SECOND / 100 + self.dice.up_to(longest));
-        if let Some(loss) = self.month.losses.iter().find(|loss| now < **loss && loss.after(HEARTBEAT) < end) {
-            (end, fate) = (loss.after(HEARTBEAT), Fate::Exit(1));
-        }
-        let is_death = |incident: &&Incident| incident.host == host && incident.change == Change::Die;
-        if let Some(death) = self.month.incidents.iter().filter(is_death).find(|death| (now..end).contains(&death.at)) {
-            (end, fate) = (death.at, Fate::Error);
-        }
-        (end, if self.month.is_down(&(end..end)) { Fate::Error } else { fate })
-    }
-
     fn end(&mut self, running: &Running) {
         let attempt = &mut self.log.attempts[running.attempt];
         let stint = attempt.stint;
@@ -412,7 +393,13 @@ impl<'a> Loops<'a> {
         attempt.is_success = code == 0 && self.store.record.hold(running.lease).is_some();
         self.is_alarmed &= !attempt.is_success;
         self.store.record.release(&self.store.now, running.lease, Some(run::exit(code, running.occurrence)));
-        let now = self.own_time(self.log.stints[stint].host);
+        let host = self.log.stints[stint].host;
+        let now = self.own_time(host);
+        if self.agenda(stint).is_some()
+            && let Some(watcher) = self.hosts[host].watcher.as_mut().filter(|_| code != 0)
+        {
+            watcher.lookout.failed(running.fence, now);
+        }
         self.report(stint, Some(if code == 0 { running.finding } else { running.finding.failed(now) }));
     }
 

@@ -4,6 +4,9 @@
 
 mod dice;
 mod fleet;
+mod loop_alarm_properties;
+mod loop_alarms;
+mod loop_fate;
 mod loop_journal;
 mod loop_kinds;
 mod loop_month;
