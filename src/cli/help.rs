@@ -1,6 +1,6 @@
-//! Lays out the help: the groups of the verbs, and the examples.
+//! Lays out the help: the groups of the verbs, the short help of `run`, and the examples.
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// The headings above the verbs, each with the first verb of its group.
 const GROUPS: [(&str, &str); 4] = [
@@ -9,6 +9,10 @@ const GROUPS: [(&str, &str); 4] = [
     ("Verbs for scripts", "acquire"),
     ("Verbs for the store", "setup"),
 ];
+
+/// The long names of the options that `dlock run -h` lists.
+const COMMON_RUN_OPTIONS: &str = "help nonblock wait conflict-exit-code cron shared slots sequence also max-run dry-run \
+    command schedule attempts start-within catch-up store";
 
 /// The end of `dlock --help`. The lines of all examples fit into 80 columns.
 pub(super) const EXAMPLES: &str = "\
@@ -30,7 +34,9 @@ Examples:
   In the crontabs of hosts with a common store, succeed once each night:
     */10 * * * * dlock run --cron --schedule '0 3 * * *' report -- report
   Run that job by hand after a failure:
-    dlock run --catch-up report -- report";
+    dlock run --catch-up report -- report
+
+To run a whole crontab on many hosts, see 'dlock cron --help'.";
 
 /// The end of `dlock cron --help`.
 pub(super) const CRON_EXAMPLES: &str = "\
@@ -60,4 +66,16 @@ pub(super) fn group_verbs(dlock: Command) -> Command {
     }
     let verbs = lines.join("\n");
     dlock.help_template(format!("{{about}}\n\nUsage: {{usage}}\n{verbs}\n\nGlobal options:\n{{options}}{{after-help}}"))
+}
+
+/// Hides the rare options from the help of `run`, and ends that help with a pointer to `--help`.
+///
+/// clap's `hide_short_help` would also drop their texts from the man page, and give `--help` three lines for each option.
+pub(super) fn shorten_run(mut dlock: Command) -> Command {
+    // Building copies the global options into each verb.
+    dlock.build();
+    let is_rare = |name: &str| !COMMON_RUN_OPTIONS.split(' ').any(|common| common == name);
+    let hide_if_rare = |option: Arg| if option.get_long().is_some_and(is_rare) { option.hide(true) } else { option };
+    let end = format!("{RUN_EXAMPLES}\n'dlock run --help' lists all options.");
+    dlock.mut_subcommand("run", |run| run.mut_args(hide_if_rare).after_help(end))
 }

@@ -69,35 +69,35 @@ pub(crate) struct Run {
 
     /// When the job is due, such as '0 3 * * *'. After a success, all hosts skip it until it is due again. dlock does not wait
     /// for that time: cron or a timer must start dlock
-    #[arg(long, value_name = "CRON", help_heading = "Once", conflicts_with_all = ["shared", "slots", "once_per"])]
+    #[arg(long, value_name = "CRON", help_heading = "Schedule", conflicts_with_all = ["shared", "slots", "once_per"])]
     pub(crate) schedule: Option<String>,
     /// Skip runs for DUR after a success. In place of DUR, write minute, hour, day, week, month or year for one success in each
     /// calendar period
     #[arg(
         long,
         value_name = "DUR",
-        help_heading = "Once",
+        help_heading = "Schedule",
         allow_hyphen_values = true,
         conflicts_with_all = ["shared", "slots"]
     )]
     pub(crate) once_per: Option<String>,
     /// The zone of the schedule, such as Europe/Berlin [default: the local one]
-    #[arg(long, value_name = "NAME", help_heading = "Once")]
+    #[arg(long, value_name = "NAME", help_heading = "Schedule")]
     pub(crate) time_zone: Option<String>,
     /// Exit with N if the job has succeeded already [default: as -E]
-    #[arg(long, value_name = "N", help_heading = "Once", allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", help_heading = "Schedule", allow_negative_numbers = true)]
     pub(crate) done_exit_code: Option<u8>,
     /// Start the command at most N times for one scheduled time
-    #[arg(long, value_name = "N", help_heading = "Once", allow_hyphen_values = true)]
+    #[arg(long, value_name = "N", help_heading = "Schedule", allow_hyphen_values = true)]
     pub(crate) attempts: Option<String>,
     /// Start the command no later than DUR after the scheduled time
-    #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
+    #[arg(long, value_name = "DUR", help_heading = "Schedule", allow_hyphen_values = true)]
     pub(crate) start_within: Option<String>,
     /// After a failure, start no further attempt for DUR
-    #[arg(long, value_name = "DUR", help_heading = "Once", allow_hyphen_values = true)]
+    #[arg(long, value_name = "DUR", help_heading = "Schedule", allow_hyphen_values = true)]
     pub(crate) retry_after: Option<String>,
     /// Run a job now that has failed or missed its time; ignores --attempts, --start-within and --retry-after
-    #[arg(long, help_heading = "Once", conflicts_with_all = ["shared", "slots", "or"])]
+    #[arg(long, help_heading = "Schedule", conflicts_with_all = ["shared", "slots", "or"])]
     pub(crate) catch_up: bool,
 
     /// Stop the holders, and go first in the queue

@@ -56,6 +56,10 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
     }
     match help::group_verbs(Cli::command()).try_get_matches_from(args).and_then(|matches| from_matches(&matches)) {
         Ok(cli) => Ok(Parsed::Verb(Box::new(cli))),
+        Err(error) if error.kind() == ErrorKind::DisplayHelp && !has_long_help(args) => {
+            let short = help::shorten_run(help::group_verbs(Cli::command())).try_get_matches_from(args).err();
+            Ok(Parsed::Text(short.unwrap_or(error).render().to_string()))
+        }
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
             Ok(Parsed::Text(error.render().to_string()))
         }
@@ -74,6 +78,11 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
         }
         Err(error) => Err(ExitError::usage(suggestions::explain(&error, args))),
     }
+}
+
+/// Returns whether the line has `--help` before the command. clap's error does not tell that option from `-h`.
+fn has_long_help(args: &[OsString]) -> bool {
+    args.iter().take_while(|word| *word != "--").any(|word| word == "--help")
 }
 
 /// Converts the arguments that clap has found. The string of `-c` becomes the command.

@@ -185,7 +185,13 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
             "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the last success, schedule and \
              history of a free key"
         }
-        "log" | "logs" => "'dlock history KEY' shows who held a key",
+        "rerun" => {
+            "to run a failed job again, use 'dlock cron FILE --run NAME', or add '--catch-up' to its 'dlock run'"
+        }
+        "log" | "logs" => {
+            "dlock keeps no output of jobs, so look in the log of the service or in cron's mail; 'dlock history KEY' \
+             shows the runs"
+        }
         "version" => "'dlock --version' prints the version",
         _ => return None,
     };

@@ -189,6 +189,54 @@ fn the_verb_help_prints_the_help() {
     store.run(&["run", "help", "--", "echo", "help"]).is(0, "help\n", "");
 }
 
+#[test]
+fn the_verbs_rerun_and_logs_name_the_way_in_dlock() {
+    let store = Store::new();
+    for line in ["dlock rerun", "dlock rerun nightly", "dlock rerun app.crontab nightly"] {
+        typed(&store, line).says(64, &["unrecognized verb 'rerun'", "'dlock cron FILE --run NAME'", "'--catch-up'"]);
+    }
+    for line in ["dlock logs", "dlock logs -f nightly", "dlock log nightly"] {
+        typed(&store, line).says(64, &["keeps no output", "log of the service", "mail", "'dlock history KEY'"]);
+    }
+}
+
+/// Returns the long names of the options that a help text lists.
+fn options_in(help: &str) -> Vec<&str> {
+    let entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    entries.filter_map(|line| line.split_whitespace().find(|word| word.starts_with("--"))).collect()
+}
+
+#[test]
+fn the_short_help_of_run_has_the_common_options_and_points_to_the_others() {
+    let store = Store::new();
+    let short = store.run(&["run", "-h"]).stdout;
+    let common = "--help --nonblock --wait --conflict-exit-code --cron --shared --slots --sequence --also --max-run \
+        --dry-run --command --schedule --attempts --start-within --catch-up --store";
+    assert_eq!(options_in(&short).join(" "), common);
+    assert!(short.contains("\nSchedule:\n") && short.ends_with("\n'dlock run --help' lists all options.\n"), "{short}");
+    for line in ["dlock -q run k -nh", "dlock run k -h -- ls --help"] {
+        typed(&store, line).is(0, &short, "");
+    }
+    store.run(&["status", "-h"]).is(0, &store.run(&["status", "--help"]).stdout, "");
+}
+
+#[test]
+fn the_long_help_the_man_page_and_the_completions_have_all_options_of_run() {
+    let store = Store::new();
+    let long = store.run(&["run", "--help"]).stdout;
+    let man = store.run(&["man", "run"]).stdout.replace("\\-", "-");
+    let completions = store.run(&["completions", "zsh"]).stdout;
+    let definition = dlock::cli::definition();
+    let run = definition.find_subcommand("run").expect("the verb");
+    for option in run.get_arguments().chain(definition.get_arguments()).filter(|option| !option.is_hide_set()) {
+        let Some(name) = option.get_long().map(|name| format!("--{name}")) else { continue };
+        assert!(options_in(&long).contains(&&*name) && completions.contains(&name), "{name}");
+        let text = option.get_help().expect("a text").to_string();
+        let start = text.split('\'').next().unwrap_or_default();
+        assert!(man.contains(&name) && man.contains(start), "{name}");
+    }
+}
+
 /// Returns the names of the keys in a report of `status --json`.
 fn keys_in(json: &str) -> Vec<String> {
     let report = assert_schema("status", json);

@@ -41,7 +41,7 @@ pub(super) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) 
 const fn remedy(reason: &SkipReason, may_catch_up: bool) -> Option<&'static str> {
     Some(match reason {
         SkipReason::Done if !may_catch_up => {
-            "to repeat the command, leave out the options that 'dlock run --help' lists under 'Once'"
+            "to repeat the command, leave out the options that 'dlock run --help' lists under 'Schedule'"
         }
         SkipReason::Done | SkipReason::Late | SkipReason::Turn => "to run the job now, add '--catch-up' to this line",
         SkipReason::Held | SkipReason::Cooling | SkipReason::Waiters | SkipReason::Timeout => {
