@@ -108,3 +108,15 @@ fn it_has_the_code_of_a_fault_even_if_the_job_is_not_due() {
         }
     }
 }
+
+#[test]
+fn it_says_how_much_of_a_shell_string_it_has_checked() {
+    let store = Store::new();
+    for (string, words) in [
+        ("cd /srv && ./report", "command:  /bin/sh; the programs in its string were not checked\n"),
+        ("/bin/sh job && ./report", "command:  /bin/sh; the first program in its string is /bin/sh\n"),
+    ] {
+        let done = store.run(&["run", "--dry-run", "k", "-c", string]);
+        assert!(done.status.success() && done.stdout.contains(words), "{done:#?}");
+    }
+}

@@ -46,8 +46,11 @@ pub(in crate::command) fn check(program: &Program, search: &Search) -> Result<St
     Ok(match &program.args[..] {
         [option, line, ..] if is_shell && option == "-c" => {
             match line.to_str().and_then(|line| first_program(line, search)) {
-                Some(name) => format!("{file}, which begins with {}", check_file(name.as_os_str(), search)?.display()),
-                None => format!("{file}, whose line is not checked"),
+                Some(name) => {
+                    let first = check_file(name.as_os_str(), search)?;
+                    format!("{file}; the first program in its string is {}", first.display())
+                }
+                None => format!("{file}; the programs in its string were not checked"),
             }
         }
         _ => file.to_string(),
