@@ -1,6 +1,6 @@
 //! Jobs that run once in a period, or on a schedule.
 
 mod clock_steps;
-mod crontab;
+pub(crate) mod crontab;
 mod once_per;
 pub(crate) mod schedule;

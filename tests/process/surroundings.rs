@@ -247,13 +247,12 @@ fn start_cron(store: &Store) -> Running {
 }
 
 #[test(all)]
-fn a_cron_job_of_the_readme_runs_and_its_alarm_names_a_missing_job() {
+fn a_cron_job_of_the_manual_runs_and_its_alarm_names_a_missing_job() {
     if !may_unshare() || !has("cron") {
         return;
     }
     let store = Store::new();
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
-    let blocks = crate::project::manual::blocks_in(&readme, "crontab");
+    let blocks = crate::project::manual::blocks_in(&crate::project::manual::page("schedule"), "crontab");
     let lines = blocks.iter().find(|block| block.contains("--schedule")).expect("a crontab for many hosts").lines();
     let commands: Vec<_> = lines.filter_map(|line| line.splitn(6, ' ').nth(5)).collect();
     let [job, alarm] = commands[..] else { panic!("{commands:?}") };

@@ -29,7 +29,7 @@ const NOTE: &str = r#"echo "$DLOCK_KEY $(echo $DLOCK_SCHEDULED | cut -c12-16) $D
 const HOLD: &str = "touch hold; echo ready; while [ -e hold ]; do sleep 0.05; done";
 
 /// Writes the file `crontab` in one step. It does not look as if it were still being written.
-fn write(store: &Store, text: &str) {
+pub(crate) fn write(store: &Store, text: &str) {
     let new = store.path("new-crontab");
     fs::write(&new, text).expect("a file");
     fs::set_permissions(&new, Permissions::from_mode(0o644)).expect("it is ours");
@@ -64,7 +64,7 @@ fn starts(store: &Store) -> Vec<String> {
 }
 
 /// A running `dlock cron`, with its output in files.
-struct Loop<'a> {
+pub(crate) struct Loop<'a> {
     store: &'a Store,
     name: String,
     child: Child,
@@ -75,7 +75,7 @@ impl<'a> Loop<'a> {
         Self::of(store, "loop", &mut cron(store, options))
     }
 
-    fn of(store: &'a Store, name: &str, command: &mut Command) -> Self {
+    pub(crate) fn of(store: &'a Store, name: &str, command: &mut Command) -> Self {
         let file = |stream: &str| File::create(store.path(&format!("{name}.{stream}"))).expect("a file");
         let child = command.stdin(Stdio::null()).stdout(file("out")).stderr(file("log")).spawn().expect("it starts");
         Self { store, name: name.into(), child }
@@ -95,7 +95,7 @@ impl<'a> Loop<'a> {
     }
 
     #[track_caller]
-    fn await_log(&self, words: &str) {
+    pub(crate) fn await_log(&self, words: &str) {
         self.await_count(words, 1);
     }
 
@@ -130,7 +130,7 @@ impl<'a> Loop<'a> {
     }
 
     #[track_caller]
-    fn stop(self) -> String {
+    pub(crate) fn stop(self) -> String {
         self.signal(Signal::SIGTERM);
         self.ends()
     }

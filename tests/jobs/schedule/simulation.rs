@@ -1,7 +1,5 @@
 //! Crontabs of several hosts under a wall clock that the test sets.
 
-use std::fs;
-
 use jiff::civil::date;
 use jiff::{SignedDuration, Span, Timestamp};
 use nix::sys::signal::Signal;
@@ -174,13 +172,13 @@ fn an_hourly_job_succeeds_in_every_real_hour(store: &Store) {
 }
 
 #[test(ci, crowd)]
-fn the_line_of_the_readme_runs_each_night_once() {
+fn the_line_of_the_manual_runs_each_night_once() {
     if !has_zones() {
         return;
     }
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
-    let line = readme.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -c "));
-    let (line, _) = line.expect("the README has a line for many hosts");
+    let page = crate::project::manual::page("schedule");
+    let line = page.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -c "));
+    let (line, _) = line.expect("the page has a line for many hosts");
     let nights: Vec<Timestamp> = (1..=5).map(|day| in_berlin(date(2025, 6, day).at(3, 0, 0, 0))).collect();
     // How many hours the job takes, and how many hours after three o'clock a run without the schedule succeeds.
     for (duration, by_hand) in [(5, None), (8, None), (1, Some(12)), (1, Some(0))] {

@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use crate::jobs::crontab::{Loop, write};
 use crate::support::night::Night;
-use crate::support::{DYNAMIC_DLOCK, Done, command, finish};
+use crate::support::{DYNAMIC_DLOCK, Done, command, finish, wait_for};
 
 /// Hosts that share a store, a clock, a home directory and their programs.
 pub(super) struct Hosts {
@@ -47,6 +48,34 @@ impl Hosts {
 
     pub(super) fn run(&self, host: &str, script: &str) -> Done {
         finish(&mut self.shell(host, script))
+    }
+
+    /// Writes `app.crontab`, with the store of these hosts in place of the manual's.
+    pub(super) fn write_crontab(&self, text: &str) {
+        let store = &self.night.store;
+        write(store, &text.replace("redis://redis.example", store.url()));
+        fs::rename(store.path("crontab"), store.path("app.crontab")).expect("it is ours");
+    }
+
+    /// Starts `dlock cron` on a host, and waits until the store has the schedule of `job`.
+    pub(super) fn start_loop(&self, host: &str, job: &str) -> Loop<'_> {
+        let running = Loop::of(&self.night.store, host, &mut self.shell(host, "exec dlock cron app.crontab"));
+        running.await_log("loaded");
+        wait_for("the schedule", || self.run(host, &format!("dlock status {job}")).stdout.contains("SCHEDULE"));
+        running
+    }
+
+    /// Sets the clock, and keeps a loop running on a host until its log has these words.
+    #[track_caller]
+    pub(super) fn run_loop(&self, time: &str, host: &str, job: &str, words: &str) {
+        let running = self.at(time).start_loop(host, job);
+        running.await_log(words);
+        running.stop();
+    }
+
+    /// Returns the text of a file in the home directory. The text is empty if there is no such file.
+    pub(super) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.night.store.path(name)).unwrap_or_default()
     }
 
     /// Runs a line at these times on three hosts in turn. Returns all that cron would mail.

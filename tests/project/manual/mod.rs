@@ -1,6 +1,7 @@
 //! Executes the examples in README.md and in the manual, and checks their links and tables.
 
 mod hosts;
+mod readme;
 mod recipes;
 mod transcripts;
 
@@ -146,14 +147,18 @@ fn the_crontabs_for_dlock_pass_its_check() {
         return;
     }
     let crontabs: Vec<String> = blocks("crontab").into_iter().filter(|crontab| has_names(crontab)).collect();
-    assert_eq!(crontabs.len(), 1);
+    assert_eq!(crontabs.len(), 8);
     for crontab in crontabs {
         let store = Store::new();
         let crontab = crontab.replace("redis://redis.example", store.url()).replace("/srv/app", "./bin");
-        fs::write(store.path("crontab"), crontab).expect("a file");
-        let script = "for job in import sync logrotate; do cp bin/report bin/$job; done; dlock cron crontab --dry-run";
-        let done = run(&store, script);
-        assert!(done.status.success() && done.stderr.is_empty() && done.stdout.contains("\nnightly "), "{done:#?}");
+        fs::write(store.path("crontab"), &crontab).expect("a file");
+        let programs = "for job in import sync logrotate curl mail borg; do cp bin/report bin/$job; done";
+        let done = run(&store, &format!("{programs}; dlock cron crontab --dry-run"));
+        assert!(done.status.success() && done.stderr.is_empty(), "{crontab}\n{done:#?}");
+        for comment in crontab.lines().filter_map(|line| line.strip_prefix("# dlock: ")) {
+            let name = comment.split([' ', '%']).next().expect("a name");
+            assert!(done.stdout.contains(&format!("\n{name}")), "{name}\n{done:#?}");
+        }
     }
 }
 
@@ -170,10 +175,8 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
     if !has_zones() {
         return;
     }
-    // Each recipe has a test of its own.
-    let pages = pages().into_iter().filter(|page| page.path != "man/recipes.md");
-    let jobs: Vec<String> = pages.flat_map(|page| crontab_jobs(&page.text)).collect();
-    assert_eq!(jobs.len(), 11);
+    let jobs: Vec<String> = pages().iter().flat_map(|page| crontab_jobs(&page.text)).collect();
+    assert_eq!(jobs.len(), 8);
     // The test runs at any time of the day, and the job must not become due meanwhile.
     let hour = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).hour();
     let schedule = format!("--schedule '0 {} * * *'", (hour + 12) % 24);
@@ -447,7 +450,7 @@ fn all_links_lead_to_a_file_and_a_heading() {
             let folder = root(&path).parent().expect("the page is in a folder").to_owned();
             let target = if file.is_empty() { root(&path) } else { folder.join(file) };
             assert!(target.exists(), "{path} links to {link}, which does not exist");
-            let is_packaged = target.extension().is_some_and(|extension| extension == "md" || extension == "svg");
+            let is_packaged = ["md", "svg", "png"].iter().any(|known| target.extension() == Some(known.as_ref()));
             assert!(is_packaged, "{path} links to {link}, which the packages lack");
             let Some(heading) = heading else { continue };
             let target = fs::read_to_string(target).expect("a page with headings is text");

@@ -2,11 +2,9 @@
 
 use std::fs;
 
-use nix::sys::signal::Signal;
-
 use super::hosts::Hosts;
 use super::{blocks_in, crontab_jobs, page};
-use crate::support::{Running, wait_for};
+use crate::support::{Running, has, wait_for};
 
 const NIGHT: [&str; 2] = ["03-02 03:00", "03-02 03:10"];
 const LATER: [&str; 2] = ["03-02 03:20", "03-02 03:30"];
@@ -27,100 +25,131 @@ fn start(hosts: &Hosts, program: &str, line: &str) -> Running {
     run
 }
 
-#[test]
-fn a_monitor_gets_one_ping_and_only_after_a_success() {
+/// Returns hosts on which `dlock cron` has loaded the crontab of a recipe, on the evening before the first night.
+fn hosts_with(heading: &str, job: &str) -> Hosts {
     let hosts = Hosts::new();
-    let line = &crontab_jobs(&recipe("Ping"))[0];
-    hosts.install("curl", "echo ping; exit 7");
-    hosts.install("nightly-report", "exit 3");
-    assert_eq!(hosts.cron(&NIGHT, line), "");
-    hosts.install("nightly-report", "echo ran");
-    assert_eq!(hosts.cron(&LATER, line), "ran\nping\n");
+    hosts.write_crontab(&blocks_in(&recipe(heading), "crontab")[0]);
+    hosts.at("03-01 20:00").start_loop("web1", job).stop();
+    hosts
 }
 
 #[test]
-fn one_message_is_sent_for_each_night_without_a_success() {
-    let hosts = Hosts::new();
-    let [job, alarm] = &crontab_jobs(&recipe("Send one message"))[..] else { panic!("two lines") };
-    hosts.install("notify", r#"[ $DLOCK_ATTEMPT = 2 ] && echo "message: $1""#);
-    hosts.at("03-01 12:00").run("web1", "dlock pause 'alarm/*' --for 30d").is(0, "", "");
-    for (day, good_attempt, messages) in [(2, 3, 0), (3, 4, 1), (4, 4, 1), (5, 1, 0)] {
-        hosts.install("nightly-report", &format!("[ $DLOCK_ATTEMPT = {good_attempt} ]"));
-        for minute in ["00", "10", "20", "30"] {
-            hosts.cron(&[&format!("03-0{day} 03:{minute}")], job);
-        }
-        let mail = hosts.cron(&[&format!("03-0{day} 08:10"), &format!("03-0{day} 08:20")], alarm);
-        assert_eq!([mail.matches("message: ").count(), mail.matches("3 of 3").count()], [messages; 2], "{mail}");
-    }
+fn a_monitor_gets_one_ping_and_only_after_a_success() {
+    let hosts = hosts_with("Ping", "nightly");
+    hosts.install("curl", "echo ping >>pings; exit 7");
+    hosts.install("nightly-report", "[ $DLOCK_ATTEMPT = 2 ]");
+    hosts.run_loop(NIGHT[0], "web1", "nightly", "'nightly' has failed");
+    assert_eq!(hosts.read("pings"), "");
+    hosts.run_loop(NIGHT[1], "web2", "nightly", "'nightly' has succeeded");
+    assert_eq!(hosts.read("pings"), "ping\n");
 }
 
 #[test]
 fn job_b_runs_only_after_job_a_has_succeeded() {
-    for limits in ["", "--attempts 9 "] {
-        let hosts = Hosts::new();
-        let line = &crontab_jobs(&recipe("Run job B"))[0].replace("--schedule", &format!("{limits}--schedule"));
-        assert_eq!(hosts.cron(&["03-01 03:00"], line), "imported\nreport written\n");
-        hosts.install("nightly-import", "exit 3");
-        hosts.at(NIGHT[0]).run("web3", line).is(3, "", "");
-        let import = start(hosts.at(NIGHT[1]), "nightly-import", line);
-        assert_eq!(hosts.cron(&NIGHT[1..], line), "");
-        hosts.install("nightly-report", "exit 4");
-        import.finish().is(4, "", "");
-        hosts.install("nightly-report", "echo ran");
-        assert_eq!(hosts.cron(&LATER, line), "ran\n");
+    let hosts = hosts_with("Run job B", "nightly");
+    hosts.install("nightly-import", "echo A >>steps; [ $DLOCK_ATTEMPT != 1 ]");
+    hosts.install("nightly-report", "echo B >>steps; [ $DLOCK_ATTEMPT != 2 ]");
+    assert!(hosts.at(NIGHT[0]).run("web1", "dlock cron app.crontab --dry-run").status.success());
+    assert_eq!(hosts.read("steps"), "");
+    hosts.run_loop(NIGHT[0], "web1", "nightly", "'nightly' has failed");
+    assert_eq!(hosts.read("steps"), "A\n");
+    hosts.run_loop(NIGHT[1], "web2", "nightly", "'nightly' has failed");
+    hosts.run_loop(LATER[0], "web3", "nightly", "'nightly' has succeeded");
+    assert_eq!(hosts.read("steps"), "A\nA\nB\nA\nB\n");
+}
+
+#[test]
+fn a_warning_counts_as_a_success_and_an_error_keeps_its_exit_code() {
+    let hosts = hosts_with("Count a warning", "backup");
+    for (day, of_borg, of_job, message) in
+        [(2, 0, 0, ""), (3, 1, 0, ""), (4, 2, 2, "dlock: 'backup' has failed: exit 2\n")]
+    {
+        hosts.install("borg", &format!(r#"echo "$@"; exit {of_borg}"#));
+        hosts.at(&format!("03-0{day} 01:00"));
+        let done = hosts.run("web1", "dlock cron app.crontab --run backup");
+        done.is(of_job, "create /srv/backup::{now} /srv/app\n", message);
     }
 }
 
 #[test]
-fn the_loop_of_a_container_keeps_the_schedule_and_passes_a_stop_on() {
-    let hosts = Hosts::new();
-    let script = blocks_in(&recipe("Run a schedule"), "shell").remove(0).replace("sleep 60", "sleep 0.1");
-    let job = "case $DLOCK_SCHEDULED in *-02T*) echo first ;; *) echo second; exec sleep 600 ;; esac";
-    hosts.install("nightly-report", job);
-    let mut container = Running::start(&mut hosts.at(NIGHT[0]).shell("web1", &script));
-    container.await_line("first");
-    let history = || hosts.run("web2", "dlock history nightly").stdout;
-    wait_for("a skipped run", || history().contains("skipped: done"));
-    hosts.at("03-03 03:00");
-    assert_eq!(container.read_line().as_deref(), Some("second"));
-    container.signal(Signal::SIGTERM);
-    wait_for("the end of the container", || container.has_ended());
-    assert!(history().contains("signal 15"));
-    assert_eq!(container.finish().status.code(), Some(143));
+fn each_host_runs_its_job_and_only_two_work_at_once() {
+    let hosts = hosts_with("Run a job on each host", "reindex@web1");
+    hosts.install("rebuild-index", "echo $WALL_CLOCK_HOST >>starts; while [ -e hold ]; do sleep 0.05; done");
+    hosts.run("web1", "touch hold").is(0, "", "");
+    let loops = ["web1", "web2", "web3"].map(|host| hosts.start_loop(host, &format!("reindex@{host}")));
+    hosts.at("03-02 04:00");
+    let has_waiter = || hosts.run("web1", "dlock status reindex").stdout.contains("waiting");
+    wait_for("two holders and a waiter", || has_waiter() && hosts.read("starts").lines().count() >= 2);
+    assert_eq!(hosts.read("starts").lines().count(), 2);
+    hosts.run("web1", "rm hold").is(0, "", "");
+    for running in loops {
+        running.await_log("has succeeded");
+        running.stop();
+    }
+    hosts.run("web1", "sort starts").is(0, "web1\nweb2\nweb3\n", "");
 }
 
 #[test]
-fn a_host_that_is_taken_out_finishes_its_job_and_starts_no_other() {
+fn a_renamed_job_runs_once_while_the_hosts_differ_and_leaves_no_overdue_job() {
     let hosts = Hosts::new();
-    let recipe = recipe("Take a host");
-    let line = &crontab_jobs(&recipe)[0];
-    let job = start(hosts.at(NIGHT[0]), "nightly-report", line);
-    let names_host = || hosts.run("web1", &blocks_in(&recipe, "shell")[0]).stdout.contains("web1");
-    assert!(names_host());
-    job.finish().is(0, "", "");
-    assert!(!names_host());
-    hosts.at("03-03 03:00").run("web1", &format!("{line} && echo a second job")).is(0, "", "");
-    hosts.run("web2", &format!("HOME=/nonexistent; {line}")).is(0, "ready\n", "");
+    let [pause, forget] = &blocks_in(&recipe("Rename"), "shell")[..] else { panic!("two steps") };
+    let crontab = |name: &str| format!("# dlock: {name}\n0 3 * * * echo $DLOCK_KEY >>starts\n");
+    hosts.write_crontab(&crontab("report"));
+    hosts.at("03-01 20:00").start_loop("web1", "report").stop();
+    assert!(hosts.run("web1", pause).stdout.contains("paused"));
+    hosts.write_crontab(&crontab("nightly"));
+    hosts.start_loop("web2", "nightly").stop();
+    hosts.run_loop(NIGHT[0], "web2", "nightly", "'nightly' has succeeded");
+
+    hosts.write_crontab(&crontab("report"));
+    let outdated = hosts.start_loop("web1", "report");
+    wait_for("the skipped run", || hosts.run("web1", "dlock history report").stdout.contains("skipped: paused"));
+    outdated.stop();
+    assert_eq!(hosts.read("starts"), "nightly\n");
+    hosts.run("web1", forget).is(0, "", "");
+    hosts.at("03-02 22:00").run("web1", "dlock overdue").is(0, "", "");
+}
+
+#[test]
+fn two_ci_systems_deploy_no_older_commit_even_from_a_shallow_clone() {
+    if !has("git") {
+        return;
+    }
+    let hosts = Hosts::new();
+    let clones = r#"set -e; git init -q origin
+        for system in older newer; do
+            git -C origin -c user.name=ci -c user.email=ci@example.org commit -q --allow-empty -m $system
+            git clone -q --depth 1 "file://$PWD/origin" $system; ln -s ../bin/deploy $system
+        done"#;
+    hosts.at(NIGHT[0]).run("web1", clones).is(0, "", "");
+    hosts.install("deploy", "git log -1 --format=%s");
+    let step = blocks_in(&recipe("Deploy from two"), "shell").remove(0);
+    for (system, deployed) in [("older", "older\n"), ("newer", "newer\n"), ("older", "")] {
+        let done = hosts.run("web1", &format!("cd {system}\n{step}"));
+        assert!(done.status.success() && done.stdout == deployed, "{done:#?}");
+    }
 }
 
 #[test]
 fn a_converted_job_runs_next_in_the_following_night() {
     let hosts = Hosts::new();
-    let recipe = recipe("Convert");
-    let line = &crontab_jobs(&recipe)[0];
-    hosts.at("03-01 14:00").run("web1", &blocks_in(&recipe, "sh")[0]).is(0, "", "");
+    let page = page("schedule");
+    let (_, section) = page.split_once("\n## Convert").expect("the section is there");
+    let line = &crontab_jobs(section)[0];
+    hosts.at("03-01 14:00").run("web1", &blocks_in(section, "sh")[0]).is(0, "", "");
     assert_eq!(hosts.cron(&["03-01 14:10", "03-02 02:50"], line), "");
     assert_eq!(hosts.cron(&NIGHT, line), "report written\n");
 }
 
 #[test]
 fn the_log_of_a_night_has_the_output_of_all_attempts() {
-    let hosts = Hosts::new();
-    let recipe = recipe("Keep the output");
+    let hosts = hosts_with("Keep the output", "nightly");
     hosts.install("nightly-report", "echo out; echo error >&2; [ $DLOCK_ATTEMPT = 2 ]");
-    assert_eq!(hosts.cron(&NIGHT, &crontab_jobs(&recipe)[0]), "");
+    hosts.run_loop(NIGHT[0], "web1", "nightly", "'nightly' has failed");
+    hosts.run_loop(NIGHT[1], "web2", "nightly", "'nightly' has succeeded");
+    let recipe = recipe("Keep the output");
     let name = recipe.split('`').find(|span| span.starts_with("nightly-20")).expect("the name of a log");
-    assert_eq!(fs::read_to_string(hosts.night.store.path(name)).expect("the log"), "out\nerror\n".repeat(2));
+    assert_eq!(hosts.read(name), "out\nerror\n".repeat(2));
 }
 
 #[test]

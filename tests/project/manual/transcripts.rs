@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use super::hosts::Hosts;
-use super::{crontab_jobs, page};
+use super::{blocks_in, page};
 use crate::jobs::schedule::has_zones;
 use crate::support::{Running, command, finish, wait_for};
 
@@ -115,26 +115,26 @@ fn the_guide_shows_what_its_commands_print() {
 
     // The guide goes on with a new store.
     fs::remove_dir_all(hosts.night.store.path("locks")).expect("it is ours");
-    let [_, job, alarm] = &crontab_jobs(&page("guide"))[..] else { panic!("the guide has three crontab lines") };
-    assert_eq!(hosts.cron(&["03-01 14:10", "03-02 03:00", "03-02 08:00"], job), "report written\n");
-    assert_eq!(hosts.cron(&["03-02 08:05"], alarm), "");
-    guide.types("history", 0);
+    hosts.install("curl", "true");
+    hosts.install("mail", "cat >/dev/null");
+    hosts.write_crontab(&blocks_in(&page("guide"), "crontab")[0]);
+    guide.types("--dry-run", 0);
+    hosts.start_loop("web1", "nightly").stop();
+    // One loop runs at a time, so that the same hosts always get the job.
+    hosts.run_loop("03-02 03:00", "web2", "nightly", "'nightly' has succeeded");
+    hosts.at("03-02 08:05");
+    guide.types("jobs", 0);
 
-    let fail_on = |day: &str| {
-        hosts.install("nightly-report", "echo no database; exit 3");
-        let times = ["03:00", "03:10", "03:20", "03:30", "08:00"];
-        let mails = times.map(|time| hosts.cron(&[&format!("{day} {time}")], job));
-        assert_eq!(mails.concat(), "no database\n".repeat(3));
-        hosts.at(&format!("{day} 08:05"));
-    };
-    fail_on("03-03");
+    hosts.install("nightly-report", "echo no database; exit 3");
+    for (time, host) in [("03-03 03:00", "web2"), ("03-03 03:02", "web1"), ("03-03 03:04", "web3")] {
+        hosts.run_loop(time, host, "nightly", "'nightly' has failed");
+    }
+    hosts.at("03-03 08:05");
     guide.types("jobs", 0);
     guide.types("history", 0);
     hosts.install("nightly-report", "echo report written");
-    guide.types("--catch-up", 0);
+    guide.types("--run", 0);
     guide.types("jobs", 0);
-    fail_on("03-04");
-    guide.types(alarm, 1);
     guide.compare();
 }
 
