@@ -51,7 +51,7 @@ struct Known {
 /// Enough of a record to tell it from a new one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Trace {
-    /// Its fence, if a run has ended.
+    /// A fence up to which its counts have begun, if it has any.
     fence: Option<Fence>,
     forgotten: Option<Forgotten>,
 }
@@ -228,7 +228,7 @@ impl Lookout {
             // The store may have failed a while before the loop asked it.
             known.outage = (by_store(began).before(INTERVAL), by_store(ended));
         }
-        let fence = Month::of(job).counts_since().map(|_| job.record.fence);
+        let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
         known.record = job.schedule().map(|_| Trace { fence, forgotten: job.record.forgotten });
         known
     }
