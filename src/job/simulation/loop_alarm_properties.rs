@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::loop_journal::{Alarm, Attempt};
+use super::loop_journal::{Alarm, Attempt, Contact};
 use super::loop_properties::{Past, Property, attempts, overlaps, window};
 use super::times::{HOUR, MINUTE, SECOND};
 use crate::model::Timestamp;
@@ -41,12 +41,18 @@ fn missing_alarm(past: Past, time: Timestamp, since: Timestamp) -> Option<Timest
     let (earlier, later) = alarms.split_at(alarms.partition_point(|alarm| alarm.at < since));
     let moment = earlier.last().map_or(since, |last| last.at.after(HOUR).max(since));
     let deadline = moment.after(MINUTE + SECOND);
-    let has_succeeded = |run: &Attempt| run.is_success && (since..moment).contains(&run.held.end);
     if earlier.last().is_some_and(|last| last.time >= time) || later.first().is_some_and(|next| next.at <= deadline) {
         return None;
     }
-    (!past.log.attempts.iter().any(has_succeeded) && is_watched(past, time, &(since.moved(-1)..deadline)))
-        .then_some(deadline)
+    // An ordinary line may repeat a time whose success the store has lost.
+    let mut successes = past.log.attempts.iter().filter(|run| run.is_success);
+    if successes.any(|run| (since..moment).contains(&run.held.end) || run.time == time && run.held.end < since) {
+        return None;
+    }
+    // After a change of the schedule, an earlier success may count for the time.
+    let has_time = |contact: &Contact| past.month.schedules[past.log.stints[contact.stint].schedule].has(time);
+    let is_kept = past.log.contacts.iter().filter(|contact| (time..deadline).contains(&contact.at)).all(has_time);
+    (is_kept && is_watched(past, time, &(since.moved(-1)..deadline))).then_some(deadline)
 }
 
 fn silent_failure(past: Past) -> Option<Timestamp> {
