@@ -1,5 +1,6 @@
 //! `dlock cron`: one crontab on many hosts.
 
+mod alarm;
 mod by_hand;
 mod file;
 mod fleet;
@@ -111,6 +112,13 @@ impl<'a> Loop<'a> {
 
     fn pid(&self) -> i32 {
         self.child.id().cast_signed()
+    }
+
+    /// Returns the ids and the names of its children.
+    fn children(&self) -> Vec<(i32, String)> {
+        let ids = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid())).expect("it runs");
+        let name = |id: &str| fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default().trim_end().to_owned();
+        ids.split_whitespace().map(|id| (id.parse().expect("a number"), name(id))).collect()
     }
 
     fn signal(&self, signal: Signal) {

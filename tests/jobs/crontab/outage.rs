@@ -32,11 +32,6 @@ fn statistic(server: &Server, name: &str) -> u64 {
     value.map_or(0, |value| value.trim_start_matches("count=").parse().expect("a number"))
 }
 
-/// Returns whether a loop has no child, so that no look and no run is on its way.
-fn is_idle(running: &Loop) -> bool {
-    fs::read_to_string(format!("/proc/{0}/task/{0}/children", running.pid())).is_ok_and(|it| it.is_empty())
-}
-
 #[test(quick(redis), calm)]
 fn a_store_that_hangs_at_the_start_and_comes_back_empty_loses_no_run() {
     on_own_server(|store| {
@@ -73,7 +68,7 @@ fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
         // The first probe asks once more, because the server may have refused only a key.
         for (count, time) in (2..).zip(["03:00", "03:01:30", "03:04", "03:08:30"]) {
             hosts.set(time);
-            wait_for("a login", || refusals() >= count && is_idle(&running));
+            wait_for("a login", || refusals() >= count && running.children().is_empty());
         }
         // The next one is due after eight minutes. A reload with an error changes nothing.
         hosts.set("03:15");
@@ -181,7 +176,7 @@ fn a_run_starts_nothing_if_the_store_has_lost_the_record_since_the_look() {
         assert_eq!(starts(store), [""; 0]);
         running.await_log("has lost the record");
         // The run has not made that time due again for a loop that has seen nothing.
-        wait_for("the schedule", || store.status("k")["schedule"].is_object() && is_idle(&running));
+        wait_for("the schedule", || store.status("k")["schedule"].is_object() && running.children().is_empty());
         let jobs =
             check(store, &fs::read_to_string(store.path("crontab")).expect("it is there"), &["--dry-run"]).stdout;
         assert!(jobs.contains("\nk ") && !jobs.contains(" now\n"), "{jobs}");
@@ -205,12 +200,12 @@ fn a_ring_has_a_delay_only_if_all_its_servers_refuse_the_login() {
     write(store, &thirty_jobs());
     let running = hosts.start_without_store("web1");
     let records = |server: &Server| server.keys().iter().filter(|key| key.ends_with(":record")).count();
-    wait_for("all schedules", || records(first) + records(second) == 30 && is_idle(&running));
+    wait_for("all schedules", || records(first) + records(second) == 30 && running.children().is_empty());
     let refusals = || statistic(second, "errorstat_WRONGPASS");
     let refuse_at = |time| {
         let before = refusals();
         hosts.set(time);
-        wait_for("a login", || refusals() > before && is_idle(&running));
+        wait_for("a login", || refusals() > before && running.children().is_empty());
     };
 
     set_password(second, ">new");
@@ -252,7 +247,7 @@ fn a_key_that_is_refused_later_is_logged_too_and_tried_each_minute() {
         allow("~dlock:{[^al]*");
         for minute in ["03:00", "03:01", "03:02", "03:03", "03:04"] {
             hosts.pass(minute, &[&running]);
-            wait_for("the end of the runs", || is_idle(&running));
+            wait_for("the end of the runs", || running.children().is_empty());
         }
         let counts = ["'always'", "'later'", OUTAGE].map(|words| running.count(words));
         assert_eq!((counts, starts(store).len()), ([1, 1, 2], 0), "{}", running.log());

@@ -1,0 +1,354 @@
+//! `DLOCK_ALARM`: the alarm for a job, and for the troubles of a loop.
+
+use std::fs;
+
+use nix::sys::signal::Signal::{SIGHUP, SIGKILL};
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+
+use super::{HOLD, Hosts, Loop, check, due_job, write};
+use crate::jobs::schedule::yearly;
+use crate::support::{Store, wait_for};
+
+/// An alarm that adds its variables and its input to the file `alarms`, with a form feed after them.
+const ALARM: &str =
+    "DLOCK_ALARM=text=$(cat); printf '%s\\n\\f' \"$DLOCK_REASON $DLOCK_KEY $DLOCK_SCHEDULED|$text\" >>alarms\n";
+
+fn alarms(store: &Store) -> Vec<String> {
+    fs::read_to_string(store.path("alarms")).unwrap_or_default().split_terminator('\x0c').map(String::from).collect()
+}
+
+/// Waits for this number of alarms, and returns the last one.
+#[track_caller]
+fn await_alarm(store: &Store, count: usize) -> String {
+    wait_for(&format!("alarm {count}"), || alarms(store).len() >= count);
+    let mut all = alarms(store);
+    assert_eq!(all.len(), count, "{all:#?}");
+    all.remove(count - 1)
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in {text}");
+    }
+}
+
+/// Writes a crontab in which only these `jobs` have an alarm.
+fn write_with_alarm(hosts: &Hosts, jobs: &str) {
+    hosts.write(&format!("{ALARM}{jobs}DLOCK_ALARM=\n"));
+}
+
+/// Lets these minutes pass, and waits until the alarms that the loops have found are sent.
+#[track_caller]
+fn pass(hosts: &Hosts, minutes: &[&str], loops: &[&Loop]) {
+    for minute in minutes {
+        hosts.pass(minute, loops);
+        let has_alarm = |running: &&Loop| running.children().iter().any(|(_, name)| name != "lock-job");
+        wait_for("the end of all looks and alarms", || !loops.iter().any(has_alarm));
+    }
+}
+
+#[test(quick(file, redis), ci(every_store))]
+fn a_failed_job_gives_one_alarm_with_its_output_under_a_lock_that_no_list_shows(store: &Store) {
+    write(store, &(ALARM.to_owned() + &due_job(store, "k", "echo disk is fu''ll >&2; exit 3")));
+    let running = Loop::start(store, &[]);
+    running.await_log("the alarm for 'k' is sent");
+    let file = fs::canonicalize(store.path("crontab")).expect("it is there");
+    let again = format!("\nTo run it again: dlock cron {} --run k\n", file.display());
+    let parts = [
+        "overdue k 20",
+        "'k' has no success for 20",
+        "no attempt is left.\nAttempt 2 began on ",
+        ": exit 3.\n",
+        &again,
+    ];
+    let alarm = await_alarm(store, 1);
+    assert_has(&alarm, &parts);
+    assert!(alarm.ends_with("\nThe end of its output:\ndisk is full\n"), "{alarm}");
+    running.stop();
+    for list in [&["status", "--all"][..], &["history"], &["jobs"], &["metrics"], &["status", "--json", "k"]] {
+        let shown = store.run(list).stdout;
+        assert!(!shown.contains("alarm") && !shown.contains("full"), "{list:?}: {shown}");
+    }
+
+    // The store knows of the alarm, and of the job.
+    write(store, &(fs::read_to_string(file).expect("it is there") + &due_job(store, "other", "false")));
+    let running = Loop::start(store, &[]);
+    running.await_log("the alarm for 'other' is sent");
+    running.stop();
+    assert_has(&await_alarm(store, 2), &["overdue other "]);
+}
+
+#[test(quick(file))]
+fn keys_and_output_reach_the_alarm_as_plain_text(store: &Store) {
+    let key = "a'b;$(touch${IFS}bad)";
+    store.run(&["run", key, &yearly(), "--", "false"]).is(1, "", "");
+    let schedule = yearly().replace("--schedule=", "");
+    let command = r"seq 5000; printf '~!touch bad\n.\n\033[2J\377\t%s\n' $DATABASE; exit 1".replace('%', "\\%");
+    let job = format!("# dlock: \"{key}\" --attempts 2 --retry-after 0\n{schedule} {command}\n");
+    write(store, &format!("{ALARM}DATABASE=redis://me:s3cret@host\n{job}"));
+    let running = Loop::start(store, &["--no-prefix"]);
+    let alarm = await_alarm(store, 1);
+    let (head, output) = alarm.split_once("The end of its output:\n").expect("it has output");
+    assert_has(head, &[&format!("overdue {key} "), "--run \"a'b;\"'$(touch${IFS}bad)'\n"]);
+    assert_has(output, &["\n5000\n ~!touch bad\n .\n", "\u{fffd}\t"]);
+    assert!(
+        (4000..=4097).contains(&output.len()) && !output.contains(['\x1b']) && !output.contains("s3cret"),
+        "{output}"
+    );
+    assert!(!store.path("bad").exists());
+    // The output itself is passed on as it is.
+    running.await_output("\n5000\n~!touch bad\n.\n\x1b[2J");
+    assert!(running.read("out").starts_with("1\n2\n"));
+}
+
+#[test(quick(file), calm)]
+fn the_host_of_the_failure_sends_the_alarm_once_for_each_time_and_at_most_once_an_hour(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    write_with_alarm(&hosts, "# dlock: k\n0,10,20 3,4 * * * echo oops; test -e mended\n");
+    let loops = ["web1", "web2", "web3"].map(|host| hosts.start(host));
+    let loops = loops.each_ref();
+    let failures =
+        |count| wait_for("a failure", || loops.iter().map(|it| it.count("'k' has failed")).sum::<usize>() == count);
+    pass(&hosts, &["03:00"], &loops);
+    assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:00:00+00:00|", "\noops\n"]);
+    pass(&hosts, &["03:01", "03:10"], &loops);
+    failures(2);
+    pass(&hosts, &["03:11", "03:59"], &loops);
+    assert_eq!(alarms(store).len(), 1);
+    // The job is still overdue after the hour.
+    pass(&hosts, &["04:00"], &loops);
+    failures(3);
+    pass(&hosts, &["04:02"], &loops);
+    assert_has(&await_alarm(store, 2), &["overdue k 2025-03-01T04:00:00+00:00|"]);
+    pass(&hosts, &["04:10"], &loops);
+    failures(4);
+    fs::write(store.path("mended"), "").expect("a file");
+    pass(&hosts, &["04:20"], &loops);
+    wait_for("a success", || loops.iter().any(|it| it.count("'k' has succeeded") == 1));
+    pass(&hosts, &["05:05", "05:06"], &loops);
+    assert_eq!(alarms(store).len(), 2);
+}
+
+#[test(quick(file), calm)]
+fn another_host_sends_the_alarm_for_a_host_that_has_died(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    write_with_alarm(&hosts, &format!("# dlock: k\n0 3 * * * {HOLD}\n"));
+    let first = hosts.start("web1");
+    pass(&hosts, &["03:00"], &[&first]);
+    first.await_output("ready");
+    let second = hosts.start("web2");
+    let jobs = first.children();
+    drop(first);
+    for (pid, _) in jobs {
+        kill(Pid::from_raw(pid), SIGKILL).expect("it runs");
+    }
+    wait_for("the end of the lease", || hosts.run(&["overdue", "k"]).stdout.contains("expired"));
+    pass(&hosts, &["03:01"], &[&second]);
+    let alarm = await_alarm(store, 1);
+    assert_has(&alarm, &["no attempt is left.\nAttempt 1 began on web1 at 2025-03-01T03:00:0", "has failed: expired"]);
+    assert!(!alarm.contains("output"), "{alarm}");
+}
+
+#[test(quick(file), calm)]
+fn a_job_that_never_starts_gives_an_alarm_unless_a_pause_keeps_it_out(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let jobs = ["late", "slow --attempts 2 --grace 20m", "paused", "needs-db --also db"];
+    write_with_alarm(&hosts, &jobs.map(|job| format!("# dlock: {job}\n0 3 * * * true\n")).concat());
+    let running = hosts.start("web1");
+    for key in ["late", "slow"] {
+        assert!(hosts.run(&["acquire", key, "--ttl", "5h"]).status.success());
+    }
+    assert!(hosts.run(&["pause", "paused", "db", "--for", "15m"]).status.success());
+    pass(&hosts, &["03:00"], &[&running]);
+    wait_for("the refusals", || hosts.run(&["history"]).stdout.matches("skipped").count() >= 4);
+    pass(&hosts, &["03:09"], &[&running]);
+    assert!(alarms(store).is_empty());
+    pass(&hosts, &["03:11"], &[&running]);
+    assert_has(
+        &await_alarm(store, 1),
+        &["overdue late ", "too late for a start.\nThe last try was on web1", "skipped: held by"],
+    );
+    pass(&hosts, &["03:19", "03:21"], &[&running]);
+    assert_has(&await_alarm(store, 2), &["overdue slow ", "its grace is over"]);
+    pass(&hosts, &["05:00", "05:01"], &[&running]);
+    assert_eq!((alarms(store).len(), hosts.run(&["overdue", "paused", "needs-db"]).stdout.lines().count()), (2, 3));
+}
+
+#[test(quick(file), calm)]
+fn a_running_attempt_gives_an_alarm_only_after_its_grace_and_its_max_run(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let jobs = ["minutely", "limited --grace 10m --max-run 3h"];
+    write_with_alarm(&hosts, &jobs.map(|job| format!("# dlock: {job} --ttl 5h\n* * * * * {HOLD}\n")).concat());
+    let running = hosts.start("web1");
+    pass(&hosts, &["03:00"], &[&running]);
+    wait_for("both jobs", || running.read("out").matches("ready").count() == 2);
+    pass(&hosts, &["03:15", "03:59"], &[&running]);
+    assert!(alarms(store).is_empty());
+    pass(&hosts, &["04:01"], &[&running]);
+    assert_has(
+        &await_alarm(store, 1),
+        &["overdue minutely 2025-03-01T03:00", "still runs", "To stop it: dlock unlock minutely\n"],
+    );
+    pass(&hosts, &["05:30", "05:31"], &[&running]);
+    assert_eq!(alarms(store).len(), 1);
+    fs::remove_file(store.path("hold")).expect("it is there");
+    running.await_log("'limited' has succeeded");
+}
+
+#[test(quick(file), calm)]
+fn an_alarm_that_fails_is_tried_ever_more_rarely_even_after_a_success(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let alarm = ALARM.replacen('=', "=test -e online || exit 7; ", 1);
+    hosts.write(&format!("{alarm}# dlock: k\n0,2 3 * * * echo oops; test -e mended\nDLOCK_ALARM=\n"));
+    let running = hosts.start("web1");
+    pass(&hosts, &["03:00"], &[&running]);
+    running.await_log("the alarm for 'k' has failed: exit 7; dlock tries again in 20s");
+    fs::write(store.path("mended"), "").expect("a file");
+    for (minute, delay) in [("03:02", "40s"), ("03:03", "1m 20s"), ("03:05", "2m 40s")] {
+        pass(&hosts, &[minute], &[&running]);
+        running.await_log(&format!("tries again in {delay}\n"));
+    }
+    running.await_log("'k' has succeeded");
+    fs::write(store.path("online"), "").expect("a file");
+    pass(&hosts, &["03:06"], &[&running]);
+    assert!(alarms(store).is_empty());
+    pass(&hosts, &["03:08"], &[&running]);
+    assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:00", "The job has succeeded since.\n", "\noops\n"]);
+}
+
+#[test(ci(file))]
+fn an_alarm_that_hangs_is_killed_after_a_minute_and_delays_no_job(store: &Store) {
+    let hanging =
+        "DLOCK_ALARM=sleep 600 & echo $! >pid; echo waiting; wait\n".to_owned() + &due_job(store, "k", "false");
+    write(store, &hanging);
+    let running = Loop::start(store, &[]);
+    running.await_output("alarm: waiting\n");
+    write(store, &(hanging + &due_job(store, "other", "sleep 30")));
+    running.await_log("'other' has succeeded");
+    running.await_log("it was killed after 1m;");
+    let pid = fs::read_to_string(store.path("pid")).expect("it is there");
+    wait_for("the end of its child", || {
+        fs::read(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default().is_empty()
+    });
+}
+
+#[test(quick(file), calm)]
+fn a_broken_file_gives_one_alarm_on_each_host_until_it_is_mended(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let jobs = "# dlock: a\n0 5 * * * true\n# dlock: b\n0 6 * * * true\n";
+    write_with_alarm(&hosts, jobs);
+    let loops = ["web1", "web2"].map(|host| hosts.start(host));
+    let reload = |words: &str, count| {
+        loops.iter().for_each(|running| running.signal(SIGHUP));
+        loops.iter().for_each(|running| running.await_count(words, count));
+    };
+    hosts.write("?\n");
+    reload("the jobs stay", 1);
+    assert_has(
+        &await_alarm(store, 2),
+        &["file dlock@web", "cannot load its crontab: crontab:1: ", "as before: 'a', 'b'\n"],
+    );
+    hosts.write("??\n");
+    reload("the jobs stay", 2);
+    pass(&hosts, &["03:01"], &loops.each_ref());
+    assert_eq!(alarms(store).len(), 2);
+    write_with_alarm(&hosts, jobs);
+    reload("loaded", 2);
+    hosts.write("?\n");
+    reload("the jobs stay", 3);
+    await_alarm(store, 4);
+}
+
+/// Starts a loop with two jobs at 03:00, one at 03:08 and one at 09:00, and waits until the store has them.
+fn start_four_jobs<'a>(hosts: &Hosts<'a>, first_lines: &str, command: &str) -> Loop<'a> {
+    let jobs = [("a", "0 3"), ("b", "0 3"), ("c", "8 3"), ("d", "0 9")];
+    let jobs = jobs.map(|(name, time)| format!("# dlock: {name}\n{time} * * * {command}\n")).concat();
+    write_with_alarm(hosts, &format!("{first_lines}{jobs}"));
+    let running = hosts.start("web1");
+    await_all_schedules(hosts);
+    running
+}
+
+fn await_all_schedules(hosts: &Hosts) {
+    wait_for("all schedules", || hosts.run(&["jobs", "--json"]).stdout.matches(" * * *\"").count() == 5);
+}
+
+#[test(quick(file), calm)]
+fn a_store_that_has_lost_its_jobs_gives_one_alarm_and_gets_them_back(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let running = start_four_jobs(&hosts, "", "true");
+    pass(&hosts, &["03:00"], &[&running]);
+    running.await_count("has succeeded", 3);
+    fs::rename(store.url().trim_start_matches("file:"), store.path("gone")).expect("it is ours");
+    pass(&hosts, &["03:08"], &[&running]);
+    assert_has(&await_alarm(store, 1), &["lost dlock@web1 |", "the store has lost: 'a', 'b', 'c', 'd'\n"]);
+    await_all_schedules(&hosts);
+    pass(&hosts, &["03:20", "03:21"], &[&running]);
+    assert_eq!((alarms(store).len(), running.count("'a' has started"), running.count("'c' has started")), (1, 1, 1));
+}
+
+#[test(quick(file, redis), ci(every_store))]
+fn a_job_that_a_user_has_forgotten_is_not_lost(store: &Store) {
+    let jobs = ALARM.to_owned() + &due_job(store, "k", "true");
+    write(store, &jobs);
+    let running = Loop::start(store, &[]);
+    running.await_log("'k' has succeeded");
+    assert!(store.run(&["forget", "k", "--yes"]).status.success());
+    // New limits need a look.
+    write(store, &jobs.replace("--attempts 2", "--attempts 3"));
+    running.signal(SIGHUP);
+    wait_for("the schedule", || store.status("k")["schedule"].is_object());
+    // An alarm for a loss would come before the loop has waited this long.
+    write(store, &(jobs + &due_job(store, "other", "sleep 6; false")));
+    running.signal(SIGHUP);
+    assert_has(&await_alarm(store, 1), &["overdue other "]);
+}
+
+#[test(quick(file), calm)]
+fn an_outage_gives_one_alarm_after_five_minutes_and_none_for_the_times_that_it_has_cost(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let name_store = |url: &str| fs::write(store.path("url"), url).expect("a file");
+    name_store(&store.url());
+    let running = start_four_jobs(&hosts, "DLOCK_STORE_FILE=url\n", "false");
+    name_store("file:/another/store");
+    hosts.set("03:00");
+    running.await_log("dlock keeps trying");
+    hosts.set("03:04");
+    running.signal(SIGHUP);
+    running.await_count("loaded", 2);
+    assert!(alarms(store).is_empty());
+    hosts.set("03:06");
+    assert_has(&await_alarm(store, 1), &["store dlock@web1 |", "use its store for ", "Jobs that are due: 'a', 'b'\n"]);
+    for (count, time) in (3..).zip(["03:08", "03:30"]) {
+        hosts.set(time);
+        running.signal(SIGHUP);
+        running.await_count("loaded", count);
+    }
+    name_store(&store.url());
+    pass(&hosts, &["03:31", "03:32"], &[&running]);
+    assert_eq!((alarms(store).len(), hosts.run(&["overdue", "a", "b", "c"]).stdout.lines().count()), (1, 4));
+    pass(&hosts, &["09:00"], &[&running]);
+    assert_has(&await_alarm(store, 2), &["overdue d "]);
+}
+
+#[test(quick(file))]
+fn slips_in_an_alarm_get_a_warning_or_an_error(store: &Store) {
+    let job = "0 3 * * * true\n";
+    for (text, code, words) in [
+        (format!("# dlock: k --grace 2h\n{job}"), 0, "crontab:1: '--grace' has no effect without an alarm"),
+        (format!("# dlock: k\n{job}DLOCK_ALARM=true\n"), 0, "crontab:3: DLOCK_ALARM holds only for the jobs below it"),
+        (format!("DLOCK_ALERT=true\n# dlock: k\n{job}"), 0, "did you mean DLOCK_ALARM?"),
+        (format!("DLOCK_ALARM=ops@example.org\n# dlock: k\n{job}"), 0, "crontab:1: DLOCK_ALARM needs a command"),
+        (format!("DLOCK_ALARM=no-such-mailer ops\n# dlock: k\n{job}"), 127, "crontab:1: "),
+        (format!("DLOCK_ALARM=true\n# dlock: k --grace 2\n{job}"), 78, "crontab:2: --grace '2' needs a unit"),
+        (format!("DLOCK_ALARM=true\n# dlock: k --grace soon\n{job}"), 78, "crontab:2: --grace"),
+    ] {
+        let done = check(store, &text, &["--dry-run"]);
+        assert!(done.status.code() == Some(code) && done.stderr.contains(words), "{text}: {done:?}");
+    }
+    let text = format!("DLOCK_ALARM=true\nDLOCK_OPTIONS=--grace 3h\n# dlock: k --grace 2h\n{job}");
+    assert_eq!(check(store, &text, &["--dry-run"]).stderr, "");
+    assert!(check(store, &text, &["--run", "k"]).status.success());
+}
