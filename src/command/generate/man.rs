@@ -98,6 +98,10 @@ const CRON: Page = Page {
          --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
          --wait-for-background of dlock run. DLOCK_OPTIONS gives defaults to the lines below it. Without options, a job \
          gets one attempt within ten minutes after its time. A new job is first due at its next time.",
+        "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its window has \
+         closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour. The command gets a text on \
+         stdin, and the name of the job in DLOCK_KEY. It also runs if the store fails for five minutes or loses its jobs, and if \
+         an edit breaks the file.",
         "After SIGTERM or SIGINT, dlock starts nothing more and waits for the running jobs. A second signal stops them. \
          dlock loads a changed file within seconds, or after SIGHUP. It keeps the old jobs if the file has an error.",
     ],
