@@ -24,7 +24,7 @@ use crate::config::settings::Settings;
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::model::{Holder, Key, OwnerInfo, Record, Timestamp};
+use crate::model::{Key, OwnerInfo, Record, Timestamp};
 use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live};
 use crate::store::{ErrorKind, OpenMode};
 use crate::sys;
@@ -323,12 +323,17 @@ fn table(records: &[Record], waiting: &WaitingHolders, now: Timestamp, terminal:
                 if records.iter().any(|record| record.key.as_str() == pattern && is_paused(record)) {
                     continue;
                 }
-                table.push(row(pattern, state(hold), Some(Client { age, info: &hold.info }), [left, None, None]));
+                table.push(row(
+                    pattern,
+                    messages::hold_state(hold),
+                    Some(Client { age, info: &hold.info }),
+                    [left, None, None],
+                ));
                 continue;
             }
             let fence = fence.filter(|_| hold.pause.is_none());
             let wait = waiting.awaited_by(hold).map(|key| format!(", waits for {}", awaited[key.as_str()]));
-            let state = state(hold) + &wait.unwrap_or_default();
+            let state = messages::hold_state(hold) + &wait.unwrap_or_default();
             table.push(row(key.as_str(), state, Some(Client { age, info: &hold.info }), [left, lease, fence]));
         }
         for waiter in queue {
@@ -375,14 +380,4 @@ fn row(key: &str, state: String, client: Option<Client>, rest: [Option<String>; 
     let cells =
         [Some(key.to_string()), Some(state), age, info.map(ToString::to_string), left, program, note, lease, fence];
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
-}
-
-fn state(hold: &Holder) -> String {
-    match (hold.is_cooling(), hold.revoked) {
-        _ if hold.info.details().is_unfinished_pause => "partly paused".into(),
-        _ if hold.pause.is_some() => "paused".into(),
-        (true, _) => "cooling".into(),
-        (_, true) => "revoked".into(),
-        _ => hold.mode.to_string(),
-    }
 }

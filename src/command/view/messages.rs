@@ -116,6 +116,17 @@ pub(in crate::command) fn note(info: &OwnerInfo) -> Option<String> {
     }
 }
 
+/// Returns the state of a holder in a table, say `exclusive` or `cooling`.
+pub(in crate::command) fn hold_state(hold: &Holder) -> String {
+    match (hold.is_cooling(), hold.revoked) {
+        _ if hold.info.details().is_unfinished_pause => "partly paused".into(),
+        _ if hold.pause.is_some() => "paused".into(),
+        (true, _) => "cooling".into(),
+        (_, true) => "revoked".into(),
+        _ => hold.mode.to_string(),
+    }
+}
+
 /// Returns until when and why a key is paused, as part of a sentence. Returns `None` if it is not paused.
 fn paused(holders: &[Holder], now: Timestamp) -> Option<String> {
     let pause = holders.iter().filter(|holder| holder.pause.is_some()).max_by_key(|holder| holder.hold_until)?;
