@@ -229,7 +229,14 @@ pub(crate) struct Resume {
 }
 
 /// `dlock jobs`. With the same arguments as `dlock overdue`, it finds the same jobs overdue.
-pub(crate) type Jobs = Overdue;
+#[derive(Debug, Default, Args)]
+pub(crate) struct Jobs {
+    #[command(flatten)]
+    pub(crate) list: Overdue,
+    /// Print a web page that needs no further file
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) html: bool,
+}
 
 /// `dlock overdue`.
 #[derive(Debug, Default, Args)]

@@ -20,6 +20,13 @@ pub(crate) enum Standing {
     Ok,
 }
 
+impl Standing {
+    /// Returns whether the job is in trouble.
+    pub(crate) const fn needs_attention(self) -> bool {
+        matches!(self, Self::Overdue | Self::Failed | Self::Skipped)
+    }
+}
+
 impl<'a> JobState<'a> {
     /// Returns how the job stands after its [`Self::last_run`].
     pub(crate) fn standing(self, last_run: Option<&Event>) -> Standing {

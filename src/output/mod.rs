@@ -24,8 +24,8 @@ use crate::codes::MessageCode;
 pub use log::Level;
 
 pub(crate) use self::keys::{ShownKey, fit_keys, shorten_keys};
-pub(crate) use self::redact::hide_command;
 pub use self::redact::{hide_arguments, redact, secrets};
+pub(crate) use self::redact::{hide_command, without_secrets};
 pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};
 pub use self::terminal::{Stream, Terminal};

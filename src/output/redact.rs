@@ -69,6 +69,11 @@ pub fn redact(message: &str) -> String {
     shorten_and_hide(message, &arguments.chain(variables).flat_map(|text| secrets(&text)).collect())
 }
 
+/// Returns a text from a store without its own [`secrets`]. [`redact`] knows only those of this process.
+pub(crate) fn without_secrets(text: &str) -> String {
+    hide_in_part(text, 0..text.len(), &secrets(text).into_iter().collect())
+}
+
 fn shorten_and_hide(message: &str, secrets: &BTreeSet<String>) -> String {
     if message.len() <= 2 * KEPT_END {
         return hide_in_part(message, 0..message.len(), secrets);

@@ -1,11 +1,14 @@
 //! `dlock jobs`: shows how each job stands, those in trouble first.
 
+mod cells;
+mod page;
 mod table;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use self::page::Page;
 use super::view::json::{SCHEMA, millis, time};
 use super::view::key_filter::KeyFilter;
 use super::view::{job_state, messages, paused_keys};
@@ -37,18 +40,24 @@ struct Run {
 
 /// Lists the jobs. Their states do not change the exit code.
 pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let grace = job_state::grace(args.grace.as_deref())?;
-    let patterns = paused_keys::patterns(&args.keys)?;
+    let grace = job_state::grace(args.list.grace.as_deref())?;
+    let patterns = paused_keys::patterns(&args.list.keys)?;
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(if patterns.is_empty() { vec!["*".into()] } else { patterns.clone() });
     let found = super::retry(settings, &*store, || filter.read(&*store))?;
     let now = store.now();
     let mut jobs: Vec<Job> = found.records.iter().filter_map(|record| Job::of(record, now, grace)).collect();
     jobs.sort_by_cached_key(|job| job.standing);
-    for pattern in patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, job.key))) {
+    let unmatched: Vec<&String> =
+        patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, job.key))).collect();
+    for pattern in &unmatched {
         log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
     }
-    if args.json {
+    if args.html {
+        let today = messages::local_time(now);
+        let page = Page { jobs: &jobs, found: &found, patterns: &patterns, unmatched: &unmatched, now, today };
+        super::print(&page.draw())?;
+    } else if args.list.json {
         let mut report = json!({ "schema": SCHEMA, "store": store.identity() });
         report["jobs"] = jobs.iter().map(Job::json).collect();
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;

@@ -1,19 +1,17 @@
 //! Draws the table of `dlock jobs`: a line for each job with a symbol for each of its last days, and a legend.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
+use super::cells::{cause, colour_of, last_days, short_host, short_span, short_time};
 use super::{Job, Run};
-use crate::command::view::picture::{Activity, Style};
-use crate::command::view::{job_state, messages};
-use crate::job::{Month, Standing};
-use crate::model::{EventKind, Period, RunResult, Timestamp, Unit};
+use crate::command::view::messages;
+use crate::command::view::picture::Style;
+use crate::job::Month;
+use crate::model::{Timestamp, Unit};
 use crate::output::{Column, Narrowing, Table, Terminal, width};
 
 /// The width from which on the table shows all days that the store has.
 const WIDE: usize = 130;
-
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 static TWO_WEEKS: [Column; 8] = columns("14 DAYS");
 static FIVE_WEEKS: [Column; 8] = columns("35 DAYS");
@@ -79,7 +77,8 @@ pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> 
         lines.push(line(&style, &cells, &widths, |column, text| match column {
             STATE => style.tint(&text, colour_of(job.standing)),
             DAYS => {
-                let activities = last_days(job, days, now);
+                let days = last_days(job, &Month::of(job.state), days);
+                let activities: Vec<_> = days.iter().map(|day| day.activity).collect();
                 used.extend(activities.iter().copied());
                 style.paint(&activities)
             }
@@ -111,80 +110,10 @@ fn line(
     line
 }
 
-fn last_days(job: &Job, count: usize, now: Timestamp) -> Vec<Activity> {
-    let month = Month::of(job.state);
-    let activity = |day: Period| match Activity::of_period(month.counts(day), month.missed(day, 1)) {
-        Activity::Idle | Activity::Held if job.state.skips().any(|run| day.span().contains(&run.at)) => {
-            Activity::Refused
-        }
-        activity => activity,
-    };
-    let mut days: Vec<_> = Unit::Day.last(count, now).map(activity).collect();
-    if let Some(today) = days.last_mut().filter(|_| job.state.present_run().is_some()) {
-        *today = Activity::Running.max(*today);
-    }
-    days
-}
-
-/// Returns the activity whose colour a state has.
-const fn colour_of(standing: Standing) -> Activity {
-    match standing {
-        Standing::Overdue | Standing::Failed => Activity::Failed,
-        Standing::Paused => Activity::Paused,
-        Standing::Skipped => Activity::Refused,
-        Standing::Due => Activity::Waiting,
-        Standing::Running => Activity::Running,
-        Standing::New => Activity::Idle,
-        Standing::Ok => Activity::Succeeded,
-    }
-}
-
 /// Returns when a run `began`, and how it has ended unless it has succeeded.
 fn describe(run: &Run, began: &str) -> String {
     let Some(end) = &run.end else { return format!("since {began}") };
-    let how = match &end.ending {
-        _ if end.result() == Some(RunResult::Ok) => return began.into(),
-        Some(ending) if ending.exit == Some(0) => "stopped".into(),
-        None if end.kind == EventKind::Expired => "lost".into(),
-        _ => job_state::ending_words(end),
-    };
+    let Some(how) = cause(end) else { return began.into() };
     // The day is enough beside the cause.
     format!("{} {how}", began.split(' ').next().unwrap_or(began))
-}
-
-/// Formats a time by the local clock: as `03:00` today, as `Thu 03:00` within six days, and else as `12-31` or `2027-12`.
-fn short_time(time: Timestamp, now: Timestamp, today: &str) -> String {
-    let text = messages::local_time(time);
-    let date = &text[.."2027-12-31".len()];
-    let clock = &text["2027-12-31 ".len().."2027-12-31 03:00".len()];
-    if today.starts_with(date) {
-        clock.into()
-    } else if time.distance(now) < DAY * 6
-        && let Ok(date) = date.parse::<jiff::civil::Date>()
-    {
-        format!("{} {clock}", date.strftime("%a"))
-    } else if time.distance(now) < DAY * 360 {
-        date["2027-".len()..].into()
-    } else {
-        date[.."2027-12".len()].into()
-    }
-}
-
-/// Returns the name of a host without its domain.
-fn short_host(host: &str) -> &str {
-    match host.split_once('.') {
-        Some((name, _)) if name.contains(char::is_alphabetic) => name,
-        _ => host,
-    }
-}
-
-/// Formats a duration in at most five characters, such as `300ms`, `11s`, `4m` or `2h05`.
-fn short_span(span: Duration) -> String {
-    match span.as_secs() {
-        0 => format!("{}ms", span.as_millis()),
-        seconds @ ..120 => format!("{seconds}s"),
-        seconds @ ..7200 => format!("{}m", seconds / 60),
-        seconds @ ..172_800 => format!("{}h{:02}", seconds / 3600, seconds / 60 % 60),
-        seconds => format!("{}d", seconds / 86_400),
-    }
 }

@@ -45,6 +45,11 @@ impl Activity {
             _ => Self::Idle,
         }
     }
+
+    /// Returns each activity with its symbol and its meaning, in the order of the legend.
+    pub(in crate::command) fn legend() -> impl Iterator<Item = (Self, char, &'static str)> {
+        SYMBOLS.iter().map(|symbol| (symbol.activity, symbol.unicode, symbol.meaning))
+    }
 }
 
 /// How an activity is drawn.

@@ -8,6 +8,7 @@ mod dry_run;
 mod forget;
 mod life;
 mod overdue;
+mod page;
 mod replace;
 mod simulation;
 mod table;

@@ -62,7 +62,7 @@ fn blocks(language: &str) -> Vec<String> {
 }
 
 /// Runs a shell script in the test's directory, with `dlock` and the jobs of the examples in its `PATH`.
-fn run(store: &Store, script: &str) -> crate::support::Done {
+pub(crate) fn run(store: &Store, script: &str) -> crate::support::Done {
     let bin = store.path("bin");
     fs::create_dir_all(&bin).expect("a folder for programs");
     let link = bin.join("dlock");

@@ -126,6 +126,10 @@ fn a_failed_node_affects_only_its_own_keys() {
     let status = store.run(&["--store-timeout", "300ms", "status", "--all"]);
     status.says(69, &[&dead, "missing from the output"]);
     assert!(shows(&status, &keys[0]) && !shows(&status, &keys[1]), "{status:#?}");
+    let page = store.run(&["--store-timeout", "300ms", "jobs", "--html"]);
+    page.says(69, &[&dead, "missing from the output"]);
+    assert!(page.stdout.contains("A part of the store did not answer") && page.stdout.ends_with("</html>\n"));
+    assert!(!page.stdout.contains("No job needs attention") && !page.stdout.contains(&nodes.name(1)));
     store.run(&["--store-timeout", "300ms", "setup"]).says(69, &[&dead]);
     // After a restart with its data, the node works as before.
     nodes.0[1].start_again();
