@@ -545,7 +545,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__jobs)
-            opts="-S -q -v -h --grace --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --grace --json --html --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -137,6 +137,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-timeout -d 'R
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l json -d 'Print JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l html -d 'Print a web page that needs no further file'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
