@@ -56,10 +56,8 @@ pub(super) fn remedy(job: &Job, file: &CrontabFile, reason: Reason) -> String {
 
 /// Returns the end of the `output` of a job, without secrets.
 pub(super) fn of_output(output: &[u8]) -> String {
-    let text = String::from_utf8_lossy(output);
     // An alarm has more readers than a log, so this also hides the job's own secrets.
-    output::hide_command(&[text.as_ref().into()]);
-    let text = plain(&text);
+    let text = plain(&output::without_secrets(&String::from_utf8_lossy(output)));
     let start = (text.len().saturating_sub(MAX_OUTPUT)..text.len()).find(|start| text.is_char_boundary(*start));
     // The cut may have moved a tilde to the start of a line.
     plain(&text[start.unwrap_or_default()..])

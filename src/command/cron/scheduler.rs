@@ -29,7 +29,7 @@ use crate::event::Status;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::Finding;
+use crate::job::{Finding, Lookout};
 use crate::model::Key;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
@@ -174,7 +174,7 @@ impl Scheduler<'_> {
                 state.agenda
             });
             state.is_probed = true;
-            questions.push(Question { job, agenda, lookout: lookout.map(|lookout| lookout.begin_look()), had_trouble });
+            questions.push(Question { job, agenda, lookout: lookout.map(Lookout::begin_look), had_trouble });
         }
         if !questions.is_empty() {
             let situation = Situation {
@@ -218,7 +218,9 @@ impl Scheduler<'_> {
                 News::Found(finding) => self.learn(&key, finding),
                 News::Ended { attempt, trouble } => {
                     trouble.inspect(|trouble| self.fail(&key, trouble));
-                    attempt.into_iter().for_each(|attempt| self.end_attempt(&key, attempt));
+                    if let Some(attempt) = attempt {
+                        self.end_attempt(&key, attempt);
+                    }
                 }
                 News::Starting => {
                     self.states.entry(key).and_modify(|state| state.worked_at = Some(BootInstant::now()));
@@ -243,7 +245,9 @@ impl Scheduler<'_> {
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     finding.inspect(|finding| self.learn(&key, *finding));
-                    report.into_iter().for_each(|report| self.learn_for_alarm(&key, *report));
+                    if let Some(report) = report {
+                        self.learn_for_alarm(&key, *report);
+                    }
                 }
                 Answer::Failed(key, trouble) => self.fail(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
