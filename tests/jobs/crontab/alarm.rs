@@ -241,8 +241,10 @@ fn a_broken_file_gives_one_alarm_on_each_host_until_it_is_mended(store: &Store) 
     write_with_alarm(&hosts, jobs);
     let loops = ["web1", "web2"].map(|host| hosts.start(host));
     let reload = |words: &str, count| {
-        loops.iter().for_each(|running| running.signal(SIGHUP));
-        loops.iter().for_each(|running| running.await_count(words, count));
+        for running in &loops {
+            running.signal(SIGHUP);
+            running.await_count(words, count);
+        }
     };
     hosts.write("?\n");
     reload("the jobs stay", 1);
@@ -310,7 +312,7 @@ fn a_job_that_a_user_has_forgotten_is_not_lost(store: &Store) {
 fn an_outage_gives_one_alarm_after_five_minutes_and_none_for_the_times_that_it_has_cost(store: &Store) {
     let hosts = Hosts::at(store, "02:59");
     let name_store = |url: &str| fs::write(store.path("url"), url).expect("a file");
-    name_store(&store.url());
+    name_store(store.url());
     let running = start_four_jobs(&hosts, "DLOCK_STORE_FILE=url\n", "false");
     name_store("file:/another/store");
     hosts.set("03:00");
@@ -326,7 +328,7 @@ fn an_outage_gives_one_alarm_after_five_minutes_and_none_for_the_times_that_it_h
         running.signal(SIGHUP);
         running.await_count("loaded", count);
     }
-    name_store(&store.url());
+    name_store(store.url());
     pass(&hosts, &["03:31", "03:32"], &[&running]);
     assert_eq!((alarms(store).len(), hosts.run(&["overdue", "a", "b", "c"]).stdout.lines().count()), (1, 4));
     pass(&hosts, &["09:00"], &[&running]);
