@@ -16,6 +16,7 @@ use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
+use crate::holder::host_time;
 use crate::job::{JobState, Standing};
 use crate::model::{Event, Key, Record, Timestamp, matches};
 use crate::output::{self, Stream, Terminal};
@@ -54,6 +55,8 @@ pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus,
         log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
     }
     if args.html {
+        // A server may tell its time only together with a record.
+        let now = if now == Timestamp::default() { host_time() } else { now };
         let today = messages::local_time(now);
         let page = Page { jobs: &jobs, found: &found, patterns: &patterns, unmatched: &unmatched, now, today };
         super::print(&page.draw())?;

@@ -150,6 +150,15 @@ fn a_page_that_lacks_jobs_does_not_look_good() {
     assert!(damaged.contains("Jobs may be missing") && damaged.contains("cannot be read: broken"), "{damaged}");
 }
 
+#[test(quick(file, redis), ci(each_kind))]
+fn a_page_without_jobs_has_the_present_time(store: &Store) {
+    for args in [&["jobs", "--html"][..], &["jobs", "--html", "nothing"]] {
+        let page = page_of(store.run(args));
+        let made: jiff::Timestamp = between(&page, "datetime=\"", "\"")[0].parse().expect("a time");
+        assert!(made.duration_until(jiff::Timestamp::now()).as_hours() == 0, "{made}");
+    }
+}
+
 #[test]
 fn html_conflicts_with_json() {
     let done = Store::new().run(&["jobs", "--html", "--json"]);
