@@ -185,7 +185,7 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
             "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the last success, schedule and \
              history of a free key"
         }
-        "rerun" => {
+        "rerun" | "retry" => {
             "to run a failed job again, use 'dlock cron FILE --run NAME', or add '--catch-up' to its 'dlock run'"
         }
         "log" | "logs" => {

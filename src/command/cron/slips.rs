@@ -73,7 +73,9 @@ impl Slips {
             if name == "MAILTO" && !value.is_empty() {
                 self.add(
                     *line,
-                    format!("dlock ignores MAILTO; for a mail when a job has failed, write '{ALARM}=mail ADDRESS'"),
+                    format!(
+                        "dlock ignores MAILTO, and mails no output; remove it, and let {ALARM} tell you of failed jobs"
+                    ),
                 );
             } else if name == ALARM && *line > last_job {
                 self.add(*line, format!("{ALARM} holds only for the jobs below it; move it up"));

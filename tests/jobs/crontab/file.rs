@@ -77,7 +77,10 @@ fn each_kind_of_slip_gets_one_warning() {
                 # dlock: e --attempts 2 --start-within 1m\n@daily echo dlock run --once-per day\n";
     let done = check(&store, text, &["--dry-run", "-q"]);
     let expected = [
-        ("1", "ignores MAILTO; for a mail when a job has failed, write 'DLOCK_ALARM=mail ADDRESS' (also in line 2)"),
+        (
+            "1",
+            "ignores MAILTO, and mails no output; remove it, and let DLOCK_ALARM tell you of failed jobs (also in line 2)",
+        ),
         ("3", "does not read DLOCK_TTL"),
         ("5", "remove the '&' (also in line 9)"),
         ("7", "2>&1' (also in line 9)"),
