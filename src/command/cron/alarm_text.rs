@@ -1,21 +1,31 @@
 //! Writes what an alarm command gets on stdin.
 
-use std::borrow::Cow;
-use std::path;
+use std::env;
+use std::ffi::OsStr;
+use std::time::Duration;
 
 use super::file::CrontabFile;
 use super::jobs::Job;
+use crate::cli::args;
 use crate::command::view::job_state::{self, LastAttempt};
 use crate::command::view::messages;
 use crate::job::{Fault, JobState, Reason};
-use crate::model::Key;
-use crate::output;
+use crate::model::{Key, OwnerInfo};
+use crate::{config, output};
 
 /// How many bytes of a job's output an alarm has.
 pub(super) const MAX_OUTPUT: usize = 4 << 10;
 
 /// How many jobs an alarm names.
 const MAX_NAMES: usize = 100;
+
+/// The loop that sends an alarm.
+pub(super) struct Sender {
+    host: String,
+    user: String,
+    /// The line of shell that starts `dlock cron` as this loop was started.
+    command: String,
+}
 
 /// Returns the lines that say what has happened to a job, where and when.
 pub(super) fn of_fault(job: &Job, state: JobState, fault: Fault) -> String {
@@ -44,16 +54,6 @@ pub(super) fn of_fault(job: &Job, state: JobState, fault: Fault) -> String {
     plain(&lines.join("\n"))
 }
 
-/// Returns the line that says what to do about a job.
-pub(super) fn remedy(job: &Job, file: &CrontabFile, reason: Reason) -> String {
-    let key = quote(job.key.as_str());
-    let run = format!("dlock cron {} --run {key}", name_of(file));
-    plain(&match reason {
-        Reason::Running => format!("To stop it: dlock unlock {key}\nTo run it again: {run}"),
-        _ => format!("To run it again: {run}"),
-    })
-}
-
 /// Returns the end of the `output` of a job, without secrets.
 pub(super) fn of_output(output: &[u8]) -> String {
     // An alarm has more readers than a log, so this also hides the job's own secrets.
@@ -63,34 +63,62 @@ pub(super) fn of_output(output: &[u8]) -> String {
     plain(&text[start.unwrap_or_default()..])
 }
 
-/// Returns the text about a store that has failed on this `host` for `span`.
-pub(super) fn of_outage(host: &str, span: &str, error: &str, due: &[Key]) -> String {
-    plain(&format!(
-        "dlock cron on {host} has not been able to use its store for {span}: {error}\nJobs that are due: {}\n\
-         dlock keeps trying. Times that jobs miss meanwhile raise no further alarm; afterwards, 'dlock overdue' lists them.",
-        names(due)
-    ))
-}
+impl Sender {
+    pub(super) fn new(file: &CrontabFile, global: &args::Global) -> Self {
+        let word = |text: &OsStr| quote(&output::without_secrets(&text.to_string_lossy()));
+        // The jobs, and the paths in the file, may depend on the directory.
+        let mut words: Vec<String> =
+            env::current_dir().iter().map(|it| format!("cd {} &&", word(it.as_ref()))).collect();
+        words.push("dlock cron".into());
+        words.push(if file.is_stream() { "FILE".into() } else { word(file.path().as_ref()) });
+        for (flag, value) in
+            [("--store", &global.store), ("--store-file", &global.store_file), ("--config", &global.config)]
+        {
+            words.extend(value.as_ref().map(|value| format!("{flag} {}", word(value))));
+        }
+        let OwnerInfo { host, user, .. } = config::info(None, None);
+        Self { host, user, command: words.join(" ") }
+    }
 
-/// Returns the text about jobs that the store has lost.
-pub(super) fn of_loss(host: &str, file: &CrontabFile, lost: &[Key]) -> String {
-    plain(&format!(
-        "dlock cron on {host} has found that its store has lost its data.\nJobs that the store has lost: {}\n\
-         They run again at their next times. Their history and their pauses are gone, so check whether they have done their work.\n\
-         To run one now: dlock cron {} --run NAME",
-        names(lost),
-        name_of(file)
-    ))
-}
+    /// Returns the lines that say what to do about a job.
+    pub(super) fn remedy(&self, job: &Job, reason: Reason) -> String {
+        let Self { host, user, command } = self;
+        let key = quote(job.key.as_str());
+        let stop = if reason == Reason::Running { format!("To stop it: dlock unlock {key}\n") } else { String::new() };
+        plain(&format!("{stop}To run it again, as {user} on {host}: {command} --run {key}"))
+    }
 
-/// Returns the text about a file that the loop cannot load.
-pub(super) fn of_file(host: &str, file: &CrontabFile, error: &str, kept: &[Key]) -> String {
-    plain(&format!(
-        "dlock cron on {host} cannot load its crontab: {error}\nJobs that go on as before: {}\n\
-         dlock would not start with this file. To check it: dlock cron {} --dry-run",
-        names(kept),
-        name_of(file)
-    ))
+    /// Returns the text about a store that has failed for `span`.
+    pub(super) fn of_outage(&self, span: Duration, error: &str, due: &[Key]) -> String {
+        plain(&format!(
+            "dlock cron on {} has not been able to use its store for {}: {error}\nJobs that are due: {}\n\
+             dlock keeps trying. Times that jobs miss meanwhile raise no further alarm; afterwards, 'dlock overdue' lists them.",
+            self.host,
+            messages::span(span),
+            names(due)
+        ))
+    }
+
+    /// Returns the text about jobs that the store has lost.
+    pub(super) fn of_loss(&self, lost: &[Key]) -> String {
+        let Self { host, user, command } = self;
+        plain(&format!(
+            "dlock cron on {host} has found that its store has lost its data.\nJobs that the store has lost: {}\n\
+             They run again at their next times. Their history and their pauses are gone, so check whether they have done their work.\n\
+             To run one now, as {user} on {host}: {command} --run NAME",
+            names(lost)
+        ))
+    }
+
+    /// Returns the text about a file that the loop cannot load.
+    pub(super) fn of_file(&self, error: &str, kept: &[Key]) -> String {
+        let Self { host, user, command } = self;
+        plain(&format!(
+            "dlock cron on {host} cannot load its crontab: {error}\nJobs that go on as before: {}\n\
+             dlock would not start with this file. To check it, as {user} on {host}: {command} --dry-run",
+            names(kept)
+        ))
+    }
 }
 
 fn names(keys: &[Key]) -> String {
@@ -101,14 +129,8 @@ fn names(keys: &[Key]) -> String {
     names.join(", ")
 }
 
-/// Returns a word by which a shell in any directory finds the file.
-fn name_of(file: &CrontabFile) -> String {
-    let path = path::absolute(file.path()).ok().filter(|_| !file.is_stream());
-    path.map_or_else(|| "FILE".into(), |path| quote(&path.to_string_lossy()).into())
-}
-
-fn quote(word: &str) -> Cow<'_, str> {
-    shlex::try_quote(word).unwrap_or(Cow::Borrowed(word))
+fn quote(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| word.into(), String::from)
 }
 
 /// Returns whole lines without secrets and control characters.

@@ -9,15 +9,14 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::alarm_process::{self, Delivery};
-use super::file::CrontabFile;
+use super::alarm_text::Sender;
 use super::job_process::Attempt;
 use super::jobs::{Job, Jobs};
 use super::outage::{Backoff, Kind, Outages};
-use super::{alarm_text, fork, tell};
+use super::{fork, tell};
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::command::view::messages;
-use crate::config;
 use crate::holder::host_time;
 use crate::job::{Lookout, Reason, Sighting};
 use crate::model::{Fence, Key, Timestamp};
@@ -35,8 +34,8 @@ const LONG_OUTAGE: Duration = Duration::from_secs(5 * 60);
 const SEARCH: Duration = Duration::from_secs(3);
 
 /// The alarms of all jobs that have one.
-#[derive(Default)]
 pub(super) struct Alarms {
+    sender: Sender,
     lookouts: BTreeMap<Key, Lookout>,
     /// The end of the output of each job's last failed attempt on this host.
     outputs: BTreeMap<Key, (Fence, String)>,
@@ -117,6 +116,17 @@ impl Letter {
 }
 
 impl Alarms {
+    pub(super) fn new(sender: Sender) -> Self {
+        Self {
+            sender,
+            lookouts: BTreeMap::new(),
+            outputs: BTreeMap::new(),
+            letters: Vec::new(),
+            lost: None,
+            is_file_broken: false,
+        }
+    }
+
     /// Follows a file that was loaded. `is_edit` tells that the user may have corrected a command or changed a grace.
     pub(super) fn load(&mut self, jobs: &Jobs, is_edit: bool) {
         let now = host_time();
@@ -152,12 +162,12 @@ impl Alarms {
     }
 
     /// Takes the result of a look. Returns whether it is the first sign of a loss, so that all jobs need a look.
-    pub(super) fn learn(&mut self, job: &Job, report: Report, file: &CrontabFile) -> bool {
+    pub(super) fn learn(&mut self, job: &Job, report: Report) -> bool {
         let Some(lookout) = self.lookouts.get_mut(&job.key) else { return false };
         lookout.learn(report.sighting, host_time());
         if let Some((subject @ Subject::Job { reason, failure, .. }, facts)) = report.alarm {
             let mut letter = Letter::new(subject, vec![job.key.clone()], facts);
-            letter.remedy = alarm_text::remedy(job, file, reason);
+            letter.remedy = self.sender.remedy(job, reason);
             let own = self.outputs.get(&job.key).filter(|(fence, _)| Some(*fence) == failure);
             letter.output = own.map(|(_, output)| output.clone()).unwrap_or_default();
             self.post(letter);
@@ -173,19 +183,19 @@ impl Alarms {
     }
 
     /// Raises the alarm about lost jobs once the search for them is over. No probe must be running.
-    pub(super) fn end_search(&mut self, jobs: &Jobs, file: &CrontabFile) {
+    pub(super) fn end_search(&mut self, jobs: &Jobs) {
         let Some((lost, _)) = self.lost.take_if(|(_, end)| end.left().is_zero()) else { return };
         for keys in by_command(jobs.all.iter().filter(|job| lost.contains(&job.key))).into_values() {
-            let facts = alarm_text::of_loss(&host(), file, &keys);
+            let facts = self.sender.of_loss(&keys);
             self.post(Letter::new(Subject::Loss, keys, facts));
         }
     }
 
     /// Raises the alarm about a file with this `error`, unless the last version was broken, too.
-    pub(super) fn note_broken_file(&mut self, jobs: &Jobs, file: &CrontabFile, error: &str) {
+    pub(super) fn note_broken_file(&mut self, jobs: &Jobs, error: &str) {
         if !mem::replace(&mut self.is_file_broken, true) {
             for keys in by_command(jobs.all.iter()).into_values() {
-                let facts = alarm_text::of_file(&host(), file, error, &keys);
+                let facts = self.sender.of_file(error, &keys);
                 self.post(Letter::new(Subject::File, keys, facts));
             }
         }
@@ -205,8 +215,7 @@ impl Alarms {
                 let is_due = |key: &&Key| self.lookouts.get(*key).is_some_and(|lookout| lookout.is_due(now));
                 let due: Vec<Key> = keys.iter().filter(is_due).cloned().collect();
                 if !due.is_empty() && outage.alarmed.insert(command.into()) {
-                    let facts =
-                        alarm_text::of_outage(&host(), &messages::span(now.since(outage.since)), &outage.message, &due);
+                    let facts = self.sender.of_outage(now.since(outage.since), &outage.message, &due);
                     self.post(Letter::new(Subject::Store, due, facts));
                 }
                 for key in keys.iter().filter(|_| outage.alarmed.contains(command)) {
@@ -226,12 +235,15 @@ impl Alarms {
         }
     }
 
-    /// Starts a process for each letter whose delay is over.
-    pub(super) fn send(&mut self, jobs: &Jobs, has_prefix: bool) {
+    /// Starts a process for each letter whose delay is over. One for a job logs in to the store, if it `may_log_in`.
+    pub(super) fn send(&mut self, jobs: &Jobs, may_log_in: bool, has_prefix: bool) {
         let now = host_time();
         self.letters.retain_mut(|letter| {
             if letter.process.is_some() || !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now())
             {
+                return true;
+            }
+            if !may_log_in && matches!(letter.subject, Subject::Job { .. }) {
                 return true;
             }
             let Some(job) = jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key)) else {
@@ -279,8 +291,4 @@ fn by_command<'a>(jobs: impl Iterator<Item = &'a Job>) -> BTreeMap<&'a OsStr, Ve
         groups.entry(&*alarm.command).or_default().push(job.key.clone());
     }
     groups
-}
-
-fn host() -> String {
-    config::info(None, None).host
 }

@@ -68,7 +68,10 @@ fn find<'a>(jobs: &'a Jobs, name: &str, file: &CrontabFile) -> Result<&'a Job, E
     jobs.all.iter().find(|job| job.key.as_str() == key).ok_or_else(|| {
         let names = || jobs.all.iter().map(|job| job.key.as_str());
         let on_this_host = names().find(|known| known.strip_prefix(name).is_some_and(|rest| rest.starts_with('@')));
+        let stem = |key: &str| key.rsplit_once('@').map(|(stem, _)| stem.to_owned());
+        let is_of_other_host = stem(&key).is_some() && names().any(|known| stem(known) == stem(&key));
         let hint = match on_this_host.or_else(|| config::nearest(&key, names())) {
+            _ if is_of_other_host => "if that is the job of another host, run it there".into(),
             Some(known) => format!("did you mean '{known}'?"),
             None => "'--dry-run' lists its jobs".into(),
         };

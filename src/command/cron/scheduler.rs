@@ -9,6 +9,7 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 
+use super::alarm_text::Sender;
 use super::alarms::{Alarms, Report};
 use super::ending::Ending;
 use super::file::CrontabFile;
@@ -93,6 +94,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
     let mut scheduler = Scheduler {
         options,
         global,
+        alarms: Alarms::new(Sender::new(&file, global)),
         file,
         watch: Watch::new(text, warnings),
         states: jobs.all.iter().enumerate().map(state).collect(),
@@ -102,7 +104,6 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         is_connected: false,
         runs: Runs::default(),
         outages: Outages::default(),
-        alarms: Alarms::default(),
         login: Backoff::default(),
         ending: None,
     };
@@ -263,7 +264,7 @@ impl Scheduler<'_> {
 
     fn learn_for_alarm(&mut self, key: &Key, report: Report) {
         let Some(state) = self.states.get(key) else { return };
-        if self.alarms.learn(&self.jobs.all[state.index], report, &self.file) {
+        if self.alarms.learn(&self.jobs.all[state.index], report) {
             // These looks find the other jobs that the store has lost, and store their schedules again.
             self.states.values_mut().for_each(|state| state.agenda.look_at(host_time()));
         }
@@ -273,9 +274,9 @@ impl Scheduler<'_> {
     fn raise_alarms(&mut self) {
         self.alarms.check_outages(&self.jobs, &mut self.outages, |key| self.states.get(key)?.trouble.as_ref());
         if self.probe.is_none() {
-            self.alarms.end_search(&self.jobs, &self.file);
+            self.alarms.end_search(&self.jobs);
         }
-        self.alarms.send(&self.jobs, self.options.has_prefix);
+        self.alarms.send(&self.jobs, !self.login.has_begun(), self.options.has_prefix);
     }
 
     /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
@@ -357,7 +358,7 @@ impl Scheduler<'_> {
             Some(Ok(reloaded)) => reloaded,
             Some(Err(why)) => {
                 log_error!(Config, "{why}; the jobs stay as they were");
-                return self.alarms.note_broken_file(&self.jobs, &self.file, &why);
+                return self.alarms.note_broken_file(&self.jobs, &why);
             }
             None => return,
         };

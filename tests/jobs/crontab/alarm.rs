@@ -6,7 +6,7 @@ use nix::sys::signal::Signal::{SIGHUP, SIGKILL};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use super::{HOLD, Hosts, Loop, check, due_job, write};
+use super::{HOLD, Hosts, Loop, check, cron, due_job, write};
 use crate::jobs::schedule::yearly;
 use crate::support::{Store, wait_for};
 
@@ -54,8 +54,8 @@ fn a_failed_job_gives_one_alarm_with_its_output_under_a_lock_that_no_list_shows(
     write(store, &(ALARM.to_owned() + &due_job(store, "k", "echo disk is fu''ll >&2; exit 3")));
     let running = Loop::start(store, &[]);
     running.await_log("the alarm for 'k' is sent");
-    let file = fs::canonicalize(store.path("crontab")).expect("it is there");
-    let again = format!("\nTo run it again: dlock cron {} --run k\n", file.display());
+    let folder = fs::canonicalize(store.dir.path()).expect("it is there");
+    let again = format!(": cd {} && dlock cron crontab --run k\n", folder.display());
     let parts = [
         "overdue k 20",
         "'k' has no success for 20",
@@ -73,7 +73,10 @@ fn a_failed_job_gives_one_alarm_with_its_output_under_a_lock_that_no_list_shows(
     }
 
     // The store knows of the alarm, and of the job.
-    write(store, &(fs::read_to_string(file).expect("it is there") + &due_job(store, "other", "false")));
+    write(
+        store,
+        &(fs::read_to_string(store.path("crontab")).expect("it is there") + &due_job(store, "other", "false")),
+    );
     let running = Loop::start(store, &[]);
     running.await_log("the alarm for 'other' is sent");
     running.stop();
@@ -353,4 +356,16 @@ fn slips_in_an_alarm_get_a_warning_or_an_error(store: &Store) {
     let text = format!("DLOCK_ALARM=true\nDLOCK_OPTIONS=--grace 3h\n# dlock: k --grace 2h\n{job}");
     assert_eq!(check(store, &text, &["--dry-run"]).stderr, "");
     assert!(check(store, &text, &["--run", "k"]).status.success());
+}
+
+#[test(quick(file))]
+fn the_line_in_an_alarm_runs_the_job_from_any_directory_with_the_store_of_the_loop(store: &Store) {
+    write(store, &(ALARM.to_owned() + &due_job(store, "k", "cat mended")));
+    let running = Loop::of(store, "loop", cron(store, &["-S", store.url()]).env_remove("DLOCK_STORE"));
+    let alarm = await_alarm(store, 1);
+    running.stop();
+    let line = alarm.lines().find_map(|line| line.strip_prefix("To run it again, as ")?.split_once(": "));
+    fs::write(store.path("mended"), "done\n").expect("a file");
+    let script = format!("unset DLOCK_STORE; cd /; {}", line.expect("it has one").1);
+    crate::project::manual::run(store, &script).is(0, "done\n", "");
 }

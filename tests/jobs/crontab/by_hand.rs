@@ -1,6 +1,6 @@
 //! `dlock cron --run`.
 
-use super::{Hosts, NOTE, starts};
+use super::{Hosts, NOTE, check, starts};
 use crate::support::Store;
 
 #[test]
@@ -35,6 +35,8 @@ fn a_run_by_hand_takes_the_keys_of_its_job_and_replaces_no_holder() {
     holder.finish().is(0, "", "");
     run("k").says(3, &["'k' has failed: exit 3"]);
     run("kk").says(64, &["has no job 'kk'; did you mean 'k'?"]);
+    check(&store, "# dlock: k@%H\n@daily true\n", &["--run", "k@other"])
+        .says(64, &["the job of another host, run it there"]);
 }
 
 #[test]
