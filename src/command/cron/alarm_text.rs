@@ -49,15 +49,17 @@ pub(super) fn of_fault(job: &Job, state: JobState, fault: Fault) -> String {
         (None, Some(LastAttempt { at, info, words, .. })) => {
             format!("The last try was on {} at {}: {words}.", info.host, calendar.format(at))
         }
-        (None, None) => "No host has started it.".into(),
+        (None, None) => "No host has started it. The log of dlock cron may tell why.".into(),
     });
     plain(&lines.join("\n"))
 }
 
 /// Returns the end of the `output` of a job, without secrets.
 pub(super) fn of_output(output: &[u8]) -> String {
-    // An alarm has more readers than a log, so this also hides the job's own secrets.
-    let text = plain(&output::without_secrets(&String::from_utf8_lossy(output)));
+    // An alarm has more readers than a log, so this also hides the job's own secrets. In a longer text, all from a URL up to
+    // the last '@' would count as a login.
+    let words = output.split_inclusive(u8::is_ascii_whitespace);
+    let text = plain(&words.map(|word| output::without_secrets(&String::from_utf8_lossy(word))).collect::<String>());
     let start = (text.len().saturating_sub(MAX_OUTPUT)..text.len()).find(|start| text.is_char_boundary(*start));
     // The cut may have moved a tilde to the start of a line.
     plain(&text[start.unwrap_or_default()..])
@@ -84,7 +86,11 @@ impl Sender {
     pub(super) fn remedy(&self, job: &Job, reason: Reason) -> String {
         let Self { host, user, command } = self;
         let key = quote(job.key.as_str());
-        let stop = if reason == Reason::Running { format!("To stop it: dlock unlock {key}\n") } else { String::new() };
+        let stop = if reason == Reason::Running {
+            format!("To stop it, with DLOCK_STORE as for the crontab: dlock unlock {key}\n")
+        } else {
+            String::new()
+        };
         plain(&format!("{stop}To run it again, as {user} on {host}: {command} --run {key}"))
     }
 
@@ -103,8 +109,8 @@ impl Sender {
     pub(super) fn of_loss(&self, lost: &[Key]) -> String {
         let Self { host, user, command } = self;
         plain(&format!(
-            "dlock cron on {host} has found that its store has lost its data.\nJobs that the store has lost: {}\n\
-             They run again at their next times. Their history and their pauses are gone, so check whether they have done their work.\n\
+            "dlock cron on {host} has found that its store has lost data.\nJobs that the store has lost: {}\n\
+             They run again at their next times. Their last runs and their pauses may be missing, so see in the log whether they have done their work.\n\
              To run one now, as {user} on {host}: {command} --run NAME",
             names(lost)
         ))
