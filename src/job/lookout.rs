@@ -48,11 +48,12 @@ struct Known {
     record: Option<Trace>,
 }
 
-/// Enough of a record to tell it from a new one.
+/// Enough of a record to tell it from a new one, or from an older copy.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Trace {
     /// A fence up to which its counts have begun, if it has any.
     fence: Option<Fence>,
+    success: Option<Fence>,
     forgotten: Option<Forgotten>,
 }
 
@@ -153,11 +154,16 @@ impl Lookout {
         self.outage = Some((began, now));
     }
 
-    /// Returns whether the store has lost the job since the last look. Another host may have stored the schedule again.
-    pub(crate) fn has_lost(&self, job: JobState) -> bool {
+    /// Returns whether the store has lost the job or its last success since the last look. The times until now are then excused.
+    pub(crate) fn find_loss(&mut self, job: JobState) -> bool {
         let Some(old) = self.known.record.filter(|old| old.forgotten >= job.record.forgotten) else { return false };
+        // Another host may have stored the schedule again, and run the job.
         let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
-        job.schedule().is_none() || old.fence.is_some_and(is_new)
+        let is_lost = job.schedule().is_none() || old.fence.is_some_and(is_new) || last_success(job) < old.success;
+        if is_lost {
+            self.known.excused_until = job.now;
+        }
+        is_lost
     }
 
     /// Looks at the `record` of a job. Returns the fault for which to raise the alarm now, if there is one.
@@ -229,7 +235,12 @@ impl Lookout {
             known.outage = (by_store(began).before(INTERVAL), by_store(ended));
         }
         let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
-        known.record = job.schedule().map(|_| Trace { fence, forgotten: job.record.forgotten });
+        known.record =
+            job.schedule().map(|_| Trace { fence, success: last_success(job), forgotten: job.record.forgotten });
         known
     }
+}
+
+fn last_success(job: JobState) -> Option<Fence> {
+    job.record.scheduled_success.as_ref().map(|end| end.fence)
 }

@@ -179,8 +179,8 @@ fn look(
 /// Returns what a `record` means for the alarm of a job, once the `look` of its agenda has made its writes.
 fn report(question: &Question, mut record: Record, look: Option<&Look>, clocks: Clocks) -> Option<Report> {
     let job = question.job;
-    let (lookout, alarm) = question.lookout.zip(job.alarm.as_ref())?;
-    let is_lost = lookout.has_lost(JobState::of(&record, clocks.store));
+    let (mut lookout, alarm) = question.lookout.zip(job.alarm.as_ref())?;
+    let is_lost = lookout.find_loss(JobState::of(&record, clocks.store));
     look.and_then(|look| look.schedule.as_ref()).inspect(|schedule| record.set_schedule(schedule));
     let (sighting, fault) = lookout.look(&job.line, alarm.grace, &record, clocks);
     let alarm = fault.map(|fault| {

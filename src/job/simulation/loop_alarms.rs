@@ -25,8 +25,8 @@ impl Watcher {
     }
 
     /// Returns whether the loop finds that the store has lost the job. Panics if it has not.
-    pub(super) fn has_lost(&self, month: &Month, store: &Store) -> bool {
-        let is_lost = self.lookout.has_lost(JobState::of(&store.record, store.now));
+    pub(super) fn has_lost(&mut self, month: &Month, store: &Store) -> bool {
+        let is_lost = self.lookout.find_loss(JobState::of(&store.record, store.now));
         assert!(!is_lost || self.era < Some(month.era(store.now)), "a loop reports a loss without one\n{month}");
         is_lost
     }
