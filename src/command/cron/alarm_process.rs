@@ -1,9 +1,11 @@
 //! A child of the loop that runs an alarm command once. For a job, it holds a lock meanwhile, and notes the alarm in the store.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{self, Command};
+use std::slice;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -46,17 +48,44 @@ pub(super) enum Delivery {
     Failed(String),
 }
 
+/// The only message of the process.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) delivery: Delivery,
+    pub(super) has_store_failed: bool,
+}
+
+/// How to send an alarm.
+#[derive(Clone, Copy)]
+pub(super) struct Manner {
+    pub(super) has_prefix: bool,
+    /// Whether to try the store. A server may lock an account after a few refused logins.
+    pub(super) may_log_in: bool,
+}
+
+/// Returns how long a process takes at most, unless it is stuck.
+pub(super) fn longest_life(jobs: &Jobs) -> Duration {
+    jobs.settings.store_timeout.value.saturating_mul(4).saturating_add(MAX_RUN * 2)
+}
+
 /// Forks the process that hands a `letter` to the alarm command of a `job`.
-pub(super) fn start(jobs: &Jobs, job: &Job, letter: &Letter, has_prefix: bool) -> io::Result<fork::Child> {
-    fork::start(c"lock-alarm", |send: &dyn Fn(Delivery)| {
+pub(super) fn start(jobs: &Jobs, job: &Job, letter: &Letter, manner: Manner) -> io::Result<fork::Child> {
+    fork::start(c"lock-alarm", |send: &dyn Fn(Receipt)| {
         // Ctrl-C at a terminal must reach only the loop. This fails only for the leader of a group.
         let _ = setsid();
-        let alarm = Alarm { jobs, job, letter, has_prefix };
-        let result = match letter.subject {
-            Subject::Job { time, .. } => alarm.send_once(time),
-            _ => alarm.run(false).map(|()| Delivery::Sent),
+        let mut alarm = Alarm { jobs, job, letter, has_prefix: manner.has_prefix, output: None };
+        let shared = match letter.subject {
+            Subject::Job { time, .. } if manner.may_log_in => Some(alarm.send_once(time)),
+            _ => None,
         };
-        send(result.unwrap_or_else(|error| Delivery::Failed(output::redact(&format!("{error:#}")))));
+        let has_store_failed = matches!(shared, Some(Err(_)));
+        // A second alarm does less harm than none.
+        let shared = shared.and_then(|result| result.inspect_err(|error| alarm.warn_of_repetition(&error.error)).ok());
+        send(Receipt { delivery: shared.unwrap_or_else(|| alarm.send(false)), has_store_failed });
+        // The command may have left a process that still delivers the alarm.
+        if let Some(output) = alarm.output {
+            output.drain();
+        }
     })
 }
 
@@ -65,55 +94,73 @@ struct Alarm<'a> {
     job: &'a Job,
     letter: &'a Letter,
     has_prefix: bool,
+    output: Option<JobOutput>,
 }
 
 impl Alarm<'_> {
-    /// Runs the command under the lock, unless another host has done that for this scheduled `time` or within an hour.
-    fn send_once(&self, time: Timestamp) -> anyhow::Result<Delivery> {
+    /// Sends the alarm under its lock, or without one that the store refuses. After an error, the command has not run.
+    fn send_once(&mut self, time: Timestamp) -> Result<Delivery, ExitError> {
         log::set_max_level(log::LevelFilter::Error);
         let settings = &self.jobs.settings;
-        let store = &*probe::open_again(settings).map_err(|it| it.error)?;
+        let store = &*probe::open_again(settings)?;
         let lock = Key::of_alarm(&self.job.key);
-        let mut request = plain_request(new_id().map_err(|it| it.error)?, effective_ttl(TTL, store), WaitMode::None);
+        let mut request = plain_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
         // An older version may have paused all keys.
         let terms = Terms { ignore_pause: true, ..Terms::default() };
         request.info = request.info.with_details(&Details { terms, ..Details::default() });
-        let acquired = retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT))?;
-        if !matches!(acquired, AcquireResult::Granted(_)) {
-            return Ok(Delivery::Busy);
-        }
-        let result = self.send_unless_sent(store, time);
-        // The lease ends by itself, too.
-        let _ = store.release(&lock, request.level, None, REQUEST_TIMEOUT);
+        let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
+            Ok(AcquireResult::Granted(_)) => {
+                let result = self.send_unless_sent(store, time);
+                // The lease ends by itself, too.
+                let _ = store.release(&lock, request.level, None, REQUEST_TIMEOUT);
+                result
+            }
+            Ok(_) => Ok(Delivery::Busy),
+            Err(error) if error.is_temporary() => Err(error.into()),
+            Err(error) => self.send_unless_sent(store, time).inspect(|_| self.warn_of_repetition(&error)),
+        };
         store.close();
         result
     }
 
-    fn send_unless_sent(&self, store: &dyn Store, time: Timestamp) -> anyhow::Result<Delivery> {
+    /// Sends the alarm, unless a host has done that for this scheduled `time` or within an hour.
+    fn send_unless_sent(&mut self, store: &dyn Store, time: Timestamp) -> Result<Delivery, ExitError> {
         let (settings, key) = (&self.jobs.settings, &self.job.key);
-        let (mut records, clocks) = retry(settings, store, || probe::read(store, std::slice::from_ref(key)))?;
+        let (mut records, clocks) = retry(settings, store, || probe::read(store, slice::from_ref(key)))?;
         let record = records.remove(0)?;
         let state = JobState::of(&record, clocks.store);
         let sent = Sent { time, at: clocks.store };
         if !Sent::of(state).allows(sent) {
             return Ok(Delivery::Needless);
         }
-        self.run(state.success().is_some_and(|success| success.occurrence.time >= time))?;
-        for note in sent.marks().map(JobNote::Mark) {
-            if let Err(error) = retry(settings, store, || store.note_job(key, &note, REQUEST_TIMEOUT)) {
-                log_error!(AlarmFailed, "another host may repeat the alarm for '{key}': {error}");
-                break;
-            }
+        let delivery = self.send(state.success().is_some_and(|success| success.occurrence.time >= time));
+        let note = |note| retry(settings, store, || store.note_job(key, &note, REQUEST_TIMEOUT)).map(drop);
+        if matches!(delivery, Delivery::Sent)
+            && let Err(error) = sent.marks().map(JobNote::Mark).into_iter().try_for_each(note)
+        {
+            self.warn_of_repetition(&error);
         }
-        Ok(Delivery::Sent)
+        Ok(delivery)
+    }
+
+    fn warn_of_repetition(&self, error: &dyn Display) {
+        log_error!(AlarmFailed, "the alarm for '{}' may come from several hosts: {error:#}", self.job.key);
+    }
+
+    fn send(&mut self, has_succeeded: bool) -> Delivery {
+        match self.run(has_succeeded) {
+            Ok(()) => Delivery::Sent,
+            Err(error) => Delivery::Failed(output::redact(&format!("{error:#}"))),
+        }
     }
 
     /// Runs the command, and fails unless it exits with 0 in time.
-    fn run(&self, has_succeeded: bool) -> anyhow::Result<()> {
+    fn run(&mut self, has_succeeded: bool) -> anyhow::Result<()> {
         let mut command = self.command(has_succeeded).context("cannot prepare its input")?;
         let spawn = || command.spawn().map_err(|error| ExitError::os("cannot start its shell", &error));
         let name = self.has_prefix.then(|| "alarm".into());
-        let (mut output, child) = JobOutput::capture(name, spawn).map_err(|it| it.error)?;
+        let (output, child) = JobOutput::capture(name, spawn).map_err(|it| it.error)?;
+        let output = self.output.insert(output);
         output.prepare().map_err(|it| it.error)?;
         output.begin();
         let status = wait(child);

@@ -5,10 +5,9 @@ use std::ffi::OsStr;
 use std::mem;
 use std::time::Duration;
 
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::alarm_process::{self, Delivery};
+use super::alarm_process::{self, Delivery, Manner, Receipt};
 use super::alarm_text::Sender;
 use super::job_process::Attempt;
 use super::jobs::{Job, Jobs};
@@ -27,8 +26,14 @@ const DELAYS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(3600
 /// The delay after another host had the lock.
 const BUSY_DELAY: Duration = Duration::from_secs(5);
 
+/// How many alarms for jobs are on their way at once. Each has a connection to the store.
+const MAX_PROCESSES: usize = 8;
+
 /// How long the store may fail before that is an alarm.
 const LONG_OUTAGE: Duration = Duration::from_secs(5 * 60);
+
+/// When that alarm is repeated. A store may refuse some keys for good, and further jobs may join them.
+const REMINDER: Duration = Duration::from_secs(24 * 3600);
 
 /// How long the loop looks for further lost jobs, so that one alarm has them all.
 const SEARCH: Duration = Duration::from_secs(3);
@@ -43,6 +48,8 @@ pub(super) struct Alarms {
     /// The jobs that the store has lost, and when the search for further ones ends.
     lost: Option<(BTreeSet<Key>, BootInstant)>,
     is_file_broken: bool,
+    /// Whether a process could not use the store, and no look has succeeded since.
+    has_store_failed: bool,
 }
 
 /// What a probe has found for the alarm of a job.
@@ -73,7 +80,8 @@ pub(super) struct Letter {
     output: String,
     backoff: Backoff,
     not_before: Option<BootInstant>,
-    process: Option<fork::Child>,
+    /// The process that sends it, and when that counts as stuck.
+    process: Option<(fork::Child, BootInstant)>,
 }
 
 impl Subject {
@@ -109,6 +117,23 @@ impl Letter {
         }
     }
 
+    /// Returns how the try of its process has ended, once it has.
+    fn receipt(&mut self) -> Option<Receipt> {
+        let (process, deadline) = self.process.as_mut()?;
+        if let Some(receipt) = process.receive() {
+            return Some(receipt);
+        }
+        let why = if process.channel().is_none() {
+            "its process has died"
+        } else if deadline.left().is_zero() {
+            process.kill();
+            "its process was stuck"
+        } else {
+            return None;
+        };
+        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: false })
+    }
+
     fn fail(&mut self, why: &str) {
         let delay = messages::span(self.backoff.double(DELAYS, host_time()));
         log_error!(AlarmFailed, "{} has failed: {why}; dlock tries again in {delay}", self.name());
@@ -124,6 +149,7 @@ impl Alarms {
             letters: Vec::new(),
             lost: None,
             is_file_broken: false,
+            has_store_failed: false,
         }
     }
 
@@ -164,6 +190,7 @@ impl Alarms {
     /// Takes the result of a look. Returns whether it is the first sign of a loss, so that all jobs need a look.
     pub(super) fn learn(&mut self, job: &Job, report: Report) -> bool {
         let Some(lookout) = self.lookouts.get_mut(&job.key) else { return false };
+        self.has_store_failed = false;
         lookout.learn(report.sighting, host_time());
         if let Some((subject @ Subject::Job { reason, failure, .. }, facts)) = report.alarm {
             let mut letter = Letter::new(subject, vec![job.key.clone()], facts);
@@ -214,11 +241,12 @@ impl Alarms {
             for (command, keys) in by_command(concerned) {
                 let is_due = |key: &&Key| self.lookouts.get(*key).is_some_and(|lookout| lookout.is_due(now));
                 let due: Vec<Key> = keys.iter().filter(is_due).cloned().collect();
-                if !due.is_empty() && outage.alarmed.insert(command.into()) {
+                if !due.is_empty() && outage.alarmed.get(command).is_none_or(|at| now.distance(*at) >= REMINDER) {
+                    outage.alarmed.insert(command.into(), now);
                     let facts = self.sender.of_outage(now.since(outage.since), &outage.message, &due);
                     self.post(Letter::new(Subject::Store, due, facts));
                 }
-                for key in keys.iter().filter(|_| outage.alarmed.contains(command)) {
+                for key in keys.iter().filter(|_| outage.alarmed.contains_key(command)) {
                     self.lookouts.entry(key.clone()).and_modify(|lookout| lookout.excuse_outage(outage.since, now));
                 }
             }
@@ -235,24 +263,27 @@ impl Alarms {
         }
     }
 
-    /// Starts a process for each letter whose delay is over. One for a job logs in to the store, if it `may_log_in`.
-    pub(super) fn send(&mut self, jobs: &Jobs, may_log_in: bool, has_prefix: bool) {
+    /// Starts a process for each letter whose delay is over.
+    pub(super) fn send(&mut self, jobs: &Jobs, mut manner: Manner) {
         let now = host_time();
+        manner.may_log_in &= !self.has_store_failed;
+        let mut running = self.letters.iter().filter(|letter| letter.process.is_some()).count();
         self.letters.retain_mut(|letter| {
-            if letter.process.is_some() || !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now())
-            {
-                return true;
-            }
-            if !may_log_in && matches!(letter.subject, Subject::Job { .. }) {
+            let is_delayed = !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now());
+            let has_no_room = running >= MAX_PROCESSES && matches!(letter.subject, Subject::Job { .. });
+            if letter.process.is_some() || is_delayed || has_no_room {
                 return true;
             }
             let Some(job) = jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key)) else {
                 return false;
             };
-            match alarm_process::start(jobs, job, letter, has_prefix) {
-                Ok(process) => letter.process = Some(process),
+            match alarm_process::start(jobs, job, letter, manner) {
+                Ok(process) => {
+                    letter.process = Some((process, BootInstant::now().after(alarm_process::longest_life(jobs))));
+                }
                 Err(error) => letter.fail(&format!("cannot start a process: {error}")),
             }
+            running += 1;
             true
         });
     }
@@ -262,19 +293,33 @@ impl Alarms {
         self.letters.iter().any(|letter| letter.process.is_some())
     }
 
-    /// Takes the result of a child that has ended, if it was for an alarm. `how` is its exit status.
-    pub(super) fn reap(&mut self, pid: Pid, how: &str) {
-        let is_its = |letter: &Letter| letter.process.as_ref().is_some_and(|process| process.pid == pid);
-        let Some(index) = self.letters.iter().position(is_its) else { return };
-        let letter = &mut self.letters[index];
-        let was_sent_here = match letter.process.take().and_then(|mut process| process.receive()) {
-            Some(Delivery::Sent) => true,
-            Some(Delivery::Needless) => false,
-            Some(Delivery::Busy) => return letter.not_before = Some(BootInstant::now().after(BUSY_DELAY)),
-            Some(Delivery::Failed(why)) => return letter.fail(&why),
-            None => return letter.fail(&format!("its process has ended with {how}")),
-        };
-        let letter = self.letters.remove(index);
+    /// Takes the results of the processes, and kills those that are stuck.
+    pub(super) fn listen(&mut self) {
+        let mut failed = Vec::new();
+        for mut letter in mem::take(&mut self.letters) {
+            let Some(Receipt { delivery, has_store_failed }) = letter.receipt() else {
+                self.letters.push(letter);
+                continue;
+            };
+            letter.process = None;
+            self.has_store_failed |= has_store_failed;
+            match delivery {
+                Delivery::Sent => self.finish(&letter, true),
+                Delivery::Needless => self.finish(&letter, false),
+                Delivery::Busy => {
+                    failed.push(Letter { not_before: Some(BootInstant::now().after(BUSY_DELAY)), ..letter });
+                }
+                Delivery::Failed(why) => {
+                    letter.fail(&why);
+                    failed.push(letter);
+                }
+            }
+        }
+        // The other letters get their turn first.
+        self.letters.extend(failed);
+    }
+
+    fn finish(&mut self, letter: &Letter, was_sent_here: bool) {
         if was_sent_here {
             tell(MessageCode::AlarmSent, &format!("{} is sent", letter.name()));
         }

@@ -52,8 +52,8 @@ pub(super) struct Outage {
     /// The last error that was logged, and its time.
     pub(super) message: String,
     pub(super) since: Timestamp,
-    /// The alarm commands that have been told of that error.
-    pub(super) alarmed: BTreeSet<OsString>,
+    /// The alarm commands that have been told of that error, and when.
+    pub(super) alarmed: BTreeMap<OsString, Timestamp>,
 }
 
 /// A delay that doubles with each failure. By default there is none.
@@ -141,7 +141,7 @@ impl Outages {
                 logged_at: BootInstant::now(),
                 message: trouble.message.clone(),
                 since: now,
-                alarmed: BTreeSet::new(),
+                alarmed: BTreeMap::new(),
             };
             self.0.insert(trouble.kind.clone(), outage);
         }

@@ -9,6 +9,7 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 
+use super::alarm_process::Manner;
 use super::alarm_text::Sender;
 use super::alarms::{Alarms, Report};
 use super::ending::Ending;
@@ -214,6 +215,7 @@ impl Scheduler<'_> {
 
     /// Handles the messages of the children.
     fn listen(&mut self) {
+        self.alarms.listen();
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
@@ -276,7 +278,8 @@ impl Scheduler<'_> {
         if self.probe.is_none() {
             self.alarms.end_search(&self.jobs);
         }
-        self.alarms.send(&self.jobs, !self.login.has_begun(), self.options.has_prefix);
+        self.alarms
+            .send(&self.jobs, Manner { has_prefix: self.options.has_prefix, may_log_in: !self.login.has_begun() });
     }
 
     /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
@@ -335,7 +338,6 @@ impl Scheduler<'_> {
             };
             // Its last messages may have arrived only just now.
             self.listen();
-            self.alarms.reap(pid, &how);
             if self.probe.take_if(|probe| probe.child.pid == pid).is_some() && self.ending.is_none() {
                 self.fail_probe(&Trouble::new(
                     Code::Unreachable,
