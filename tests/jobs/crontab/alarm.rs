@@ -8,6 +8,10 @@ use nix::unistd::Pid;
 
 use super::{HOLD, Hosts, Loop, check, cron, due_job, write};
 use crate::jobs::schedule::yearly;
+use crate::project::manual::run as shell;
+#[cfg(feature = "redis")]
+use crate::support::redis::{REDIS, Server};
+use crate::support::wall_clock::WallClock;
 use crate::support::{Store, wait_for};
 
 /// An alarm that adds its variables and its input to the file `alarms`, with a form feed after them.
@@ -88,21 +92,21 @@ fn keys_and_output_reach_the_alarm_as_plain_text(store: &Store) {
     let key = "a'b;$(touch${IFS}bad)";
     store.run(&["run", key, &yearly(), "--", "false"]).is(1, "", "");
     let schedule = yearly().replace("--schedule=", "");
-    let command = r"seq 5000; printf '~!touch bad\n.\n\033[2J\377\t%s\n' $DATABASE; exit 1".replace('%', "\\%");
+    let command = r"seq 5000; echo get https://a.example/b; echo lost; echo ask ops@a.example; printf '~!touch bad\n.\n\033[2J\377\t%s\n' $DATABASE; exit 1".replace('%', "\\%");
     let job = format!("# dlock: \"{key}\" --attempts 2 --retry-after 0\n{schedule} {command}\n");
     write(store, &format!("{ALARM}DATABASE=redis://me:s3cret@host\n{job}"));
     let running = Loop::start(store, &["--no-prefix"]);
     let alarm = await_alarm(store, 1);
     let (head, output) = alarm.split_once("The end of its output:\n").expect("it has output");
     assert_has(head, &[&format!("overdue {key} "), "--run \"a'b;\"'$(touch${IFS}bad)'\n"]);
-    assert_has(output, &["\n5000\n ~!touch bad\n .\n", "\u{fffd}\t"]);
+    assert_has(output, &["\n5000\nget https://a.example/b\nlost\nask ops@a.example\n ~!touch bad\n .\n", "\u{fffd}\t"]);
     assert!(
         (4000..=4097).contains(&output.len()) && !output.contains(['\x1b']) && !output.contains("s3cret"),
         "{output}"
     );
     assert!(!store.path("bad").exists());
     // The output itself is passed on as it is.
-    running.await_output("\n5000\n~!touch bad\n.\n\x1b[2J");
+    running.await_output("\n~!touch bad\n.\n\x1b[2J");
     assert!(running.read("out").starts_with("1\n2\n"));
 }
 
@@ -192,7 +196,7 @@ fn a_running_attempt_gives_an_alarm_only_after_its_grace_and_its_max_run(store: 
     pass(&hosts, &["04:01"], &[&running]);
     assert_has(
         &await_alarm(store, 1),
-        &["overdue minutely 2025-03-01T03:00", "still runs", "To stop it: dlock unlock minutely\n"],
+        &["overdue minutely 2025-03-01T03:00", "still runs", "the crontab: dlock unlock minutely\n"],
     );
     pass(&hosts, &["05:30", "05:31"], &[&running]);
     assert_eq!(alarms(store).len(), 1);
@@ -367,5 +371,65 @@ fn the_line_in_an_alarm_runs_the_job_from_any_directory_with_the_store_of_the_lo
     let line = alarm.lines().find_map(|line| line.strip_prefix("To run it again, as ")?.split_once(": "));
     fs::write(store.path("mended"), "done\n").expect("a file");
     let script = format!("unset DLOCK_STORE; cd /; {}", line.expect("it has one").1);
-    crate::project::manual::run(store, &script).is(0, "done\n", "");
+    shell(store, &script).is(0, "done\n", "");
+}
+
+#[test(quick(file), calm)]
+fn a_store_that_is_back_at_a_backup_is_a_loss_and_no_missed_time(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let running = start_four_jobs(&hosts, "", "true");
+    shell(store, "cp -a locks backup").is(0, "", "");
+    pass(&hosts, &["03:00"], &[&running]);
+    running.await_count("has succeeded", 3);
+    pass(&hosts, &["03:01", "03:08"], &[&running]);
+    running.await_log("'c' has succeeded");
+    pass(&hosts, &["03:09"], &[&running]);
+    shell(store, "mv locks gone && mv backup locks").is(0, "", "");
+    hosts.set("09:00");
+    // Only the jobs that are due get a look, and 'd' has lost nothing.
+    running.await_log("'d' has succeeded");
+    WallClock::set(store, "2025-03-02T03:00:00Z".parse().expect("a time"));
+    assert_has(&await_alarm(store, 1), &["lost dlock@web1 |", "has lost: 'a', 'b', 'c'\n"]);
+}
+
+#[test(quick(file))]
+fn only_a_few_alarms_run_at_once_and_one_may_end_in_the_background(store: &Store) {
+    let alarm = "DLOCK_ALARM=echo >>begun; until [ -e go ]; do sleep 0.1; done; \
+                 (until [ -e later ]; do sleep 0.1; done; echo late && echo >>ended) &\n";
+    let jobs: Vec<String> = (0..12).map(|number| due_job(store, &format!("k{number}"), "false")).collect();
+    write(store, &(alarm.to_owned() + &jobs.concat()));
+    let lines = |file: &str| fs::read(store.path(file)).unwrap_or_default().len();
+    let running = Loop::start(store, &[]);
+    running.await_count("has failed", 12);
+    wait_for("the first alarms", || {
+        lines("begun") >= 8 && running.children().iter().all(|(_, name)| name == "lock-alarm")
+    });
+    running.signal(SIGHUP);
+    running.await_count("loaded", 2);
+    assert_eq!(lines("begun"), 8);
+    fs::write(store.path("go"), "").expect("a file");
+    running.await_count("is sent", 12);
+    fs::write(store.path("later"), "").expect("a file");
+    wait_for("the ends", || lines("ended") == 12);
+}
+
+#[cfg(feature = "redis")]
+#[test(quick(redis))]
+fn an_alarm_is_sent_although_the_store_refuses_its_lock_or_is_full() {
+    if !crate::support::has(REDIS) {
+        return;
+    }
+    let store = &Store::on(Server::start(REDIS, &[]));
+    let server = store.server();
+    server.ask(&["ACL", "SETUSER", "app", "on", ">pw", "~*{k*", "~*{dlock:[^a]*", "~dlock:[^{]*", "&*", "+@all"]);
+    let url = server.url().replace("//", "//app:pw@");
+    let jobs = due_job(store, "k1", "false") + &due_job(store, "k2", &format!("{HOLD}; false"));
+    write(store, &format!("DLOCK_STORE={url}\n{ALARM}{jobs}"));
+    let running = Loop::start(store, &["--store-timeout", "1s"]);
+    running.await_log("the alarm for 'k1' is sent");
+    running.await_log("the alarm for 'k1' may come from several hosts");
+    running.await_output("ready");
+    server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
+    fs::remove_file(store.path("hold")).expect("it is there");
+    assert_has(&await_alarm(store, 2), &["overdue k2 ", "\nready\n"]);
 }
