@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::JobState;
 use super::open_times::OpenTimes;
-use super::{Calendar, JobState};
 use crate::model::{Event, EventKind, Fence, Limits, Record, Timestamp};
 
 /// How long a run may take to start after its time, and to end after its `--max-run`.
@@ -47,7 +47,7 @@ pub(super) struct Faults<'a> {
     grace: Duration,
     open: OpenTimes,
     due: Timestamp,
-    /// The ends that count, oldest first.
+    /// The ends of the attempts, oldest first.
     ends: Vec<End<'a>>,
     last_failure: Option<&'a Event>,
     /// The scheduled time of the attempt that runs, and the moment by which `--max-run` has ended it.
@@ -56,30 +56,39 @@ pub(super) struct Faults<'a> {
     excuses: Vec<RangeInclusive<Timestamp>>,
 }
 
+/// The start of an attempt.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Started {
+    fence: Fence,
+    time: Timestamp,
+    number: u32,
+}
+
 /// The end of an attempt.
 struct End<'a> {
     event: &'a Event,
     /// Its scheduled time, and its number for that time.
     time: Timestamp,
     number: u32,
-    /// Whether the time is certain, or no retry can have made up for the attempt.
-    counts: bool,
 }
 
 impl<'a> Faults<'a> {
-    /// Returns `None` if the key has no schedule. The times of attempts are added to the `excuses`.
-    pub(super) fn new(job: JobState<'a>, grace: Duration, mut excuses: Vec<RangeInclusive<Timestamp>>) -> Option<Self> {
+    /// Returns `None` if the key has no schedule. `dead` is the last start that the caller has seen whose run has died.
+    pub(super) fn new(
+        job: JobState<'a>,
+        grace: Duration,
+        dead: Option<Started>,
+        mut excuses: Vec<RangeInclusive<Timestamp>>,
+    ) -> Option<Self> {
         let open = OpenTimes::stored(job)?;
         let limits = job.schedule()?.limits;
-        let mut ends = End::all(job, &open.calendar, limits);
+        let ends = End::all(job, dead, &mut excuses);
         let running = job.running_attempt().and_then(|holder| {
             let starts = job.open_starts().filter(|starts| starts.fence == holder.fence)?;
             let max_run = starts.max_run_ms.map(Duration::from_millis);
             Some((starts.time, max_run.map(|max_run| holder.granted_at.after(max_run).after(MARGIN))))
         });
-        excuses.extend(ends.iter().map(End::excuse));
         excuses.extend(running.map(|(time, _)| time.moved(1)..=job.now));
-        ends.retain(|end| end.counts);
         Some(Self {
             job,
             limits,
@@ -175,9 +184,21 @@ impl<'a> Faults<'a> {
     }
 }
 
+impl Started {
+    pub(super) fn last(job: JobState) -> Option<Self> {
+        job.starts().map(|starts| Self { fence: starts.fence, time: starts.time, number: starts.count })
+    }
+
+    /// Returns whether the run has died. The end of such a run names no time, and the record keeps only the last start.
+    pub(super) fn has_died(self, record: &Record) -> bool {
+        let mut ends = record.events.iter().chain(record.attempt.as_deref());
+        ends.any(|end| end.fence == self.fence && end.ending.is_none() && end.ends_attempt())
+    }
+}
+
 impl<'a> End<'a> {
-    /// Returns the ends of all attempts that the record has, oldest first.
-    fn all(job: JobState<'a>, calendar: &Calendar, limits: Limits) -> Vec<Self> {
+    /// Returns the ends of the attempts whose times are known, oldest first. Adds the spans of all attempts to the `excuses`.
+    fn all(job: JobState<'a>, dead: Option<Started>, excuses: &mut Vec<RangeInclusive<Timestamp>>) -> Vec<Self> {
         let record = job.record;
         let mut by_fence = BTreeMap::new();
         let kept = [&record.scheduled_success, &record.attempt].into_iter().filter_map(Option::as_deref);
@@ -185,31 +206,21 @@ impl<'a> End<'a> {
             by_fence.entry(event.fence).or_insert(event);
         }
         let mut ends: Vec<Self> = Vec::new();
-        let mut earliest = Timestamp::default();
         for event in by_fence.into_values() {
+            let started = Started::last(job).into_iter().chain(dead).find(|it| it.fence == event.fence);
             let occurrence = event.ending.as_ref().and_then(|ending| ending.details().occurrence);
-            let starts = job.starts().filter(|starts| starts.fence == event.fence);
-            let named = occurrence.map(|occurrence| occurrence.time).or(starts.map(|starts| starts.time));
-            // The end of a run that has died names no time. If its host's clock was ahead, this is one time too early.
-            let time = named
-                .unwrap_or_else(|| calendar.occurrence_at(event.began()).map_or(earliest, |it| it.time.max(earliest)));
-            // A run may die before it has started the command.
-            let has_started = job.starts().is_some_and(|starts| starts.fence > event.fence);
+            let Some(time) = occurrence.map(|occurrence| occurrence.time).or(started.map(|it| it.time)) else {
+                // If the clock of its host was ahead, the run has begun just before its own time.
+                excuses.push(event.began().after(MARGIN)..=event.at);
+                continue;
+            };
             if !job.is_far_ahead(time) {
-                earliest = occurrence.filter(|_| event.is_success()).map_or(time, |done| done.next);
+                excuses.push(time.moved(1)..=event.at);
                 let before = ends.last().filter(|end| end.time == time).map_or(0, |end| end.number);
-                let number = starts.map_or(before + 1, |starts| starts.count);
-                let counts = named.is_some() || has_started && limits.are_used_up(1);
-                ends.push(Self { event, time, number, counts });
+                ends.push(Self { event, time, number: started.map_or(before.saturating_add(1), |it| it.number) });
             }
         }
         ends
-    }
-
-    /// Returns the scheduled times that have passed during the attempt.
-    fn excuse(&self) -> RangeInclusive<Timestamp> {
-        let start = if self.counts { self.time.moved(1) } else { self.event.began().after(MARGIN) };
-        start..=self.event.at
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::fault::{self, Fault, Faults};
+use super::fault::{self, Fault, Faults, Started};
 use super::{Calendar, Clocks, JobState, Line, Month, Timetable};
 use crate::model::{EventKind, Fence, Forgotten, Mark, Record, RefusedRun, SkipReason, Timestamp};
 
@@ -44,6 +44,9 @@ struct Known {
     excused_until: Timestamp,
     /// The start and the end of the last outage that has had its own alarm.
     outage: (Timestamp, Timestamp),
+    /// The last attempt, and the last one whose run has died.
+    started: Option<Started>,
+    dead: Option<Started>,
     /// The record, if it had a schedule.
     record: Option<Trace>,
 }
@@ -125,6 +128,11 @@ impl Lookout {
         sighting.wait.inspect(|wait| self.look_after(*wait, now));
     }
 
+    /// Notes that a run begins, which may store the schedule that the look has not found.
+    pub(crate) fn expect_run(&mut self, now: Timestamp) {
+        self.look_after(INTERVAL, now);
+    }
+
     /// Returns whether the job is due, as far as the loop knows.
     pub(crate) fn is_due(&self, now: Timestamp) -> bool {
         self.known.due.is_some_and(|due| due <= now)
@@ -182,14 +190,22 @@ impl Lookout {
         if !line.info.details().terms.ignore_pause {
             excuses.extend(fault::pauses(record, now));
         }
-        let Some(faults) = Faults::new(job, grace, excuses) else { return (Sighting { known, wait: None }, None) };
+        let Some(faults) = Faults::new(job, grace, known.dead, excuses) else {
+            return (Sighting { known, wait: None }, None);
+        };
         let stored = Sent::of(job);
         let sent = if self.sent.time > stored.time && !job.is_far_ahead(self.sent.at) { self.sent } else { stored };
         known.excused_until = known.excused_until.max(faults.excused_until(sent.time));
         known.due = faults.first_after(sent.time);
 
         let end_of_quiet = sent.at.after(QUIET);
-        let mut next = faults.may_fail(sent.time, now.max(clocks.host)).then(|| now.after(INTERVAL).max(end_of_quiet));
+        // Another host may start the job before the clock or the line of this one says so.
+        let start = if faults.may_fail(sent.time, now.max(clocks.host)) {
+            Some(now)
+        } else {
+            known.due.filter(|due| *due > now)
+        };
+        let mut next = start.map(|start| start.after(INTERVAL).max(end_of_quiet));
         let mut latest: Option<Fault> = None;
         for fault in faults.after(sent.time) {
             let death = fault.failure.filter(|end| end.kind == EventKind::Expired);
@@ -224,6 +240,9 @@ impl Lookout {
         let mut known = self.known;
         known.first_look = Some(known.first_look.map_or(job.now, |first| first.min(job.now)));
         known.due = None;
+        known.started = Started::last(job);
+        let mut attempts = known.started.into_iter().chain(self.known.started);
+        known.dead = attempts.find(|started| started.has_died(job.record)).or(known.dead);
         // A pause of a key of `--also` shows only in the refusals.
         let is_paused = |run: &&RefusedRun| run.skip_reason() == SkipReason::Paused && run.is_at_further_key();
         let refusals = job.record.refused_runs().iter().filter(is_paused).map(|run| run.at);

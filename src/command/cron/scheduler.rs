@@ -247,6 +247,9 @@ impl Scheduler<'_> {
                     state.worked_at = if asks { state.worked_at } else { Some(BootInstant::now()) };
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
+                    if asks && let Some(lookout) = self.alarms.lookout(&key) {
+                        lookout.expect_run(host_time());
+                    }
                     finding.inspect(|finding| self.learn(&key, *finding));
                     if let Some(report) = report {
                         self.learn_for_alarm(&key, *report);

@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::loop_journal::{Alarm, Attempt, Contact};
+use super::loop_journal::{Alarm, Attempt, Stint};
 use super::loop_properties::{Past, Property, attempts, overlaps, window};
 use super::times::{HOUR, MINUTE, SECOND};
+use crate::job::Reason;
 use crate::model::Timestamp;
 
 /// How long before a pause a time may be, and still count as paused.
@@ -44,14 +45,20 @@ fn missing_alarm(past: Past, time: Timestamp, since: Timestamp) -> Option<Timest
     if earlier.last().is_some_and(|last| last.time >= time) || later.first().is_some_and(|next| next.at <= deadline) {
         return None;
     }
-    // An ordinary line may repeat a time whose success the store has lost.
-    let mut successes = past.log.attempts.iter().filter(|run| run.is_success);
-    if successes.any(|run| (since..moment).contains(&run.held.end) || run.time == time && run.held.end < since) {
+    if past.log.attempts.iter().any(|run| run.is_success && (since..moment).contains(&run.held.end)) {
         return None;
     }
-    // After a change of the schedule, an earlier success may count for the time.
-    let has_time = |contact: &Contact| past.month.schedules[past.log.stints[contact.stint].schedule].has(time);
-    let is_kept = past.log.contacts.iter().filter(|contact| (time..deadline).contains(&contact.at)).all(has_time);
+    // After a loss of data, a loop gives up the time. An ordinary line may still run for it.
+    let span = time.before(MARGIN)..deadline;
+    if past.month.era(span.start) != past.month.era(span.end)
+        || past.log.noticed_losses.iter().any(|at| span.contains(at))
+    {
+        return None;
+    }
+    // A host with another schedule or other limits may store those, and the job is then no longer overdue.
+    let contacts = past.log.contacts.iter().filter(|contact| span.contains(&contact.at));
+    let stints: Vec<&Stint> = contacts.map(|contact| &past.log.stints[contact.stint]).collect();
+    let is_kept = stints.iter().all(|it| past.month.schedules[it.schedule].has(time) && it.limits == stints[0].limits);
     (is_kept && is_watched(past, time, &(since.moved(-1)..deadline))).then_some(deadline)
 }
 
@@ -87,25 +94,36 @@ fn false_alarm(past: Past) -> Option<Timestamp> {
         let own: Vec<_> = runs.iter().filter(|run| run.time == alarm.time).collect();
         match own.last() {
             Some(run) if run.held.end > alarm.at => age < past.month.grace,
-            Some(run) => run.is_success || !is_late && own.len() < fewest_attempts,
+            Some(run) => run.is_success || !is_late && past.used_attempts(run) < fewest_attempts,
             None => {
+                // The record does not tell for long for which time a run was that has died.
+                let is_during = |run: &Attempt| {
+                    run.time < alarm.time
+                        && run.held.contains(&alarm.time)
+                        && (run.is_success || run.held.start.after(MARGIN) <= alarm.time)
+                };
                 let is_paused = past.log.pauses.iter().any(|pause| {
                     pause.contains(&alarm.time) && past.month.era(pause.start) == past.month.era(alarm.at)
                 });
-                !is_late || is_paused || runs.iter().any(|run| run.time < alarm.time && run.held.contains(&alarm.time))
+                !is_late || is_paused || runs.iter().any(is_during)
             }
         }
     };
     past.log.alarms.iter().find(is_false).map(|alarm| alarm.at)
 }
 
+/// An attempt that hangs raises the alarm even if a new schedule no longer has its time.
 fn unlisted_alarm(past: Past) -> Option<Timestamp> {
     let has_failed = |alarm: &Alarm| {
         past.attempts_until(alarm.at)
             .iter()
             .any(|run| run.time == alarm.time && !run.is_success && run.held.end <= alarm.at)
     };
-    past.log.alarms.iter().find(|alarm| !alarm.was_listed && !has_failed(alarm)).map(|alarm| alarm.at)
+    past.log
+        .alarms
+        .iter()
+        .find(|alarm| !alarm.was_listed && !has_failed(alarm) && alarm.reason != Reason::Running)
+        .map(|alarm| alarm.at)
 }
 
 fn repeated_alarm(past: Past) -> Option<Timestamp> {

@@ -25,6 +25,8 @@ pub(super) struct Log {
     pub(super) errors: Vec<(Timestamp, usize)>,
     /// When a look for the alarm has found an outage or a loss, so that its host looks at the job again.
     pub(super) repeated_looks: Vec<(Timestamp, usize)>,
+    /// When a loop has found that the store has lost the job. That has an alarm of its own.
+    pub(super) noticed_losses: Vec<Timestamp>,
     /// The kinds of events that have occurred.
     pub(super) kinds: BTreeSet<&'static str>,
 }

@@ -99,7 +99,7 @@ impl<'a> Past<'a> {
     }
 
     /// Returns the number of an attempt. Attempts for a time that an edit has moved count, too.
-    fn used_attempts(self, attempt: &Attempt) -> usize {
+    pub(super) fn used_attempts(self, attempt: &Attempt) -> usize {
         let times = self.times(self.stint(attempt.stint));
         self.attempts_until(attempt.held.start)
             .iter()

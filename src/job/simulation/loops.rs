@@ -282,8 +282,12 @@ impl<'a> Loops<'a> {
         if is_agenda_due {
             self.look(stint, agenda);
         }
+        if self.hosts[host].run.is_some() {
+            watcher.lookout.expect_run(now);
+        }
         if is_lost {
             self.log.kinds.insert("noticed loss");
+            self.log.noticed_losses.push(self.store.now);
             agenda.look_at(now);
         }
         if self.is_down() {
