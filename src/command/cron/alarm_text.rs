@@ -57,9 +57,9 @@ pub(super) fn of_fault(job: &Job, state: JobState, fault: Fault) -> String {
 /// Returns the end of the `output` of a job, without secrets.
 pub(super) fn of_output(output: &[u8]) -> String {
     // An alarm has more readers than a log, so this also hides the job's own secrets. In a longer text, all from a URL up to
-    // the last '@' would count as a login.
-    let words = output.split_inclusive(u8::is_ascii_whitespace);
-    let text = plain(&words.map(|word| output::without_secrets(&String::from_utf8_lossy(word))).collect::<String>());
+    // an '@' in a later line would count as a login.
+    let text = String::from_utf8_lossy(output);
+    let text = plain(&text.lines().map(|line| output::without_secrets(line) + "\n").collect::<String>());
     let start = (text.len().saturating_sub(MAX_OUTPUT)..text.len()).find(|start| text.is_char_boundary(*start));
     // The cut may have moved a tilde to the start of a line.
     plain(&text[start.unwrap_or_default()..])
