@@ -28,7 +28,7 @@ pub(crate) struct Lookout {
     known: Known,
     /// The last failed attempt of this loop.
     own_failure: Option<Fence>,
-    /// The last alarm of this loop. The store may not have got its marks.
+    /// The last alarm of this loop, with its moment by the host's clock. The store may not have got its marks.
     sent: Sent,
     /// [`Known::outage`] by the host's clock, until the next look.
     outage: Option<(Timestamp, Timestamp)>,
@@ -42,6 +42,8 @@ struct Known {
     due: Option<Timestamp>,
     /// Up to this moment, a time without an attempt is excused. The record soon forgets why.
     excused_until: Timestamp,
+    /// The times up to this one were settled before the store lost data, whatever it says now.
+    lost_until: Timestamp,
     /// The start and the end of the last outage that has had its own alarm.
     outage: (Timestamp, Timestamp),
     /// The last attempt, and the last one whose run has died.
@@ -162,14 +164,14 @@ impl Lookout {
         self.outage = Some((began, now));
     }
 
-    /// Returns whether the store has lost the job or its last success since the last look. The times until now are then excused.
+    /// Returns whether the store has lost the job or its last success since the last look.
     pub(crate) fn find_loss(&mut self, job: JobState) -> bool {
         let Some(old) = self.known.record.filter(|old| old.forgotten >= job.record.forgotten) else { return false };
         // Another host may have stored the schedule again, and run the job.
         let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
         let is_lost = job.schedule().is_none() || old.fence.is_some_and(is_new) || last_success(job) < old.success;
         if is_lost {
-            self.known.excused_until = job.now;
+            self.known.lost_until = self.known.due.map_or(job.now, |due| due.moved(-1).min(job.now));
         }
         is_lost
     }
@@ -194,7 +196,9 @@ impl Lookout {
             return (Sighting { known, wait: None }, None);
         };
         let stored = Sent::of(job);
-        let sent = if self.sent.time > stored.time && !job.is_far_ahead(self.sent.at) { self.sent } else { stored };
+        let own = Sent { at: by_store(self.sent.at, clocks), ..self.sent };
+        let mut sent = if own.time > stored.time && !job.is_far_ahead(own.time) { own } else { stored };
+        sent.time = sent.time.max(known.lost_until);
         known.excused_until = known.excused_until.max(faults.excused_until(sent.time));
         known.due = faults.first_after(sent.time);
 
@@ -240,6 +244,7 @@ impl Lookout {
         let mut known = self.known;
         known.first_look = Some(known.first_look.map_or(job.now, |first| first.min(job.now)));
         known.due = None;
+        known.lost_until = known.lost_until.min(job.now);
         known.started = Started::last(job);
         let mut attempts = known.started.into_iter().chain(self.known.started);
         known.dead = attempts.find(|started| started.has_died(job.record)).or(known.dead);
@@ -249,15 +254,19 @@ impl Lookout {
         known.excused_until =
             refusals.chain([known.excused_until]).filter(|at| *at <= job.now).max().unwrap_or_default();
         if let Some((began, ended)) = self.outage {
-            let by_store = |moment| job.now.before(clocks.host.since(moment));
             // The store may have failed a while before the loop asked it.
-            known.outage = (by_store(began).before(INTERVAL), by_store(ended));
+            known.outage = (by_store(began, clocks).before(INTERVAL), by_store(ended, clocks));
         }
         let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
         known.record =
             job.schedule().map(|_| Trace { fence, success: last_success(job), forgotten: job.record.forgotten });
         known
     }
+}
+
+/// Converts a past moment of the host's clock to the store's.
+fn by_store(moment: Timestamp, clocks: Clocks) -> Timestamp {
+    clocks.store.before(clocks.host.distance(moment))
 }
 
 fn last_success(job: JobState) -> Option<Fence> {
