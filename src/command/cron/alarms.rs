@@ -26,7 +26,7 @@ const DELAYS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(3600
 /// The delay after another host had the lock.
 const BUSY_DELAY: Duration = Duration::from_secs(5);
 
-/// How many alarms for jobs are on their way at once. Each has a connection to the store.
+/// How many alarms for jobs are on their way to one command at once. Each has a connection to the store.
 const MAX_PROCESSES: usize = 8;
 
 /// How long the store may fail before that is an alarm.
@@ -123,7 +123,8 @@ impl Letter {
         if let Some(receipt) = process.receive() {
             return Some(receipt);
         }
-        let why = if process.channel().is_none() {
+        let is_stuck = process.channel().is_some();
+        let why = if !is_stuck {
             "its process has died"
         } else if deadline.left().is_zero() {
             process.kill();
@@ -131,7 +132,7 @@ impl Letter {
         } else {
             return None;
         };
-        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: false })
+        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: is_stuck })
     }
 
     fn fail(&mut self, why: &str) {
@@ -264,26 +265,31 @@ impl Alarms {
     }
 
     /// Starts a process for each letter whose delay is over.
-    pub(super) fn send(&mut self, jobs: &Jobs, mut manner: Manner) {
+    pub(super) fn send<'a>(&mut self, jobs: &'a Jobs, mut manner: Manner) {
         let now = host_time();
         manner.may_log_in &= !self.has_store_failed;
-        let mut running = self.letters.iter().filter(|letter| letter.process.is_some()).count();
+        let job_of =
+            |letter: &Letter| jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key));
+        let command_of = |job: &'a Job| job.alarm.as_ref().map(|alarm| &alarm.command);
+        let mut running: Vec<_> =
+            self.letters.iter().filter(|it| it.process.is_some()).filter_map(job_of).map(command_of).collect();
         self.letters.retain_mut(|letter| {
-            let is_delayed = !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now());
-            let has_no_room = running >= MAX_PROCESSES && matches!(letter.subject, Subject::Job { .. });
-            if letter.process.is_some() || is_delayed || has_no_room {
+            if letter.process.is_some() || !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now())
+            {
                 return true;
             }
-            let Some(job) = jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key)) else {
-                return false;
-            };
+            let Some(job) = job_of(letter) else { return false };
+            let is_full = running.iter().filter(|command| **command == command_of(job)).count() >= MAX_PROCESSES;
+            if is_full && matches!(letter.subject, Subject::Job { .. }) {
+                return true;
+            }
             match alarm_process::start(jobs, job, letter, manner) {
                 Ok(process) => {
                     letter.process = Some((process, BootInstant::now().after(alarm_process::longest_life(jobs))));
                 }
                 Err(error) => letter.fail(&format!("cannot start a process: {error}")),
             }
-            running += 1;
+            running.push(command_of(job));
             true
         });
     }
@@ -302,7 +308,11 @@ impl Alarms {
                 continue;
             };
             letter.process = None;
-            self.has_store_failed |= has_store_failed;
+            if has_store_failed && let Some(lookout) = self.lookouts.get_mut(&letter.keys[0]) {
+                // The looks tell when the store works again.
+                lookout.look_after(Duration::ZERO, host_time());
+                self.has_store_failed = true;
+            }
             match delivery {
                 Delivery::Sent => self.finish(&letter, true),
                 Delivery::Needless => self.finish(&letter, false),

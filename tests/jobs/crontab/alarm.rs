@@ -92,14 +92,17 @@ fn keys_and_output_reach_the_alarm_as_plain_text(store: &Store) {
     let key = "a'b;$(touch${IFS}bad)";
     store.run(&["run", key, &yearly(), "--", "false"]).is(1, "", "");
     let schedule = yearly().replace("--schedule=", "");
-    let command = r"seq 5000; echo get https://a.example/b; echo lost; echo ask ops@a.example; printf '~!touch bad\n.\n\033[2J\377\t%s\n' $DATABASE; exit 1".replace('%', "\\%");
+    let command = r#"seq 5000; echo "password='my s3cret'"; echo get https://a.example/b; echo lost; echo ask ops@a.example; printf '~!touch bad\n.\n\033[2J\377\t%s\n' $DATABASE; exit 1"#.replace('%', "\\%");
     let job = format!("# dlock: \"{key}\" --attempts 2 --retry-after 0\n{schedule} {command}\n");
     write(store, &format!("{ALARM}DATABASE=redis://me:s3cret@host\n{job}"));
     let running = Loop::start(store, &["--no-prefix"]);
     let alarm = await_alarm(store, 1);
     let (head, output) = alarm.split_once("The end of its output:\n").expect("it has output");
     assert_has(head, &[&format!("overdue {key} "), "--run \"a'b;\"'$(touch${IFS}bad)'\n"]);
-    assert_has(output, &["\n5000\nget https://a.example/b\nlost\nask ops@a.example\n ~!touch bad\n .\n", "\u{fffd}\t"]);
+    assert_has(
+        output,
+        &["\n5000\n(hidden)\nget https://a.example/b\nlost\nask ops@a.example\n ~!touch bad\n .\n", "\u{fffd}\t"],
+    );
     assert!(
         (4000..=4097).contains(&output.len()) && !output.contains(['\x1b']) && !output.contains("s3cret"),
         "{output}"
@@ -388,8 +391,13 @@ fn a_store_that_is_back_at_a_backup_is_a_loss_and_no_missed_time(store: &Store) 
     hosts.set("09:00");
     // Only the jobs that are due get a look, and 'd' has lost nothing.
     running.await_log("'d' has succeeded");
-    WallClock::set(store, "2025-03-02T03:00:00Z".parse().expect("a time"));
+    let set = |time: &str| WallClock::set(store, format!("2025-03-02T{time}:00Z").parse().expect("a time"));
+    assert!(hosts.run(&["acquire", "a", "--ttl", "23h"]).status.success());
+    set("03:00");
     assert_has(&await_alarm(store, 1), &["lost dlock@web1 |", "has lost: 'a', 'b', 'c'\n"]);
+    // A time that is missed after the loss still counts.
+    set("03:11");
+    assert_has(&await_alarm(store, 2), &["overdue a 2025-03-02T03:00"]);
 }
 
 #[test(quick(file))]
