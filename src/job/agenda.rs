@@ -35,6 +35,8 @@ pub(crate) struct Agenda {
     latest: Option<Occurrence>,
     /// The last attempt or success that the loop has seen. It outlasts a clock that is set back and forth.
     seen: Option<Seen>,
+    /// The last attempt that the loop has found gone. A clock that is set back may return to its time after a later attempt.
+    lost: Option<Seen>,
     /// The scheduled time of the last finding.
     looked_for: Option<Timestamp>,
     /// The last scheduled time for which the loop has stopped asking.
@@ -92,7 +94,16 @@ pub(crate) enum Notice {
 impl Agenda {
     /// Returns the agenda of a schedule that is loaded `now`. Its first look stores the schedule.
     pub(crate) const fn new(now: Timestamp) -> Self {
-        Self { loaded_at: now, now, latest: None, seen: None, looked_for: None, given_up: None, next_look: Some(now) }
+        Self {
+            loaded_at: now,
+            now,
+            latest: None,
+            seen: None,
+            lost: None,
+            looked_for: None,
+            given_up: None,
+            next_look: Some(now),
+        }
     }
 
     /// Returns when to look at the record next. At the latest, that is the next scheduled time.
@@ -137,6 +148,7 @@ impl Agenda {
         let attempt = finding.attempt.map(|fence| Seen { time: finding.time, is_lost: false, fence });
         self.forget_future(finding.store_time);
         self.seen = self.seen.max(attempt).max(finding.lost);
+        self.lost = finding.lost.or(self.lost);
         self.given_up = finding.next_look.map_or(Some(finding.time), |_| self.given_up);
         self.looked_for = Some(finding.time);
         if self.latest.is_some_and(|latest| latest.time == finding.time) {
@@ -153,7 +165,7 @@ impl Agenda {
     /// That attempt has replaced all that was known about the present time. So the job counts as just loaded.
     fn forget_future(&mut self, store_time: Timestamp) {
         if self.seen.take_if(|seen| seen.time.since(store_time) > MAX_AHEAD).is_some() {
-            self.loaded_at = self.now;
+            (self.loaded_at, self.lost) = (self.now, None);
         }
     }
 
@@ -190,6 +202,7 @@ impl Agenda {
 
         self.forget_future(clocks.store);
         let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
+        let lost = lost.or(self.lost.filter(|lost| lost.time == time));
         if lost.is_some() || time <= self.loaded_at {
             let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
             if lost.is_some() || !is_open(job, timetable, &schedule, time) {
