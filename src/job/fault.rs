@@ -163,6 +163,13 @@ impl<'a> Faults<'a> {
         let since = since.moved(1);
         let failure = self.last_failure.filter(|end| end.at >= time);
         let mut fault = Fault { time, reason, since, failure, ended: None };
+        // Only the last start has its number in the record. It also tells whether the job was overdue before.
+        if let Some(end) = failure.filter(|end| end.at < since)
+            && time >= self.due
+            && self.job.open_starts().is_some_and(|starts| starts.was_overdue && starts.time > time)
+        {
+            (fault.since, fault.reason) = (end.at, Reason::Attempts);
+        }
         let Some(index) = self.ends.iter().rposition(|end| end.time == time) else {
             // A running attempt makes up for the times before it, unless the job has been failing.
             let is_made_up = self.running.is_some() && failure.is_none();
@@ -176,7 +183,7 @@ impl<'a> Faults<'a> {
             fault.ended = Some(self.ends[index..].iter().find(|end| end.event.is_success())?.event.at);
         }
         fault.failure = failure.filter(|_| fault.ended.is_none()).or(Some(end));
-        fault.since = since.max(end.at);
+        fault.since = fault.since.max(end.at);
         if self.limits.are_used_up(number) {
             (fault.since, fault.reason) = (end.at, Reason::Attempts);
         }

@@ -28,7 +28,7 @@ pub(crate) struct Lookout {
     known: Known,
     /// The last failed attempt of this loop.
     own_failure: Option<Fence>,
-    /// The last alarm of this loop, with its moment by the host's clock. The store may not have got its marks.
+    /// The last alarm of this loop. The store may not have got its marks.
     sent: Sent,
     /// [`Known::outage`] by the host's clock, until the next look.
     outage: Option<(Timestamp, Timestamp)>,
@@ -38,6 +38,8 @@ pub(crate) struct Lookout {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Known {
     first_look: Option<Timestamp>,
+    /// The last look, by the clocks of the host and of the store.
+    last_look: (Timestamp, Timestamp),
     /// The first scheduled time without a success or an alarm.
     due: Option<Timestamp>,
     /// Up to this moment, a time without an attempt is excused. The record soon forgets why.
@@ -154,7 +156,8 @@ impl Lookout {
     /// Notes that the alarm for a scheduled `time` needs no further try.
     pub(crate) fn delivered(&mut self, time: Timestamp, was_sent_here: bool, now: Timestamp) {
         if was_sent_here {
-            self.sent = Sent { time, at: now };
+            let (host, store) = self.known.last_look;
+            self.sent = Sent { time, at: store.after(now.since(host)) };
         }
         self.look_after(INTERVAL, now);
     }
@@ -196,8 +199,8 @@ impl Lookout {
             return (Sighting { known, wait: None }, None);
         };
         let stored = Sent::of(job);
-        let own = Sent { at: by_store(self.sent.at, clocks), ..self.sent };
-        let mut sent = if own.time > stored.time && !job.is_far_ahead(own.time) { own } else { stored };
+        let own = self.sent;
+        let mut sent = if own.time > stored.time && !job.is_far_ahead(own.at) { own } else { stored };
         sent.time = sent.time.max(known.lost_until);
         known.excused_until = known.excused_until.max(faults.excused_until(sent.time));
         known.due = faults.first_after(sent.time);
@@ -243,6 +246,7 @@ impl Lookout {
     fn remember(&self, job: JobState, clocks: Clocks) -> Known {
         let mut known = self.known;
         known.first_look = Some(known.first_look.map_or(job.now, |first| first.min(job.now)));
+        known.last_look = (clocks.host, job.now);
         known.due = None;
         known.lost_until = known.lost_until.min(job.now);
         known.started = Started::last(job);
@@ -254,19 +258,15 @@ impl Lookout {
         known.excused_until =
             refusals.chain([known.excused_until]).filter(|at| *at <= job.now).max().unwrap_or_default();
         if let Some((began, ended)) = self.outage {
+            let by_store = |moment| job.now.before(clocks.host.since(moment));
             // The store may have failed a while before the loop asked it.
-            known.outage = (by_store(began, clocks).before(INTERVAL), by_store(ended, clocks));
+            known.outage = (by_store(began).before(INTERVAL), by_store(ended));
         }
         let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
         known.record =
             job.schedule().map(|_| Trace { fence, success: last_success(job), forgotten: job.record.forgotten });
         known
     }
-}
-
-/// Converts a past moment of the host's clock to the store's.
-fn by_store(moment: Timestamp, clocks: Clocks) -> Timestamp {
-    clocks.store.before(clocks.host.distance(moment))
 }
 
 fn last_success(job: JobState) -> Option<Fence> {

@@ -58,7 +58,8 @@ fn missing_alarm(past: Past, time: Timestamp, since: Timestamp) -> Option<Timest
     // A host with another schedule or other limits may store those, and the job is then no longer overdue.
     let contacts = past.log.contacts.iter().filter(|contact| span.contains(&contact.at));
     let stints: Vec<&Stint> = contacts.map(|contact| &past.log.stints[contact.stint]).collect();
-    let is_kept = stints.iter().all(|it| past.month.schedules[it.schedule].has(time) && it.limits == stints[0].limits);
+    let is_same = |stint: &&Stint| (stint.schedule, stint.limits) == (stints[0].schedule, stints[0].limits);
+    let is_kept = stints.iter().all(|stint| is_same(stint) && past.month.schedules[stint.schedule].has(time));
     (is_kept && is_watched(past, time, &(since.moved(-1)..deadline))).then_some(deadline)
 }
 
@@ -89,8 +90,10 @@ fn false_alarm(past: Past) -> Option<Timestamp> {
     let fewest_attempts = past.log.stints.iter().map(attempts).min()?;
     let is_false = |alarm: &&Alarm| {
         let age = alarm.at.since(alarm.time);
-        let is_late = age >= shortest_window.min(past.month.grace);
         let runs = past.attempts_until(alarm.at);
+        // No attempt follows for a time once a later one has started.
+        let is_replaced = alarm.was_listed && runs.last().is_some_and(|run| run.time > alarm.time);
+        let is_late = is_replaced || age >= shortest_window.min(past.month.grace);
         let own: Vec<_> = runs.iter().filter(|run| run.time == alarm.time).collect();
         match own.last() {
             Some(run) if run.held.end > alarm.at => age < past.month.grace,
