@@ -163,12 +163,12 @@ impl<'a> Faults<'a> {
         let since = since.moved(1);
         let failure = self.last_failure.filter(|end| end.at >= time);
         let mut fault = Fault { time, reason, since, failure, ended: None };
-        // Only the last start has its number in the record. It also tells whether the job was overdue before.
-        if let Some(end) = failure.filter(|end| end.at < since)
-            && time >= self.due
-            && self.job.open_starts().is_some_and(|starts| starts.was_overdue && starts.time > time)
-        {
-            (fault.since, fault.reason) = (end.at, Reason::Attempts);
+        let starts = self.job.open_starts().filter(|starts| self.due <= time && time < starts.time);
+        match (starts.map(|starts| starts.was_overdue), failure) {
+            // Only the last start has its number in the record. It also tells whether the job was overdue before.
+            (Some(true), Some(end)) if end.at < since => (fault.since, fault.reason) = (end.at, Reason::Attempts),
+            (Some(false), _) if self.running.is_some() => fault.since = since.max(self.due.after(self.grace).moved(1)),
+            _ => {}
         }
         let Some(index) = self.ends.iter().rposition(|end| end.time == time) else {
             // A running attempt makes up for the times before it, unless the job has been failing.
