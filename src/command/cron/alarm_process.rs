@@ -18,16 +18,17 @@ use serde::{Deserialize, Serialize};
 use super::alarms::{Letter, Subject};
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
+use super::runs::set_variables;
 use super::{fork, probe};
 use crate::codes::log_error;
-use crate::command::lease::acquire::{effective_ttl, new_id, plain_request};
+use crate::command::lease::acquire::{effective_ttl, hidden_request, new_id};
 use crate::command::retry;
 use crate::command::view::messages;
 use crate::config;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{JobState, Sent};
-use crate::model::{AcquireResult, Details, JobNote, Key, Terms, Timestamp, WaitMode};
+use crate::model::{AcquireResult, JobNote, Key, Timestamp, WaitMode};
 use crate::store::Store;
 use crate::{output, signal};
 
@@ -104,10 +105,7 @@ impl Alarm<'_> {
         let settings = &self.jobs.settings;
         let store = &*probe::open_again(settings)?;
         let lock = Key::of_alarm(&self.job.key);
-        let mut request = plain_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
-        // An older version may have paused all keys.
-        let terms = Terms { ignore_pause: true, ..Terms::default() };
-        request.info = request.info.with_details(&Details { terms, ..Details::default() });
+        let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
         let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
             Ok(AcquireResult::Granted(_)) => {
                 let result = self.send_unless_sent(store, time);
@@ -186,12 +184,7 @@ impl Alarm<'_> {
             Subject::Job { time, .. } => (job.key.to_string(), job.timetable().calendar.format(time)),
             _ => (format!("dlock@{}", config::info(None, None).host), String::new()),
         };
-        for (name, value) in jobs.settings.for_command() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        set_variables(&mut command, jobs.settings.for_command());
         command.env("DLOCK_KEY", key).env("DLOCK_SCHEDULED", scheduled).env("DLOCK_REASON", letter.subject.word());
         Ok(command)
     }

@@ -1,5 +1,6 @@
 //! The processes that the loop has started for its jobs, as the loop sees them.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt as _;
@@ -54,12 +55,7 @@ impl Runs {
         // An upgrade may have replaced the file of the program. This path still has the version that knows the messages.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("dlock").args(job.arguments(&further.into_iter().flatten().collect::<Vec<_>>()));
-        for (name, value) in jobs.settings.for_dlock() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        set_variables(&mut command, jobs.settings.for_dlock());
         command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| slips::OF_JOB.contains(name)));
         // The loop waits for all its children in one place, because it may be process 1.
         let pid = Pid::from_raw(command.env(MARKER, "0").stdin(other_end).spawn()?.id().cast_signed());
@@ -129,5 +125,15 @@ impl Process {
         let _ = sys::kill(self.pid, signal as i32);
         // A stopped process would never end.
         let _ = sys::kill(self.pid, Signal::SIGCONT as i32);
+    }
+}
+
+/// Gives a command these variables, and removes those without a value.
+pub(super) fn set_variables(command: &mut Command, variables: impl Iterator<Item = (String, Option<OsString>)>) {
+    for (name, value) in variables {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
     }
 }

@@ -10,7 +10,7 @@ use crate::command::lease::acquire;
 use crate::command::retry;
 use crate::config::settings::Settings;
 use crate::holder::{self, REQUEST_TIMEOUT};
-use crate::model::{AcquireRequest, AcquireResult, Details, Key, Renewed, Terms, WAITER_TTL, WaitMode};
+use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
 use crate::store::diagnosis::Finding;
 use crate::store::{self, ErrorKind, OpenMode, Store, StoreError, WaitFor};
 use crate::url_scheme::Scheme;
@@ -114,11 +114,7 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
 
 fn request(ttl: Duration, patience: WaitMode) -> Result<AcquireRequest, StoreError> {
     let lease = holder::new_lease_id().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
-    let mut request = acquire::plain_request(lease, ttl, patience);
-    // An older version may have paused all keys.
-    let terms = Terms { ignore_pause: true, ..Terms::default() };
-    request.info = request.info.with_details(&Details { terms, ..Details::default() });
-    Ok(request)
+    Ok(acquire::hidden_request(lease, ttl, patience))
 }
 
 impl Trial<'_> {

@@ -67,6 +67,16 @@ pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience:
     }
 }
 
+/// Returns [`plain_request`] for a hidden key. It ignores pauses, because an older version may have paused all keys.
+pub(in crate::command) fn hidden_request(lease: LeaseId, ttl: Duration, patience: WaitMode) -> AcquireRequest {
+    let request = plain_request(lease, ttl, patience);
+    let terms = model::Terms { ignore_pause: true, ..model::Terms::default() };
+    AcquireRequest {
+        info: request.info.with_details(&model::Details { terms, ..model::Details::default() }),
+        ..request
+    }
+}
+
 /// Returns a request for a new lease that no `dlock run` renews.
 pub(in crate::command) fn new_request(
     options: &RequestOptions,
