@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, setsid};
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{Letter, Subject};
+use super::alarms::{Notification, Subject};
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
 use super::runs::set_variables;
@@ -58,7 +58,7 @@ pub(super) struct Receipt {
 
 /// How to send an alarm.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct SendOptions {
     pub(super) has_prefix: bool,
     /// Whether to try the store. A server may lock an account after a few refused logins.
     pub(super) may_log_in: bool,
@@ -69,14 +69,19 @@ pub(super) fn longest_life(jobs: &Jobs) -> Duration {
     jobs.settings.store_timeout.value.saturating_mul(4).saturating_add(MAX_RUN * 2)
 }
 
-/// Forks the process that hands a `letter` to the alarm command of a `job`.
-pub(super) fn start(jobs: &Jobs, job: &Job, letter: &Letter, manner: Manner) -> io::Result<fork::Child> {
+/// Forks the process that hands a `notification` to the alarm command of a `job`.
+pub(super) fn start(
+    jobs: &Jobs,
+    job: &Job,
+    notification: &Notification,
+    options: SendOptions,
+) -> io::Result<fork::Child> {
     fork::start(c"lock-alarm", |send: &dyn Fn(Receipt)| {
         // Ctrl-C at a terminal must reach only the loop. This fails only for the leader of a group.
         let _ = setsid();
-        let mut alarm = Alarm { jobs, job, letter, has_prefix: manner.has_prefix, output: None };
-        let shared = match letter.subject {
-            Subject::Job { time, .. } if manner.may_log_in => Some(alarm.send_once(time)),
+        let mut alarm = Alarm { jobs, job, notification, has_prefix: options.has_prefix, output: None };
+        let shared = match notification.subject {
+            Subject::Job { time, .. } if options.may_log_in => Some(alarm.send_once(time)),
             _ => None,
         };
         let has_store_failed = matches!(shared, Some(Err(_)));
@@ -93,7 +98,7 @@ pub(super) fn start(jobs: &Jobs, job: &Job, letter: &Letter, manner: Manner) -> 
 struct Alarm<'a> {
     jobs: &'a Jobs,
     job: &'a Job,
-    letter: &'a Letter,
+    notification: &'a Notification,
     has_prefix: bool,
     output: Option<JobOutput>,
 }
@@ -172,20 +177,23 @@ impl Alarm<'_> {
     }
 
     fn command(&self, has_succeeded: bool) -> io::Result<Command> {
-        let Self { jobs, job, letter, .. } = *self;
+        let Self { jobs, job, notification, .. } = *self;
         // With a pipe, a command that reads nothing would block this process.
         let mut input = File::from(memfd_create(c"alarm", MFdFlags::MFD_CLOEXEC)?);
-        input.write_all(letter.text(has_succeeded).as_bytes())?;
+        input.write_all(notification.text(has_succeeded).as_bytes())?;
         input.rewind()?;
         let mut command = Command::new(&job.command[0]);
         command.arg("-c").args(job.alarm.as_ref().map(|alarm| &alarm.command)).stdin(input).process_group(0);
         command.envs(jobs.variables_of(job));
-        let (key, scheduled) = match letter.subject {
+        let (key, scheduled) = match notification.subject {
             Subject::Job { time, .. } => (job.key.to_string(), job.timetable().calendar.format(time)),
             _ => (format!("dlock@{}", config::info(None, None).host), String::new()),
         };
         set_variables(&mut command, jobs.settings.for_command());
-        command.env("DLOCK_KEY", key).env("DLOCK_SCHEDULED", scheduled).env("DLOCK_REASON", letter.subject.word());
+        command
+            .env("DLOCK_KEY", key)
+            .env("DLOCK_SCHEDULED", scheduled)
+            .env("DLOCK_REASON", notification.subject.word());
         Ok(command)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::alarm_process::{self, Delivery, Manner, Receipt};
+use super::alarm_process::{self, Delivery, Receipt, SendOptions};
 use super::alarm_text::Sender;
 use super::job_process::Attempt;
 use super::jobs::{Job, Jobs};
@@ -44,7 +44,7 @@ pub(super) struct Alarms {
     lookouts: BTreeMap<Key, Lookout>,
     /// The end of the output of each job's last failed attempt on this host.
     outputs: BTreeMap<Key, (Fence, String)>,
-    letters: Vec<Letter>,
+    pending: Vec<Notification>,
     /// The jobs that the store has lost, and when the search for further ones ends.
     lost: Option<(BTreeSet<Key>, BootInstant)>,
     is_file_broken: bool,
@@ -71,7 +71,7 @@ pub(super) enum Subject {
 }
 
 /// An alarm that has yet to be sent.
-pub(super) struct Letter {
+pub(super) struct Notification {
     pub(super) subject: Subject,
     /// The jobs that it is about. It goes to the present command of the first one that still has an alarm.
     keys: Vec<Key>,
@@ -96,7 +96,7 @@ impl Subject {
     }
 }
 
-impl Letter {
+impl Notification {
     fn new(subject: Subject, keys: Vec<Key>, facts: String) -> Self {
         let (remedy, output, backoff) = Default::default();
         Self { subject, keys, facts, remedy, output, backoff, not_before: None, process: None }
@@ -123,8 +123,8 @@ impl Letter {
         if let Some(receipt) = process.receive() {
             return Some(receipt);
         }
-        let is_stuck = process.channel().is_some();
-        let why = if !is_stuck {
+        let is_alive = process.channel().is_some();
+        let why = if !is_alive {
             "its process has died"
         } else if deadline.left().is_zero() {
             process.kill();
@@ -132,7 +132,7 @@ impl Letter {
         } else {
             return None;
         };
-        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: is_stuck })
+        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: is_alive })
     }
 
     fn fail(&mut self, why: &str) {
@@ -147,7 +147,7 @@ impl Alarms {
             sender,
             lookouts: BTreeMap::new(),
             outputs: BTreeMap::new(),
-            letters: Vec::new(),
+            pending: Vec::new(),
             lost: None,
             is_file_broken: false,
             has_store_failed: false,
@@ -168,7 +168,7 @@ impl Alarms {
         self.outputs.retain(|key, _| self.lookouts.contains_key(key));
         self.is_file_broken = false;
         if is_edit {
-            self.letters.iter_mut().for_each(|letter| letter.backoff = Backoff::default());
+            self.pending.iter_mut().for_each(|notification| notification.backoff = Backoff::default());
         }
     }
 
@@ -194,11 +194,11 @@ impl Alarms {
         self.has_store_failed = false;
         lookout.learn(report.sighting, host_time());
         if let Some((subject @ Subject::Job { reason, failure, .. }, facts)) = report.alarm {
-            let mut letter = Letter::new(subject, vec![job.key.clone()], facts);
-            letter.remedy = self.sender.remedy(job, reason);
+            let mut notification = Notification::new(subject, vec![job.key.clone()], facts);
+            notification.remedy = self.sender.remedy(job, reason);
             let own = self.outputs.get(&job.key).filter(|(fence, _)| Some(*fence) == failure);
-            letter.output = own.map(|(_, output)| output.clone()).unwrap_or_default();
-            self.post(letter);
+            notification.output = own.map(|(_, output)| output.clone()).unwrap_or_default();
+            self.post(notification);
         }
         let is_first = report.is_lost && self.lost.is_none();
         if report.is_lost {
@@ -215,7 +215,7 @@ impl Alarms {
         let Some((lost, _)) = self.lost.take_if(|(_, end)| end.left().is_zero()) else { return };
         for keys in by_command(jobs.all.iter().filter(|job| lost.contains(&job.key))).into_values() {
             let facts = self.sender.of_loss(&keys);
-            self.post(Letter::new(Subject::Loss, keys, facts));
+            self.post(Notification::new(Subject::Loss, keys, facts));
         }
     }
 
@@ -224,7 +224,7 @@ impl Alarms {
         if !mem::replace(&mut self.is_file_broken, true) {
             for keys in by_command(jobs.all.iter()).into_values() {
                 let facts = self.sender.of_file(error, &keys);
-                self.post(Letter::new(Subject::File, keys, facts));
+                self.post(Notification::new(Subject::File, keys, facts));
             }
         }
     }
@@ -245,7 +245,7 @@ impl Alarms {
                 if !due.is_empty() && outage.alarmed.get(command).is_none_or(|at| now.distance(*at) >= REMINDER) {
                     outage.alarmed.insert(command.into(), now);
                     let facts = self.sender.of_outage(now.since(outage.since), &outage.message, &due);
-                    self.post(Letter::new(Subject::Store, due, facts));
+                    self.post(Notification::new(Subject::Store, due, facts));
                 }
                 for key in keys.iter().filter(|_| outage.alarmed.contains_key(command)) {
                     self.lookouts.entry(key.clone()).and_modify(|lookout| lookout.excuse_outage(outage.since, now));
@@ -254,40 +254,45 @@ impl Alarms {
         }
     }
 
-    /// Adds a letter. It takes the place and the delay of an unsent one of its kind about the same job.
-    fn post(&mut self, letter: Letter) {
-        let is_same = |old: &&mut Letter| old.subject.word() == letter.subject.word() && old.keys[0] == letter.keys[0];
-        match self.letters.iter_mut().find(is_same) {
-            None => self.letters.push(letter),
+    /// Adds a notification. It takes the place and the delay of an unsent one of its kind about the same job.
+    fn post(&mut self, notification: Notification) {
+        let is_same = |old: &&mut Notification| {
+            old.subject.word() == notification.subject.word() && old.keys[0] == notification.keys[0]
+        };
+        match self.pending.iter_mut().find(is_same) {
+            None => self.pending.push(notification),
             Some(old) if old.process.is_some() => {}
-            Some(old) => *old = Letter { backoff: old.backoff, not_before: old.not_before, ..letter },
+            Some(old) => *old = Notification { backoff: old.backoff, not_before: old.not_before, ..notification },
         }
     }
 
-    /// Starts a process for each letter whose delay is over.
-    pub(super) fn send<'a>(&mut self, jobs: &'a Jobs, mut manner: Manner) {
+    /// Starts a process for each notification whose delay is over.
+    pub(super) fn send<'a>(&mut self, jobs: &'a Jobs, mut options: SendOptions) {
         let now = host_time();
-        manner.may_log_in &= !self.has_store_failed;
-        let job_of =
-            |letter: &Letter| jobs.all.iter().find(|job| job.alarm.is_some() && letter.keys.contains(&job.key));
+        options.may_log_in &= !self.has_store_failed;
+        let job_of = |notification: &Notification| {
+            jobs.all.iter().find(|job| job.alarm.is_some() && notification.keys.contains(&job.key))
+        };
         let command_of = |job: &'a Job| job.alarm.as_ref().map(|alarm| &alarm.command);
         let mut running: Vec<_> =
-            self.letters.iter().filter(|it| it.process.is_some()).filter_map(job_of).map(command_of).collect();
-        self.letters.retain_mut(|letter| {
-            if letter.process.is_some() || !letter.backoff.is_over(now) || letter.not_before > Some(BootInstant::now())
+            self.pending.iter().filter(|it| it.process.is_some()).filter_map(job_of).map(command_of).collect();
+        self.pending.retain_mut(|notification| {
+            if notification.process.is_some()
+                || !notification.backoff.is_over(now)
+                || notification.not_before > Some(BootInstant::now())
             {
                 return true;
             }
-            let Some(job) = job_of(letter) else { return false };
+            let Some(job) = job_of(notification) else { return false };
             let is_full = running.iter().filter(|command| **command == command_of(job)).count() >= MAX_PROCESSES;
-            if is_full && matches!(letter.subject, Subject::Job { .. }) {
+            if is_full && matches!(notification.subject, Subject::Job { .. }) {
                 return true;
             }
-            match alarm_process::start(jobs, job, letter, manner) {
+            match alarm_process::start(jobs, job, notification, options) {
                 Ok(process) => {
-                    letter.process = Some((process, BootInstant::now().after(alarm_process::longest_life(jobs))));
+                    notification.process = Some((process, BootInstant::now().after(alarm_process::longest_life(jobs))));
                 }
-                Err(error) => letter.fail(&format!("cannot start a process: {error}")),
+                Err(error) => notification.fail(&format!("cannot start a process: {error}")),
             }
             running.push(command_of(job));
             true
@@ -296,44 +301,47 @@ impl Alarms {
 
     /// Returns whether an alarm is on its way.
     pub(super) fn is_sending(&self) -> bool {
-        self.letters.iter().any(|letter| letter.process.is_some())
+        self.pending.iter().any(|notification| notification.process.is_some())
     }
 
     /// Takes the results of the processes, and kills those that are stuck.
     pub(super) fn listen(&mut self) {
         let mut failed = Vec::new();
-        for mut letter in mem::take(&mut self.letters) {
-            let Some(Receipt { delivery, has_store_failed }) = letter.receipt() else {
-                self.letters.push(letter);
+        for mut notification in mem::take(&mut self.pending) {
+            let Some(Receipt { delivery, has_store_failed }) = notification.receipt() else {
+                self.pending.push(notification);
                 continue;
             };
-            letter.process = None;
-            if has_store_failed && let Some(lookout) = self.lookouts.get_mut(&letter.keys[0]) {
+            notification.process = None;
+            if has_store_failed && let Some(lookout) = self.lookouts.get_mut(&notification.keys[0]) {
                 // The looks tell when the store works again.
                 lookout.look_after(Duration::ZERO, host_time());
                 self.has_store_failed = true;
             }
             match delivery {
-                Delivery::Sent => self.finish(&letter, true),
-                Delivery::Needless => self.finish(&letter, false),
+                Delivery::Sent => self.finish(&notification, true),
+                Delivery::Needless => self.finish(&notification, false),
                 Delivery::Busy => {
-                    failed.push(Letter { not_before: Some(BootInstant::now().after(BUSY_DELAY)), ..letter });
+                    failed
+                        .push(Notification { not_before: Some(BootInstant::now().after(BUSY_DELAY)), ..notification });
                 }
                 Delivery::Failed(why) => {
-                    letter.fail(&why);
-                    failed.push(letter);
+                    notification.fail(&why);
+                    failed.push(notification);
                 }
             }
         }
-        // The other letters get their turn first.
-        self.letters.extend(failed);
+        // The other notifications get their turn first.
+        self.pending.extend(failed);
     }
 
-    fn finish(&mut self, letter: &Letter, was_sent_here: bool) {
+    fn finish(&mut self, notification: &Notification, was_sent_here: bool) {
         if was_sent_here {
-            tell(MessageCode::AlarmSent, &format!("{} is sent", letter.name()));
+            tell(MessageCode::AlarmSent, &format!("{} is sent", notification.name()));
         }
-        if let (Subject::Job { time, .. }, Some(lookout)) = (letter.subject, self.lookouts.get_mut(&letter.keys[0])) {
+        if let (Subject::Job { time, .. }, Some(lookout)) =
+            (notification.subject, self.lookouts.get_mut(&notification.keys[0]))
+        {
             lookout.delivered(time, was_sent_here, host_time());
         }
     }

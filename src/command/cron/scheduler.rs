@@ -9,7 +9,7 @@ use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::sys::wait::WaitPidFlag;
 
-use super::alarm_process::Manner;
+use super::alarm_process::SendOptions;
 use super::alarm_text::Sender;
 use super::alarms::{Alarms, Report};
 use super::ending::Ending;
@@ -282,7 +282,7 @@ impl Scheduler<'_> {
             self.alarms.end_search(&self.jobs);
         }
         self.alarms
-            .send(&self.jobs, Manner { has_prefix: self.options.has_prefix, may_log_in: !self.login.has_begun() });
+            .send(&self.jobs, SendOptions { has_prefix: self.options.has_prefix, may_log_in: !self.login.has_begun() });
     }
 
     /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
