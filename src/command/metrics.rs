@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use super::view::job_state;
 use super::view::key_filter::KeyFilter;
+use super::view::scan::Reader;
 use crate::cli::args;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
-use crate::store::OpenMode;
+use crate::store::{OpenMode, Reach};
 
 /// A metric with a value for each key.
 struct Family {
@@ -187,6 +188,9 @@ const JOB_FAMILIES: [Family; 4] = [
     },
 ];
 
+/// The metric with a value for each host that did not get a key.
+const REFUSALS: &str = "dlock_last_refusal_timestamp_seconds";
+
 /// Prints the metrics of all keys.
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
@@ -194,52 +198,71 @@ pub(super) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<Ex
     let grace = job_state::grace(metrics.grace.as_deref())?;
     let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
     let store = super::open(settings, OpenMode::Look)?;
-    let mut records = super::retry(settings, &*store, || filter.read(&*store)?.complete())?;
-    records.retain(|record| record.key != Key::pauses());
-    super::print(&text(&records, store.now(), grace))?;
+    let to_row = |record: Record| {
+        (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
+    };
+    let rows = filter.fold(Reader::new(settings, &*store), Reach::All, to_row)?.complete()?;
+    let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
+    for (index, family) in families(has_jobs).enumerate() {
+        let samples = rows.iter().filter_map(|row| Some(family.sample(&row.key, row.values.get(index)?.as_ref()?)));
+        super::print_parts([family.header()].into_iter().chain(samples))?;
+    }
+    let header = format!(
+        "# TYPE {REFUSALS} gauge\n# UNIT {REFUSALS} seconds\n# HELP {REFUSALS} When a run of this host last did not get \
+         the key, in Unix time.\n"
+    );
+    super::print_parts([&*header].into_iter().chain(rows.iter().map(|row| &*row.refusals)).chain(["# EOF\n"]))?;
     Ok(ExitStatus::OK)
 }
 
-/// Returns the metrics in the `OpenMetrics` format.
-fn text(records: &[Record], now: Timestamp, grace: Duration) -> String {
-    let mut text = String::new();
-    let has_jobs = records.iter().any(|record| record.schedule.is_some());
-    for Family { name, kind, help, value } in FAMILIES.iter().chain(JOB_FAMILIES.iter().filter(|_| has_jobs)) {
-        let (kind_name, suffix) = match kind {
-            Kind::Gauge | Kind::Seconds => ("gauge", ""),
-            Kind::Counter => ("counter", "_total"),
-        };
-        let _ = writeln!(text, "# TYPE {name} {kind_name}");
-        if *kind == Kind::Seconds {
-            let _ = writeln!(text, "# UNIT {name} seconds");
-        }
-        let _ = writeln!(text, "# HELP {name} {help}");
-        for record in records {
-            let value = match value(JobState::of(record, now).with_grace(grace)) {
-                Some(Value::Number(value)) => value.to_string(),
-                Some(Value::Micros(value)) => seconds(value),
-                None => continue,
-            };
-            let _ = writeln!(text, "{name}{suffix}{{key=\"{}\"}} {value}", escape(record.key.as_str()));
-        }
-    }
-    text + &refusals(records) + "# EOF\n"
+/// Returns the metrics of a key with or without a schedule.
+fn families(is_job: bool) -> impl Iterator<Item = &'static Family> {
+    FAMILIES.iter().chain(JOB_FAMILIES.iter().filter(move |_| is_job))
 }
 
-/// Returns when each key was last refused to a host, with the program and the reason.
-fn refusals(records: &[Record]) -> String {
-    let name = "dlock_last_refusal_timestamp_seconds";
-    let mut text = format!(
-        "# TYPE {name} gauge\n# UNIT {name} seconds\n# HELP {name} When a run of this host last did not get the key, in \
-         Unix time.\n"
-    );
-    for record in records {
-        for run in record.refused_runs() {
-            let program = run.info.program.as_deref().unwrap_or_default();
-            let labels = [("key", record.key.as_str()), ("host", &run.info.host), ("program", program)];
-            let labels = labels.map(|(name, value)| format!("{name}=\"{}\",", escape(value))).concat();
-            let _ = writeln!(text, "{name}{{{labels}reason=\"{}\"}} {}", escape(&run.reason), seconds(run.at.micros()));
-        }
+/// All metrics of one key. The output is in the order of the metrics, so it has to wait for the last key.
+struct Row {
+    /// The key as the value of a label.
+    key: String,
+    /// The values of its [`families`].
+    values: Box<[Option<Value>]>,
+    /// The lines of [`REFUSALS`].
+    refusals: Box<str>,
+}
+
+impl Row {
+    fn of(job: JobState) -> Self {
+        let values = families(job.schedule().is_some()).map(|family| (family.value)(job)).collect();
+        Self { key: escape(job.record.key.as_str()), values, refusals: refusals(job.record).into() }
+    }
+}
+
+impl Family {
+    fn header(&self) -> String {
+        let Self { name, help, .. } = self;
+        let kind = if self.kind == Kind::Counter { "counter" } else { "gauge" };
+        let unit = if self.kind == Kind::Seconds { format!("# UNIT {name} seconds\n") } else { String::new() };
+        format!("# TYPE {name} {kind}\n{unit}# HELP {name} {help}\n")
+    }
+
+    fn sample(&self, key: &str, value: &Value) -> String {
+        let suffix = if self.kind == Kind::Counter { "_total" } else { "" };
+        let value = match value {
+            Value::Number(value) => value.to_string(),
+            Value::Micros(value) => seconds(*value),
+        };
+        format!("{}{suffix}{{key=\"{key}\"}} {value}\n", self.name)
+    }
+}
+
+/// Returns when a key was last refused to each host, with the program and the reason.
+fn refusals(record: &Record) -> String {
+    let mut text = String::new();
+    for run in record.refused_runs() {
+        let program = run.info.program.as_deref().unwrap_or_default();
+        let labels = [("key", record.key.as_str()), ("host", &run.info.host), ("program", program)];
+        let labels = labels.map(|(name, value)| format!("{name}=\"{}\",", escape(value))).concat();
+        let _ = writeln!(text, "{REFUSALS}{{{labels}reason=\"{}\"}} {}", escape(&run.reason), seconds(run.at.micros()));
     }
     text
 }

@@ -153,6 +153,19 @@ fn print(text: &str) -> Result<(), ExitError> {
     output::print(text).map_err(|error| ExitError::os("cannot write to stdout", &error))
 }
 
+/// Prints a long text without joining its parts.
+fn print_parts(parts: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), ExitError> {
+    const BUFFER: usize = 64 << 10;
+    let mut text = String::new();
+    for part in parts {
+        text += part.as_ref();
+        if text.len() >= BUFFER {
+            print(&std::mem::take(&mut text))?;
+        }
+    }
+    print(&text)
+}
+
 /// Starts to receive signals. Returns the loop that waits for them, and the pending signal that ends dlock, if any.
 fn listen_to_signals() -> Result<(EventLoop, PendingSignal), ExitError> {
     let listening = EventLoop::new().and_then(|mut events| {

@@ -1,21 +1,23 @@
 //! `dlock overdue`: lists the jobs that have not succeeded for a scheduled time.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use serde_json::{Value, json};
 
 use super::view::job_state::{self, CATCH_UP, LastAttempt};
 use super::view::json::{SCHEMA, millis, schedule_json};
-use super::view::key_filter::KeyFilter;
+use super::view::key_filter::{KeyFilter, ReadResult};
+use super::view::scan::Reader;
 use super::view::{messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{log_error, log_warn};
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
-use crate::model::{Record, Timestamp, matches};
+use crate::model::{Key, Record, Timestamp, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
-use crate::store::OpenMode;
+use crate::store::{OpenMode, Reach};
 
 /// The columns of the table, which has a row for each job.
 const COLUMNS: [Column; 7] = [
@@ -46,12 +48,12 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
-    let found = super::retry(settings, &*store, || filter.read(&*store))?;
+    let if_job = |record: Record| record.schedule.is_some().then_some(record);
+    let ReadResult { records: jobs, gaps } = filter.fold(Reader::new(settings, &*store), Reach::Jobs, if_job)?;
     let now = store.now();
-    let jobs: Vec<&Record> = found.records.iter().filter(|record| record.schedule.is_some()).collect();
     // The job may be among the records that could not be read.
-    let keys = || jobs.iter().map(|job| &job.key).chain(found.unreadable.keys());
-    let is_unknown = |pattern: &&String| found.unseen.is_none() && !keys().any(|key| matches(pattern, key));
+    let keys = || jobs.iter().map(|job| &job.key).chain(gaps.unreadable.keys());
+    let is_unknown = |pattern: &&String| gaps.unseen.is_none() && !keys().any(|key| matches(pattern, key));
     let mut unknown: Vec<&String> = patterns.iter().filter(is_unknown).collect();
     // Without names, a store without jobs is no alarm.
     if overdue.keys.is_empty() && !unknown.is_empty() {
@@ -65,8 +67,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     for job in &jobs {
         messages::report_ignored_success(job, now);
     }
-    let late: Vec<&Record> =
-        jobs.into_iter().filter(|job| JobState::of(job, now).with_grace(grace).is_overdue()).collect();
+    let late: Vec<&Record> = jobs.iter().filter(|job| JobState::of(job, now).with_grace(grace).is_overdue()).collect();
     if overdue.json {
         let jobs: Vec<Value> = late.iter().map(|job| job_json(job, now)).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
@@ -78,24 +79,18 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
         }
     }
     let is_alarm = !late.is_empty() || !unknown.is_empty();
-    let unreadable = found.unreadable.values().next().copied();
-    found.missing().map_or(Ok(()), Err)?;
+    let unreadable = gaps.unreadable.values().next().copied();
+    gaps.missing().map_or(Ok(()), Err)?;
     if unreadable.is_some() {
         log_error!(UnreadableRecord, "jobs may be missing here, because records cannot be read; run 'dlock doctor'");
     }
     Ok(if is_alarm { ExitStatus::Code(1) } else { unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()) })
 }
 
-/// Returns the line that names the overdue jobs among `records` at the end of `dlock status`. It is empty if there is none.
-pub(super) fn overdue_line<'a>(
-    records: impl Iterator<Item = &'a Record>,
-    now: Timestamp,
-    terminal: Terminal,
-) -> String {
+/// Returns the line that names the overdue jobs at the end of `dlock status`. It is empty if there is none.
+pub(super) fn overdue_line(late: &BTreeSet<Key>, terminal: Terminal) -> String {
     const HINT: &str = "; see 'dlock overdue'";
-    let is_overdue = |record: &&Record| JobState::of(record, now).is_overdue();
-    let mut late: Vec<&str> = records.filter(is_overdue).map(|job| job.key.as_str()).collect();
-    late.sort_unstable();
+    let late: Vec<&str> = late.iter().map(Key::as_str).collect();
     let jobs = match late[..] {
         [] => return String::new(),
         [key] => format!("1 job is overdue: {key}"),

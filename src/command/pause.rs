@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
-use super::view::paused_keys::{change_all, select};
-use super::view::{key_filter::KeyFilter, key_filter::Listed, messages, similar_key};
+use super::view::key_filter::KeyFilter;
+use super::view::paused_keys::{Selected, change_all, select};
+use super::view::scan::Reader;
+use super::view::{messages, similar_key};
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error, log_warn};
@@ -15,7 +17,7 @@ use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::model::{Key, Pause, Record};
-use crate::store::{OpenMode, Store, StoreError};
+use crate::store::{OpenMode, Reach, Store, StoreError};
 
 /// Pauses keys. Their present holders go on.
 pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -23,6 +25,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     let duration = config::pause_duration(&pause.duration)?;
     let info = config::operator(pause.note);
     let store = super::open(settings, OpenMode::Lock)?;
+    let reader = Reader::new(settings, &*store);
     let mut since = super::retry(settings, &*store, || store.ask_clock())?;
     let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
@@ -37,12 +40,11 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         // The mark stays if this process fails or is killed before it has reached all keys.
         let marked = Pause { info: info.clone().of_unfinished_pause(true), ..pause.clone() };
         let listed = add_to_list(settings, &*store, &marked, end);
-        let selected = super::retry(settings, &*store, || select(&*store, &pause.pattern)).map_err(unfinished)?;
+        let selected = select(reader, &pause.pattern).map_err(unfinished)?;
         let paused = listed.and(mark(settings, &*store, &selected, &pause, end));
         let paused = paused.and_then(|()| finish(settings, &*store, &selected, &pause, end));
         let paused = paused.map(|holds| all_hold &= holds);
-        let keys: Vec<Key> = selected.records.into_iter().map(|(key, _)| key).collect();
-        let busy = still_held(settings, &*store, &keys).map(|keys| held.extend(keys));
+        let busy = still_held(reader, pause.pattern).map(|keys| held.extend(keys));
         result = result.and(paused.map_err(unfinished)).and(busy);
     }
     if !held.is_empty() {
@@ -62,7 +64,7 @@ fn add_to_list(settings: &Settings, store: &dyn Store, pause: &Pause, end: BootI
 fn finish(
     settings: &Settings,
     store: &dyn Store,
-    keys: &Listed,
+    keys: &Selected,
     pause: &Pause,
     end: BootInstant,
 ) -> Result<bool, StoreError> {
@@ -88,24 +90,21 @@ fn unfinished(mut error: StoreError) -> StoreError {
 fn mark(
     settings: &Settings,
     store: &dyn Store,
-    keys: &Listed,
+    keys: &Selected,
     pause: &Pause,
     end: BootInstant,
 ) -> Result<(), StoreError> {
-    change_all(settings, store, keys, |key, record| {
+    change_all(settings, store, keys, |key, state| {
         // Once a record has a pause, clients no longer look for others in the list.
-        if record.is_some_and(Record::may_miss_pauses) {
+        if state.is_some_and(|state| state.may_miss_pauses) {
             pauses::apply(store, key, None)?;
         }
         store.pause(key, &Pause { left: end.left(), ..pause.clone() }, None)
     })
 }
 
-/// Returns the keys that are held by a run or a script.
-fn still_held(settings: &Settings, store: &dyn Store, keys: &[Key]) -> Result<Vec<Key>, StoreError> {
-    // A record that cannot be read only causes a warning here.
-    let filter = KeyFilter::Every { prefix: String::new(), free: true };
-    let read = super::retry(settings, store, || filter.read_keys(store, keys))?;
-    let is_held = |record: &Record| record.holders.iter().any(|holder| !holder.is_cooling());
-    Ok(read.records.into_iter().filter(is_held).map(|record| record.key).collect())
+/// Returns the keys of a pattern that are held by a run or a script.
+fn still_held(reader: Reader, pattern: String) -> Result<Vec<Key>, StoreError> {
+    let if_held = |record: Record| record.holders.iter().any(|holder| !holder.is_cooling()).then_some(record.key);
+    Ok(KeyFilter::Matching(vec![pattern]).fold(reader, Reach::Live, if_held)?.records)
 }

@@ -7,14 +7,15 @@
 use std::collections::BTreeSet;
 
 use super::view::messages;
-use super::view::paused_keys::{all, change_all, patterns, select};
+use super::view::paused_keys::{KeyState, all, change_all, patterns, select};
+use super::view::scan::Reader;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
-use crate::model::{Fence, Key, LeaseId, OwnerInfo, Pause, Record, matches};
+use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{OpenMode, Store, StoreError};
 
 /// The exit status if nothing was paused.
@@ -65,7 +66,8 @@ fn end(
         [] => Ok(()),
         leases => store.revoke(key, leases, true, by).map(drop),
     };
-    let found = |record: Option<&Record>| record.map(|record| pauses_to_end(record, name)).unwrap_or_default();
+    let found =
+        |key: &Key, state: Option<&KeyState>| state.map(|state| pauses_to_end(key, state, name)).unwrap_or_default();
     let is_long = name.is_pattern() && !named.is_empty();
     if is_long {
         // The steps below meet each error of these again, and report it.
@@ -76,8 +78,8 @@ fn end(
                 None,
             );
         }
-        if let Ok(selected) = select(store, name.as_str()) {
-            let _ = change_all(settings, store, &selected, |key, record| revoke(key, &found(record)));
+        if let Ok(selected) = select(Reader::without_retry(store), name.as_str()) {
+            let _ = change_all(settings, store, &selected, |key, state| revoke(key, &found(key, state)));
         }
     }
     let unlisted = super::retry(settings, store, || revoke(&Key::pauses(), &named));
@@ -85,30 +87,30 @@ fn end(
         // A key that no run has used yet needs a record that says which pauses it was taken out of.
         super::retry(settings, store, || pauses::apply(store, name, None))?;
     }
-    let selected = super::retry(settings, store, || select(store, name.as_str()))?;
-    let ended = change_all(settings, store, &selected, |key, record| {
-        let unseen = if is_long && record.is_some() { &[] } else { &named[..] };
-        revoke(key, &[unseen, &found(record)].concat())
+    let selected = select(Reader::new(settings, store), name.as_str())?;
+    let ended = change_all(settings, store, &selected, |key, state| {
+        let unseen = if is_long && state.is_some() { &[] } else { &named[..] };
+        revoke(key, &[unseen, &found(key, state)].concat())
     });
-    let (keys, records): (Vec<Key>, Vec<_>) = selected.records.into_iter().unzip();
     // A node of a ring that was loading its data has not named its pause. Its keys have.
-    let pauses = records.iter().flatten().flatten().flat_map(Record::pauses);
-    let of_name = pauses.filter(|pause| pause.pause.as_deref() == Some(name.as_str())).map(|pause| pause.lease);
+    let pauses = selected.keys.iter().flat_map(|(_, state)| state).flat_map(|state| &state.pauses);
+    let of_name = pauses.filter(|(_, pattern)| pattern == name.as_str()).map(|(lease, _)| *lease);
     let missed: BTreeSet<LeaseId> = of_name.filter(|lease| !named.contains(lease)).collect();
     let missed = Vec::from_iter(missed);
     let unlisted = unlisted.and(super::retry(settings, store, || revoke(&Key::pauses(), &missed)));
-    let read = all(records.iter().map(|record| record.as_ref().map(drop).map_err(Clone::clone)));
+    let read = all(selected.keys.iter().map(|(_, state)| state.as_ref().map(drop).map_err(Clone::clone)));
     ended.and(unlisted).and(read)?;
-    let was_paused = !named.is_empty() || records.iter().flatten().any(|record| !found(record.as_ref()).is_empty());
-    Ok(was_paused.then_some(keys))
+    let was_paused =
+        !named.is_empty() || selected.keys.iter().any(|(key, state)| !found(key, state.as_ref().ok()).is_empty());
+    Ok(was_paused.then(|| selected.keys.into_iter().map(|(key, _)| key).collect()))
 }
 
-/// Returns the pauses of a record that `dlock resume NAME` ends.
-fn pauses_to_end(record: &Record, name: &Key) -> Vec<LeaseId> {
+/// Returns the pauses of a key that `dlock resume NAME` ends.
+fn pauses_to_end(key: &Key, state: &KeyState, name: &Key) -> Vec<LeaseId> {
     // The name of a key may contain a '*', but then a run has held it.
-    let is_named = record.key == *name && (!name.is_pattern() || record.fence != Fence::default());
-    let ending = record.pauses().filter(|pause| is_named || pause.pause.as_deref() == Some(name.as_str()));
-    ending.map(|pause| pause.lease).collect()
+    let is_named = key == name && (!name.is_pattern() || state.was_held);
+    let ending = state.pauses.iter().filter(|(_, pattern)| is_named || pattern == name.as_str());
+    ending.map(|(lease, _)| *lease).collect()
 }
 
 /// Tells the user that a pause has ended. Warns if `others` still include some of its `keys`.

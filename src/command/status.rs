@@ -1,6 +1,6 @@
 //! `dlock status`: shows who holds each key, since when, and who waits for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::mpsc;
@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::overdue::overdue_line;
 use super::view::follow::{Update, follow};
-use super::view::json::{SCHEMA, add, event_json, key_json, pause_json};
-use super::view::key_filter::KeyFilter;
+use super::view::json::{Item, SCHEMA, add, event_json, key_json, pause_json, report_with};
+use super::view::key_filter::{KeyFilter, ReadResult};
+use super::view::scan::{Reader, Scan};
 use super::view::waiting_holders::WaitingHolders;
 use super::view::{job_state, messages, similar_key};
 use crate::cli::args;
@@ -24,9 +25,10 @@ use crate::config::settings::Settings;
 use crate::event::Event;
 use crate::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::JobState;
 use crate::model::{Key, OwnerInfo, Record, Timestamp};
 use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live};
-use crate::store::{ErrorKind, OpenMode};
+use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
 use crate::sys;
 
 /// The columns of the table, which has a row for each holder and each waiter.
@@ -78,39 +80,60 @@ pub(super) fn status(status: &args::Status, settings: &Settings) -> Result<ExitS
         return watch(filter, status.json, settings);
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let mut found = super::retry(settings, &*store, || filter.read(&*store))?;
-    let records = &found.records;
-    for record in records {
-        messages::report_ignored_success(record, store.now());
-    }
+    let reader = Reader::new(settings, &*store);
+    let terminal = Terminal::of(Stream::Stdout).filter(|_| !status.json);
+    let mut late = BTreeSet::new();
+    let mut note_if_overdue = |record: &Record| {
+        if terminal.is_some() && JobState::of(record, store.now()).is_overdue() {
+            late.insert(record.key.clone());
+        }
+    };
+    let ReadResult { mut records, gaps } = filter.fold(reader, filter.reach(), |record| {
+        note_if_overdue(&record);
+        filter.shows(&record).then(|| {
+            messages::report_ignored_success(&record, store.now());
+            if record.schedule.is_some() { record } else { record.without_history() }
+        })
+    })?;
+    filter.retain_shown(&mut records);
     // The wait of a holder is only a detail, so ignore errors.
-    let waiting = WaitingHolders::find(records, |key| store.inspect(key).ok().flatten());
+    let waiting = WaitingHolders::find(&records, |key| store.inspect(key).ok().flatten());
     if status.json {
-        let is_key = |record: &&Record| record.key != Key::pauses();
-        let keys: Vec<Value> =
-            records.iter().filter(is_key).map(|record| state_json(record, &waiting, store.now())).collect();
-        super::print(&json_text(store.identity(), &keys, records, true))?;
-    } else if records.is_empty() && found.unreadable.is_empty() {
+        let keys = records.iter().filter(|record| record.key != Key::pauses());
+        let keys = keys.map(|record| Item::new(&state_json(record, &waiting, store.now())));
+        super::print_parts(report_with(report(store.identity(), &records), "keys", keys))?;
+    } else if records.is_empty() && gaps.unreadable.is_empty() {
         messages::report_nothing(&format!("no key is held in {}", store.describe()));
     } else if !records.is_empty() {
-        super::print(&text(records, &waiting, store.now(), Terminal::of(Stream::Stdout)))?;
+        super::print(&text(&records, &waiting, store.now(), Terminal::of(Stream::Stdout)))?;
     }
     similar_key::warn_of_typos(&*store, &named);
     let held = records.iter().flat_map(|record| &record.holders).any(|hold| hold.pause.is_none());
     // A newer dlock may hold these keys. Other unreadable records may be files of other programs.
-    let may_be_held = found.unreadable.values().any(|kind| *kind == ErrorKind::Unfit);
-    if let Some(terminal) = Terminal::of(Stream::Stdout).filter(|_| !status.json) {
-        match filter.read_free(&*store, &mut found) {
-            Ok(free) => super::print(&overdue_line(found.records.iter().chain(&free), store.now(), terminal))?,
+    let may_be_held = gaps.unreadable.values().any(|kind| *kind == ErrorKind::Unfit);
+    if let Some(terminal) = terminal {
+        let searched = if gaps.lacks_jobs { visit_jobs(&*store, &filter, note_if_overdue) } else { Ok(()) };
+        match searched {
+            Ok(()) => super::print(&overdue_line(&late, terminal))?,
             Err(error) => log_warn!(Unreachable, "cannot look for overdue jobs: {error}"),
         }
     }
-    found.missing().map_or(Ok(()), Err)?;
+    gaps.missing().map_or(Ok(()), Err)?;
     Ok(match (held, may_be_held) {
         (true, _) => ExitStatus::OK,
         (false, true) => Code::Config.into(),
         (false, false) => ExitStatus::Code(1),
     })
+}
+
+/// Passes the records of the filter's keys to `visit`, at least those with a schedule. Leaves out what cannot be read.
+fn visit_jobs(store: &dyn Store, filter: &KeyFilter, mut visit: impl FnMut(&Record)) -> Result<(), StoreError> {
+    let is_wanted = |key: &Key| filter.includes(key);
+    let mut scan = Scan::new(Reader::without_retry(store), Reach::Jobs, &is_wanted);
+    while let Some(batch) = scan.next_batch()? {
+        batch.iter().flat_map(|(_, record)| record).flatten().for_each(&mut visit);
+    }
+    Ok(())
 }
 
 /// Shows the keys whenever they change, until a signal arrives or the reader of stdout is gone.
@@ -234,7 +257,9 @@ impl WatchView {
                 key
             };
             let keys = changed.iter().filter(|record| record.key != Key::pauses()).map(to_json).collect::<Vec<_>>();
-            json_text(&self.identity, &keys, self.records.values(), false)
+            let mut report = report(&self.identity, self.records.values());
+            report["keys"] = keys.into();
+            format!("{}\n", output::escape_json(&report.to_string()))
         } else if Terminal::of(Stream::Stdout).is_none() {
             format!("{}\n", text(&self.visible_records(), &self.waiting, clock.0, None))
         } else {
@@ -286,16 +311,15 @@ fn state_json(record: &Record, waiting: &WaitingHolders, now: Timestamp) -> Valu
     object
 }
 
-/// Returns the report on these keys. The pauses are in one of the records.
-fn json_text<'a>(store: &str, keys: &[Value], records: impl IntoIterator<Item = &'a Record>, pretty: bool) -> String {
+/// Returns the report without its keys. The pauses are in one of the records.
+fn report<'a>(store: &str, records: impl IntoIterator<Item = &'a Record>) -> Value {
     let list = records.into_iter().find(|record| record.key == Key::pauses());
     let pauses: Vec<Value> = list.iter().flat_map(|list| list.pauses()).map(pause_json).collect();
-    let mut report = json!({ "schema": SCHEMA, "store": store, "keys": keys });
+    let mut report = json!({ "schema": SCHEMA, "store": store });
     if !pauses.is_empty() {
         add(&mut report, &json!({ "pauses": pauses }));
     }
-    let text = if pretty { format!("{report:#}") } else { report.to_string() };
-    format!("{}\n", output::escape_json(&text))
+    report
 }
 
 /// Returns the table of the keys, and below it that of their jobs with a schedule.

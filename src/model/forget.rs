@@ -40,6 +40,12 @@ impl Record {
         is_free
     }
 
+    /// Returns only the present state of the key, which takes little memory.
+    pub(crate) fn without_history(self) -> Self {
+        let Self { key, fence, holders, queue, sequence, .. } = self;
+        Self { fence, holders, sequence, queue, ..Self::new(key) }
+    }
+
     /// Returns whether the record has anything that [`Record::forget`] removes.
     pub(crate) fn has_past(&self) -> bool {
         self.is_kept()

@@ -40,6 +40,7 @@ pub use self::api::error::{ErrorKind, StoreError};
 use self::api::examination;
 pub use self::api::examination::{Diagnosis, Finding, FindingId};
 pub use self::api::listing::{Inspected, Listing, Scope};
+pub(crate) use self::api::listing::{Page, Reach};
 pub use self::api::observer::{Changed, Observer};
 pub(crate) use self::api::own_level::OwnLevel;
 pub use self::api::record_backend::RecordBackend;

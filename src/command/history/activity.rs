@@ -47,68 +47,112 @@ pub(super) fn past_waits<'a>(past: &'a Past) -> impl Iterator<Item = RangeInclus
     })
 }
 
-/// Returns what each column shows.
-pub(super) fn columns(
-    past: &Past,
-    missed: Option<&Missed>,
-    earlier: &Earlier,
-    axis: &Axis,
-    now: Timestamp,
-) -> Vec<Activity> {
-    let record = past.record;
-    let mut columns = vec![Activity::Unknown; axis.columns];
-    // Unlocks and pauses stay longer than other events, so they say nothing about the time after them.
-    let oldest = record.events.iter().map(|event| event.at).min();
-    if let Some(oldest) = oldest {
-        paint(&mut columns[axis.touched(&(oldest..=now))], Activity::Idle);
+/// What has happened to a key, as far as a timeline shows it. It takes a fraction of the memory of the record.
+pub(super) struct Track {
+    /// When the record was read. What has lasted until then goes on.
+    read_at: Timestamp,
+    has_events: bool,
+    /// What the holds are drawn on: idle times, earlier runs, waits and refusals.
+    background: Box<[(Span, Activity)]>,
+    holds: Box<[Hold]>,
+    missed: Option<Box<Missed>>,
+    /// The times of which the store may not know all runs.
+    partial: Box<[(Span, Activity)]>,
+}
+
+type Span = RangeInclusive<Timestamp>;
+
+struct Hold {
+    span: Span,
+    activity: Activity,
+    /// The end of the `--min-hold` after it.
+    cooled_at: Option<Timestamp>,
+}
+
+impl Track {
+    pub(super) fn of(past: &Past, missed: Option<Missed>, earlier: &Earlier) -> Self {
+        let (record, now) = (past.record, past.job.now);
+        // Unlocks and pauses stay longer than other events, so they say nothing about the time after them.
+        let oldest = record.events.iter().map(|event| event.at).min();
+        let mut background = join(earlier, |slice| Some(Activity::of_period(slice.counts, slice.missed)));
+        background.extend(oldest.map(|oldest| (oldest..=now, Activity::Idle)));
+        let waits = past_waits(past).chain(record.queue.iter().map(|waiter| waiter.asked_at..=now));
+        background.extend(waits.map(|wait| (wait, Activity::Waiting)));
+        let setbacks = past.refused.iter().filter(|run| run.is_setback());
+        background.extend(setbacks.map(|run| (run.at..=run.at, Activity::Refused)));
+        let hold = |hold: &HoldHistory| {
+            let until = hold.until(now);
+            let cooled_at = hold.cooled_at(now).filter(|_| !hold.is_pause());
+            Hold { span: hold.since().unwrap_or(until)..=until, activity: Activity::of(hold), cooled_at }
+        };
+        Self {
+            read_at: now,
+            has_events: oldest.is_some(),
+            background: background.into(),
+            holds: past.holds.values().map(hold).collect(),
+            missed: missed.map(Box::new),
+            partial: join(earlier, |slice| slice.counts.is_partial.then_some(Activity::Unknown)).into(),
+        }
     }
-    let columns_of = |slice: &Slice| axis.touched(&(slice.span.start..=slice.span.end.moved(-1)));
-    for slice in &earlier.0 {
-        paint(&mut columns[columns_of(slice)], Activity::of_period(slice.counts, slice.missed));
-    }
-    for wait in past_waits(past).chain(record.queue.iter().map(|waiter| waiter.asked_at..=now)) {
-        paint(&mut columns[axis.touched(&wait)], Activity::Waiting);
-    }
-    for run in past.refused.iter().filter(|run| run.is_setback()) {
-        paint(&mut columns[axis.touched(&(run.at..=run.at))], Activity::Refused);
-    }
-    let below = columns.clone();
-    for hold in past.holds.values() {
-        let until = hold.until(now);
-        let touched = axis.touched(&(hold.since().unwrap_or(until)..=until));
-        let activity = Activity::of(hold);
-        let went_well = matches!(activity, Activity::Held | Activity::Succeeded | Activity::Running);
-        for column in touched.clone() {
-            let is_edge = column == touched.start || activity == Activity::Running && column + 1 == touched.end;
-            let is_covered = match below[column] {
-                // Another holder may have failed in that time.
-                Activity::Unknown => oldest.is_some(),
-                Activity::Waiting | Activity::Refused => !is_edge,
-                _ => false,
-            };
-            if !went_well || !is_covered {
-                paint(&mut columns[column..=column], activity);
+
+    /// Returns what each column shows.
+    pub(super) fn columns(&self, axis: &Axis, now: Timestamp) -> Vec<Activity> {
+        let touched = |span: &Span| {
+            let end = if *span.end() == self.read_at { now } else { *span.end() };
+            axis.touched(&(*span.start()..=end))
+        };
+        let mut columns = vec![Activity::Unknown; axis.columns];
+        for (span, activity) in &self.background {
+            paint(&mut columns[touched(span)], *activity);
+        }
+        let below = columns.clone();
+        for Hold { span, activity, cooled_at } in &self.holds {
+            let held = touched(span);
+            let went_well = matches!(activity, Activity::Held | Activity::Succeeded | Activity::Running);
+            for column in held.clone() {
+                let is_edge = column == held.start || *activity == Activity::Running && column + 1 == held.end;
+                let is_covered = match below[column] {
+                    // Another holder may have failed in that time.
+                    Activity::Unknown => self.has_events,
+                    Activity::Waiting | Activity::Refused => !is_edge,
+                    _ => false,
+                };
+                if !went_well || !is_covered {
+                    paint(&mut columns[column..=column], *activity);
+                }
+            }
+            if let Some(cooled_at) = cooled_at {
+                paint(&mut columns[touched(&(*span.end()..=*cooled_at))], Activity::Cooling);
             }
         }
-        if let Some(cooled) = hold.cooled_at(now).filter(|_| !hold.is_pause()) {
-            paint(&mut columns[axis.touched(&(until..=cooled))], Activity::Cooling);
+        let mut next = 0;
+        while let Some(missed) = self.missed.as_ref().filter(|_| next < axis.columns)
+            && let Some(time) = missed.first_from(axis.start_of(next))
+        {
+            let column = axis.column(time);
+            paint(&mut columns[column..=column], Activity::Missed);
+            next = column + 1;
         }
-    }
-    let mut next = 0;
-    while let Some(time) =
-        missed.filter(|_| next < axis.columns).and_then(|missed| missed.first_from(axis.start_of(next)))
-    {
-        let column = axis.column(time);
-        paint(&mut columns[column..=column], Activity::Missed);
-        next = column + 1;
-    }
-    // A run that the store does not know may have failed.
-    for column in earlier.0.iter().filter(|slice| slice.counts.is_partial).flat_map(columns_of) {
-        if matches!(columns[column], Activity::Idle | Activity::Held | Activity::Succeeded) {
-            columns[column] = Activity::Unknown;
+        // A run that the store does not know may have failed.
+        for column in self.partial.iter().flat_map(|(span, _)| touched(span)) {
+            if matches!(columns[column], Activity::Idle | Activity::Held | Activity::Succeeded) {
+                columns[column] = Activity::Unknown;
+            }
         }
+        columns
     }
-    columns
+}
+
+/// Returns the times of the slices that have an activity. Neighbours with the same one become one span.
+fn join(earlier: &Earlier, activity_of: impl Fn(&Slice) -> Option<Activity>) -> Vec<(Span, Activity)> {
+    let mut spans: Vec<(Span, Activity)> = Vec::new();
+    for slice in &earlier.0 {
+        let Some(activity) = activity_of(slice) else { continue };
+        let before = spans.pop_if(|(span, other)| *other == activity && span.end().moved(1) == slice.span.start);
+        let start = before.map_or(slice.span.start, |(span, _)| *span.start());
+        spans.push((start..=slice.span.end.moved(-1), activity));
+    }
+    spans
 }
 
 fn paint(columns: &mut [Activity], activity: Activity) {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::Past;
 use crate::command::view::json::{SCHEMA, add, event_json, refusal_json};
 use crate::command::view::messages;
-use crate::model::{Event, RefusedRun, Timestamp};
+use crate::model::{Event, Key, RefusedRun, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
 /// The columns of the table, which has a row for each hold. The table of a single key lacks the first one.
@@ -51,7 +51,7 @@ const NARROWING_OF_ALL: [Narrowing; 10] = [
 ];
 
 /// The cells of a row without its key, and the time by which it is ordered.
-struct Row {
+pub(super) struct Row {
     at: Timestamp,
     cells: [Option<String>; 9],
 }
@@ -63,30 +63,31 @@ impl Row {
 }
 
 /// Returns the table of a single key.
-pub(super) fn table_of_one(past: &Past, now: Timestamp) -> Table {
+pub(super) fn table_of_one(keys: Vec<(Key, Vec<Row>)>) -> Table {
     let mut table = Table::new(&COLUMNS[1..]).narrowed_by(&NARROWING);
-    for row in rows(past, now) {
+    for row in keys.into_iter().flat_map(|(_, rows)| rows) {
         table.push(row.into_cells());
     }
     table
 }
 
 /// Returns the table of several keys, in the order of time.
-pub(super) fn table_of_all(pasts: &[Past], now: Timestamp) -> Table {
+pub(super) fn table_of_all(keys: Vec<(Key, Vec<Row>)>) -> Table {
     let mut all = Vec::new();
-    for past in pasts {
-        all.extend(rows(past, now).into_iter().map(|row| (&past.record.key, row)));
+    for (key, rows) in keys {
+        all.extend(rows.into_iter().map(|row| (key.to_string(), row)));
     }
-    all.sort_by_key(|(_, row)| row.at);
+    all.sort_by_cached_key(|(_, row)| row.at);
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING_OF_ALL).with_keys();
     for (key, row) in all {
-        table.push([key.to_string()].into_iter().chain(row.into_cells()));
+        table.push([key].into_iter().chain(row.into_cells()));
     }
     table
 }
 
 /// Returns the holds of a key in the order of their grants, and its refused runs between them.
-fn rows(past: &Past, now: Timestamp) -> Vec<Row> {
+pub(super) fn rows(past: &Past) -> Vec<Row> {
+    let now = past.job.now;
     let mut rows = Vec::new();
     let mut refused = past.refused.iter().copied().peekable();
     for ((fence, lease), hold) in &past.holds {
@@ -108,6 +109,7 @@ fn rows(past: &Past, now: Timestamp) -> Vec<Row> {
         rows.push(Row { at: hold.since().unwrap_or_else(|| hold.until(now)), cells });
     }
     rows.extend(refused.map(refusal_row));
+    rows.shrink_to_fit();
     rows
 }
 

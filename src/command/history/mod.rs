@@ -9,16 +9,18 @@ mod list;
 mod summary;
 mod timeline;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::daily::Daily;
 use self::holds::{HoldHistory, holds};
-use super::view::json::SCHEMA;
-use super::view::key_filter::KeyFilter;
+use super::view::json::{Item, SCHEMA, report_with};
+use super::view::key_filter::{Gaps, KeyFilter, ReadResult};
 use super::view::picture::Style;
+use super::view::scan::Reader;
 use super::view::{job_state, messages};
 use crate::cli::args;
 use crate::codes::log_warn;
@@ -28,7 +30,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
 use crate::output::{self, Stream, Terminal};
-use crate::store::{OpenMode, Store};
+use crate::store::{OpenMode, Reach, StoreError};
 
 /// How far a timeline reaches back without `--since`.
 const TIMELINE_SPAN: Duration = Duration::from_secs(24 * 3600);
@@ -37,6 +39,8 @@ const TIMELINE_SPAN: Duration = Duration::from_secs(24 * 3600);
 struct Past<'a> {
     record: &'a Record,
     job: JobState<'a>,
+    /// When that time begins.
+    start: Timestamp,
     /// The holds that reach into that time, by their fences and leases.
     holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
     refused: Vec<&'a RefusedRun>,
@@ -50,12 +54,24 @@ impl<'a> Past<'a> {
         let mut holds = holds(record);
         holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
         let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
-        Self { record, job, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
+        Self { record, job, start, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
     }
 
     fn is_empty(&self) -> bool {
         self.holds.is_empty() && self.refused.is_empty()
     }
+}
+
+/// The keys and the time that the user has asked for.
+struct Query<'a> {
+    reader: Reader<'a>,
+    names: &'a [Key],
+    span: Option<Duration>,
+    grace: Duration,
+    /// Whether a job counts even if it did not run. That is what a timeline has to show.
+    shows_idle_jobs: bool,
+    /// Whether the user has named one key, and no pattern. That is known when its record has come.
+    is_single: Cell<bool>,
 }
 
 /// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
@@ -67,52 +83,122 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     };
     let grace = job_state::grace(history.grace.as_deref())?;
     let store = super::open(settings, OpenMode::Look)?;
-    let mut found = super::retry(settings, &*store, || filter(&names).read(&*store))?;
-    found.records.retain(|record| is_key(record, &names));
-    let mut now = store.now();
-    if now == Timestamp::default() && history.timeline {
-        // A store may tell its time only together with a record.
-        now = super::retry(settings, &*store, || store.ask_clock())?;
-    }
-    let start = span.map_or(Timestamp::default(), |span| now.before(span));
-    let is_single = matches!((&names[..], &found.records[..]), ([name], [record]) if record.key == *name);
-    let mut pasts: Vec<Past> =
-        found.records.iter().map(|record| Past::of(JobState::of(record, now).with_grace(grace), start)).collect();
-    // A job that did not run is what a timeline has to show.
-    let is_job = |past: &Past| (history.timeline || history.daily) && past.record.schedule.is_some();
-    pasts.retain(|past| !past.is_empty() || names.contains(&past.record.key) || is_job(past));
+    let reader = Reader::new(settings, &*store);
+    let shows_idle_jobs = history.timeline || history.daily;
+    let query = Query { reader, names: &names, span, grace, shows_idle_jobs, is_single: Cell::new(false) };
     let terminal = Terminal::of(Stream::Stdout);
-    if history.json {
-        let object = |past: &Past| {
-            if history.daily {
-                Daily::of(past.job, start).json(store.identity())
-            } else {
-                list::json(past, store.identity())
-            }
-        };
-        let mut keys: Vec<Value> = pasts.iter().map(object).collect();
-        let single = if is_single { keys.pop() } else { None };
-        let report = single.unwrap_or_else(|| json!({ "schema": SCHEMA, "store": store.identity(), "keys": keys }));
-        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+    let gaps = if history.json {
+        query.print_json(history.daily)?
     } else if history.daily {
-        let all = pasts.iter().map(|past| Daily::of(past.job, start)).filter(|days| !days.is_empty());
-        let tables: Vec<String> = all.map(|days| days.text(&Style::of(terminal), is_single)).collect();
-        if tables.is_empty() {
-            report_nothing(&names, is_single, span, &*store);
+        query.print_days(terminal)?
+    } else if history.timeline {
+        // A store may tell its time only together with a record.
+        if store.now() == Timestamp::default() {
+            super::retry(settings, &*store, || store.ask_clock())?;
         }
-        super::print(&tables.join("\n"))?;
-    } else if history.timeline && !pasts.is_empty() {
-        super::print(&timeline::draw(&pasts, start..now, terminal))?;
-    } else if pasts.iter().all(Past::is_empty) {
-        report_nothing(&names, is_single, span, &*store);
+        query.print_timeline(terminal)?
     } else {
-        let table = if is_single { list::table_of_one(&pasts[0], now) } else { list::table_of_all(&pasts, now) };
-        super::print(&table.render(terminal))?;
-        report_cut(&pasts);
-    }
-    let unreadable = found.unreadable.values().next().copied();
-    found.missing().map_or(Ok(()), Err)?;
+        query.print_list(terminal)?
+    };
+    let unreadable = gaps.unreadable.values().next().copied();
+    gaps.missing().map_or(Ok(()), Err)?;
     Ok(unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()))
+}
+
+impl Query<'_> {
+    /// Passes the past of each key to `keep` as its record comes. Returns the results in the order of the keys.
+    fn read<T>(&self, mut keep: impl FnMut(&Past) -> Option<T>) -> Result<ReadResult<T>, StoreError> {
+        filter(self.names).fold(self.reader, Reach::All, |record| {
+            if !is_key(&record, self.names) {
+                return None;
+            }
+            let is_named = self.names.contains(&record.key);
+            self.is_single.set(is_named && self.names.len() == 1);
+            let now = self.reader.store.now();
+            let past = Past::of(JobState::of(&record, now).with_grace(self.grace), self.start(now));
+            let is_shown = !past.is_empty() || is_named || self.shows_idle_jobs && record.schedule.is_some();
+            if is_shown { keep(&past) } else { None }
+        })
+    }
+
+    fn start(&self, now: Timestamp) -> Timestamp {
+        self.span.map_or(Timestamp::default(), |span| now.before(span))
+    }
+
+    fn print_json(&self, is_daily: bool) -> Result<Gaps, ExitError> {
+        let store = self.reader.store.identity();
+        let mut single = None;
+        let ReadResult { records: keys, gaps } = self.read(|past| {
+            let object = if is_daily { Daily::of(past.job, past.start).json(store) } else { list::json(past, store) };
+            let item = Item::new(&object);
+            single = self.is_single.get().then_some(object);
+            Some(item)
+        })?;
+        match single {
+            Some(report) => super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?,
+            None => super::print_parts(report_with(json!({ "schema": SCHEMA, "store": store }), "keys", keys))?,
+        }
+        Ok(gaps)
+    }
+
+    fn print_days(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+        let style = Style::of(terminal);
+        let ReadResult { records: tables, gaps } = self.read(|past| {
+            let days = Daily::of(past.job, past.start);
+            (!days.is_empty()).then(|| days.text(&style, self.is_single.get()))
+        })?;
+        if tables.is_empty() {
+            self.report_nothing();
+        }
+        super::print_parts(tables.iter().flat_map(|table| ["\n", table]).skip(1))?;
+        Ok(gaps)
+    }
+
+    fn print_timeline(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+        let ReadResult { records: rows, gaps } = self.read(|past| Some(timeline::Row::of(past)))?;
+        let now = self.reader.store.now();
+        if rows.is_empty() {
+            self.report_nothing();
+        } else {
+            super::print_parts(timeline::draw(&rows, self.start(now)..now, terminal))?;
+        }
+        Ok(gaps)
+    }
+
+    fn print_list(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+        let mut cut_at = None;
+        let ReadResult { records: keys, gaps } = self.read(|past| {
+            cut_at = cut_at.max(past.cut_at);
+            (!past.is_empty()).then(|| (past.record.key.clone(), list::rows(past)))
+        })?;
+        if keys.is_empty() {
+            self.report_nothing();
+            return Ok(gaps);
+        }
+        let table = if self.is_single.get() { list::table_of_one(keys) } else { list::table_of_all(keys) };
+        super::print(&table.render(terminal))?;
+        if let Some(oldest) = cut_at {
+            log_warn!(
+                HistoryCut,
+                "this list is cut: older runs before {} are missing, because a key keeps only its last {MAX_EVENTS} \
+                 events; '--daily' and '--timeline' show a month",
+                messages::local_time(oldest)
+            );
+        }
+        Ok(gaps)
+    }
+
+    fn report_nothing(&self) {
+        let (store, names) = (self.reader.store.describe(), self.names);
+        let keys = if names.is_empty() { String::new() } else { format!(" named {}", messages::any_of(names)) };
+        messages::report_nothing(&match self.span {
+            Some(span) => format!("no key{keys} was held in {store} in the last {}", messages::span(span)),
+            None if self.is_single.get() => {
+                format!("'{}' was never held in {store}, or its history has expired", names[0])
+            }
+            None => format!("no key{keys} was ever held in {store}, or its history has expired"),
+        });
+    }
 }
 
 fn filter(names: &[Key]) -> KeyFilter {
@@ -132,28 +218,4 @@ fn is_key(record: &Record, names: &[Key]) -> bool {
         return record.fence != Fence::default();
     }
     record.key != Key::pauses() || names.contains(&record.key)
-}
-
-/// Tells the user if the list lacks runs that the store has dropped.
-fn report_cut(pasts: &[Past]) {
-    if let Some(oldest) = pasts.iter().filter_map(|past| past.cut_at).max() {
-        log_warn!(
-            HistoryCut,
-            "this list is cut: older runs before {} are missing, because a key keeps only its last {MAX_EVENTS} events; \
-             '--daily' and '--timeline' show a month",
-            messages::local_time(oldest)
-        );
-    }
-}
-
-fn report_nothing(names: &[Key], is_single: bool, span: Option<Duration>, store: &dyn Store) {
-    let store = store.describe();
-    let keys = if names.is_empty() { String::new() } else { format!(" named {}", messages::any_of(names)) };
-    messages::report_nothing(&match span {
-        Some(span) => format!("no key{keys} was held in {store} in the last {}", messages::span(span)),
-        None if is_single => {
-            format!("'{}' was never held in {store}, or its history has expired", names[0])
-        }
-        None => format!("no key{keys} was ever held in {store}, or its history has expired"),
-    });
 }

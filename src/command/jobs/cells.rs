@@ -16,8 +16,8 @@ pub(super) struct Day {
     pub(super) counts: Counts,
 }
 
-/// Returns the last `count` days of a job, oldest first. `month` is that of the job.
-pub(super) fn last_days(job: &Job, month: &Month, count: usize) -> Vec<Day> {
+/// Returns the last `count` days of a job up to that of `now`, oldest first. `month` is that of the job.
+pub(super) fn last_days(job: &Job, month: &Month, count: usize, now: Timestamp) -> Vec<Day> {
     let day = |day: Period| {
         let counts = month.counts(day);
         let activity = match Activity::of_period(counts, month.missed(day, 1)) {
@@ -28,11 +28,24 @@ pub(super) fn last_days(job: &Job, month: &Month, count: usize) -> Vec<Day> {
         };
         Day { activity, counts }
     };
-    let mut days: Vec<_> = Unit::Day.last(count, job.state.now).map(day).collect();
+    let mut days: Vec<_> = Unit::Day.last(count, now).map(day).collect();
     if let Some(today) = days.last_mut().filter(|_| job.state.present_run().is_some()) {
         today.activity = Activity::Running.max(today.activity);
     }
     days
+}
+
+pub(super) const fn word(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Overdue => "overdue",
+        Standing::Failed => "failed",
+        Standing::Skipped => "skipped",
+        Standing::Paused => "paused",
+        Standing::Due => "due",
+        Standing::Running => "running",
+        Standing::New => "new",
+        Standing::Ok => "ok",
+    }
 }
 
 /// Returns the activity whose colour a state has.

@@ -4,13 +4,16 @@ mod cells;
 mod page;
 mod table;
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use self::page::Page;
-use super::view::json::{SCHEMA, millis, time};
-use super::view::key_filter::KeyFilter;
+use self::cells::word;
+use self::table::Layout;
+use super::view::json::{Item, SCHEMA, millis, report_with, time};
+use super::view::key_filter::{Gaps, KeyFilter, ReadResult};
+use super::view::scan::Reader;
 use super::view::{job_state, messages, paused_keys};
 use crate::cli::args;
 use crate::codes::log_warn;
@@ -19,8 +22,8 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{JobState, Standing};
 use crate::model::{Event, Key, Record, Timestamp, matches};
-use crate::output::{self, Stream, Terminal};
-use crate::store::OpenMode;
+use crate::output::{Stream, Terminal};
+use crate::store::{OpenMode, Reach, StoreError};
 
 /// A key with a schedule, or with a run that has finished or was skipped.
 struct Job<'a> {
@@ -39,38 +42,90 @@ struct Run {
     end: Option<Event>,
 }
 
+/// The time of the store when its first record was read. All rows count their days from it, however long the list takes.
+struct Today {
+    now: Timestamp,
+    /// The same time by [`messages::local_time`].
+    local: String,
+}
+
+/// The search for the jobs.
+struct Search<'a> {
+    reader: Reader<'a>,
+    patterns: &'a [String],
+    grace: Duration,
+    today: OnceCell<Today>,
+}
+
+/// What a view has made of each job, those in trouble first.
+struct Found<R> {
+    rows: Vec<(Standing, R)>,
+    gaps: Gaps,
+    /// The patterns that match no job.
+    unmatched: Vec<String>,
+}
+
 /// Lists the jobs. Their states do not change the exit code.
 pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = job_state::grace(args.list.grace.as_deref())?;
     let patterns = paused_keys::patterns(&args.list.keys)?;
     let store = super::open(settings, OpenMode::Look)?;
-    let filter = KeyFilter::Matching(if patterns.is_empty() { vec!["*".into()] } else { patterns.clone() });
-    let found = super::retry(settings, &*store, || filter.read(&*store))?;
-    let now = store.now();
-    let mut jobs: Vec<Job> = found.records.iter().filter_map(|record| Job::of(record, now, grace)).collect();
-    jobs.sort_by_cached_key(|job| job.standing);
-    let unmatched: Vec<&String> =
-        patterns.iter().filter(|pattern| !jobs.iter().any(|job| matches(pattern, job.key))).collect();
-    for pattern in &unmatched {
-        log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
-    }
-    if args.html {
-        // A server may tell its time only together with a record.
-        let now = if now == Timestamp::default() { host_time() } else { now };
-        let today = messages::local_time(now);
-        let page = Page { jobs: &jobs, found: &found, patterns: &patterns, unmatched: &unmatched, now, today };
-        super::print(&page.draw())?;
+    let search = Search { reader: Reader::new(settings, &*store), patterns: &patterns, grace, today: OnceCell::new() };
+    let gaps = if args.html {
+        page::print(&search)?
     } else if args.list.json {
-        let mut report = json!({ "schema": SCHEMA, "store": store.identity() });
-        report["jobs"] = jobs.iter().map(Job::json).collect();
-        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
-    } else if !jobs.is_empty() {
-        super::print(&table::draw(&jobs, now, Terminal::of(Stream::Stdout)))?;
-    } else if patterns.is_empty() {
-        messages::report_nothing(&format!("no key has a schedule or a finished run in {}", store.describe()));
-    }
-    found.missing().map_or(Ok(()), Err)?;
+        let Found { rows, gaps, .. } = search.read(|job| Item::new(&job.json()), drop)?;
+        let report = json!({ "schema": SCHEMA, "store": store.identity() });
+        super::print_parts(report_with(report, "jobs", rows.into_iter().map(|(_, item)| item)))?;
+        gaps
+    } else {
+        let layout = Layout::of(Terminal::of(Stream::Stdout));
+        let Found { rows, gaps, .. } = search.read(|job| layout.row(job, search.today()), drop)?;
+        if !rows.is_empty() {
+            super::print_parts(layout.draw(rows))?;
+        } else if patterns.is_empty() {
+            messages::report_nothing(&format!("no key has a schedule or a finished run in {}", store.describe()));
+        }
+        gaps
+    };
+    gaps.missing().map_or(Ok(()), Err)?;
     Ok(ExitStatus::OK)
+}
+
+impl Search<'_> {
+    /// Makes a row of each job as its record comes. `rest` then gets each record, also of the keys that are no jobs.
+    fn read<R>(&self, mut to_row: impl FnMut(&Job) -> R, mut rest: impl FnMut(Record)) -> Result<Found<R>, StoreError> {
+        let store = self.reader.store;
+        let filter =
+            KeyFilter::Matching(if self.patterns.is_empty() { vec!["*".into()] } else { self.patterns.into() });
+        let mut unmatched = self.patterns.to_vec();
+        let ReadResult { records: mut rows, gaps } = filter.fold(self.reader, Reach::All, |record| {
+            let row = Job::of(&record, store.now(), self.grace).map(|job| (job.standing, to_row(&job)));
+            unmatched.retain(|pattern| row.is_none() || !matches(pattern, &record.key));
+            rest(record);
+            row
+        })?;
+        rows.sort_by_cached_key(|(standing, _)| *standing);
+        for pattern in &unmatched {
+            log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
+        }
+        Ok(Found { rows, gaps, unmatched })
+    }
+
+    fn today(&self) -> &Today {
+        self.today.get_or_init(|| {
+            // A server may tell its time only together with a record.
+            let now = Some(self.reader.store.now()).filter(|now| *now != Timestamp::default());
+            let now = now.unwrap_or_else(host_time);
+            Today { now, local: messages::local_time(now) }
+        })
+    }
+}
+
+impl Today {
+    fn short_time(&self, time: Timestamp) -> String {
+        cells::short_time(time, self.now, &self.local)
+    }
 }
 
 impl<'a> Job<'a> {
@@ -96,26 +151,13 @@ impl<'a> Job<'a> {
         Some(Self { key: &record.key, state, standing, run })
     }
 
-    const fn word(&self) -> &'static str {
-        match self.standing {
-            Standing::Overdue => "overdue",
-            Standing::Failed => "failed",
-            Standing::Skipped => "skipped",
-            Standing::Paused => "paused",
-            Standing::Due => "due",
-            Standing::Running => "running",
-            Standing::New => "new",
-            Standing::Ok => "ok",
-        }
-    }
-
     fn json(&self) -> Value {
         let run = self.run.as_ref();
         let ending = run.and_then(|run| run.end.as_ref()?.ending.as_ref());
         let schedule = self.state.schedule();
         json!({
             "key": self.key.as_str(),
-            "state": self.word(),
+            "state": word(self.standing),
             "started": run.map(|run| time(run.began)),
             "host": run.map(|run| &run.host),
             "took_ms": run.and_then(|run| run.took).map(millis),

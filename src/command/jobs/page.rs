@@ -2,20 +2,23 @@
 //!
 //! The readers may have no access to the store. So the page has no lease id, and no error of the store, which names its address.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::Job;
-use super::cells::{Day, cause, colour_of, last_days, short_host, short_span, short_time};
-use crate::command::view::key_filter::ReadResult;
+use super::cells::{Day, cause, colour_of, last_days, short_host, short_span, word};
+use super::{Found, Job, Search, Today};
+use crate::command::print_parts;
+use crate::command::view::key_filter::Gaps;
 use crate::command::view::picture::Activity;
 use crate::command::view::waiting_holders::WaitingHolders;
 use crate::command::view::{json, messages};
+use crate::exit::ExitError;
 use crate::job::{Month, Standing};
-use crate::model::{Failure, Key, OwnerInfo, Timestamp, Unit};
+use crate::model::{Failure, Holder, Key, OwnerInfo, Record, Timestamp, Unit};
 use crate::output;
 
 /// Lets the browser run no script and load nothing.
@@ -26,24 +29,48 @@ const DAYS: usize = Unit::Day.kept();
 /// The height of the chart, in its own units. A day is one unit wide.
 const CHART_HEIGHT: u64 = 24;
 
+/// The place of the rows of the jobs. No text of a user has these brackets on the page.
+const ROWS: &str = "<!--rows-->";
+
 /// What `dlock jobs` has found.
-pub(super) struct Page<'a> {
-    pub(super) jobs: &'a [Job<'a>],
-    pub(super) found: &'a ReadResult,
-    pub(super) patterns: &'a [String],
-    /// The patterns that match no job.
-    pub(super) unmatched: &'a [&'a String],
-    /// The time of the store.
-    pub(super) now: Timestamp,
-    /// The same time by [`messages::local_time`].
-    pub(super) today: String,
+struct Page<'a> {
+    found: &'a Found<Box<str>>,
+    /// The records of the keys that are held or waited for, and one for each pause.
+    records: &'a [Record],
+    /// The activities of all days.
+    used: &'a BTreeSet<Activity>,
+    patterns: &'a [String],
+    today: &'a Today,
+}
+
+/// Prints the page. Returns what it lacks.
+pub(super) fn print(search: &Search) -> Result<Gaps, ExitError> {
+    let (mut used, mut records, mut pauses) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
+    let dates = OnceCell::new();
+    let to_row = |job: &Job| {
+        let today = search.today();
+        (today.job_row(job, dates.get_or_init(|| today.dates()), &mut used).into_string() + "\n").as_str().into()
+    };
+    let keep_locks = |record: Record| {
+        let is_news = |hold: &Holder| hold.pause.is_none() || pauses.insert(hold.lease);
+        if record.holders.iter().any(is_news) || !record.queue.is_empty() || record.key == Key::pauses() {
+            records.push(record.without_history());
+        }
+    };
+    let found = search.read(to_row, keep_locks)?;
+    records.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+    let page = Page { found: &found, records: &records, used: &used, patterns: search.patterns, today: search.today() };
+    let page = page.draw();
+    let (start, end) = page.split_once(ROWS).unwrap_or((&page, ""));
+    print_parts([start].into_iter().chain(found.rows.iter().map(|(_, row)| &**row)).chain([end]))?;
+    Ok(found.gaps)
 }
 
 impl Page<'_> {
-    /// Returns the whole document.
-    pub(super) fn draw(&self) -> String {
+    /// Returns the document without the rows of the jobs.
+    fn draw(&self) -> String {
         let (tone, headline) = self.headline();
-        let (local, offset) = self.today.split_at("2027-12-31 03:00:00".len());
+        let (local, offset) = self.today.local.split_at("2027-12-31 03:00:00".len());
         let long = |time: jiff::civil::DateTime| time.strftime("%a %-d %b %Y, %H:%M").to_string();
         let made =
             html! { (local.parse().map_or_else(|_| local.into(), long)) " UTC" @if offset != "+00" { (offset) } };
@@ -58,14 +85,14 @@ impl Page<'_> {
                     style { (PreEscaped(include_str!("page.css"))) }
                 }
                 body {
-                    header { b { "dlock jobs" } p { "As of " time datetime=(json::time(self.now)) { (made) } } }
+                    header { b { "dlock jobs" } p { "As of " time datetime=(json::time(self.today.now)) { (made) } } }
                     main {
                         div.top {
                             h1 class=(class(tone)) { i aria-hidden="true" { (symbol(tone).0) } (headline) }
-                            @if !self.jobs.is_empty() { a href="#locks" { "Who holds and who waits" } }
+                            @if !self.found.rows.is_empty() { a href="#locks" { "Who holds and who waits" } }
                         }
                         (self.gaps())
-                        @if !self.jobs.is_empty() { (self.job_table()) }
+                        @if !self.found.rows.is_empty() { (self.job_table()) }
                         (self.lock_table())
                     }
                     footer { "This page does not update itself." }
@@ -77,11 +104,12 @@ impl Page<'_> {
 
     /// Returns the first sentence of the page, and the activity whose colour it has.
     fn headline(&self) -> (Activity, String) {
-        let all = messages::count(self.jobs.len() as u64, "job");
-        let is_whole = self.found.unseen.is_none() && self.found.unreadable.is_empty() && self.unmatched.is_empty();
-        match self.jobs.iter().filter(|job| job.standing.needs_attention()).count() {
+        let all = messages::count(self.found.rows.len() as u64, "job");
+        let Found { gaps, unmatched, .. } = self.found;
+        let is_whole = gaps.unseen.is_none() && gaps.unreadable.is_empty() && unmatched.is_empty();
+        match self.found.rows.iter().filter(|(standing, _)| standing.needs_attention()).count() {
             0 if !is_whole => (Activity::Unknown, "Jobs may be missing".into()),
-            0 if self.jobs.is_empty() => (Activity::Idle, "No jobs yet".into()),
+            0 if self.found.rows.is_empty() => (Activity::Idle, "No jobs yet".into()),
             0 => (Activity::Succeeded, "No job needs attention".into()),
             1 => (Activity::Missed, format!("1 of {all} needs attention")),
             count => (Activity::Missed, format!("{count} of {all} need attention")),
@@ -90,31 +118,27 @@ impl Page<'_> {
 
     /// Returns what the page lacks.
     fn gaps(&self) -> Markup {
-        let ReadResult { unseen, unreadable, .. } = self.found;
+        let Found { gaps: Gaps { unseen, unreadable, .. }, unmatched, .. } = self.found;
         html! {
             @if !self.patterns.is_empty() { p.scope { "Only keys that match " (list(self.patterns)) } }
             @if unseen.is_some() { p.gap { b { "A part of the store did not answer." } " Its keys are missing here." } }
             @if !unreadable.is_empty() {
                 p.gap { b { "These keys cannot be read: " } (list(unreadable.keys().map(Key::as_str))) }
             }
-            @if !self.unmatched.is_empty() { p.gap { b { "No job matches " } (list(self.unmatched)) } }
+            @if !unmatched.is_empty() { p.gap { b { "No job matches " } (list(unmatched)) } }
         }
     }
 
     /// Returns the number of jobs in each state, the legend and the table.
     fn job_table(&self) -> Markup {
-        let date = |start| json::time(start).chars().take("2027-12-31".len()).collect();
-        let dates: Vec<String> = Unit::Day.last(DAYS, self.now).map(|day| date(day.start())).collect();
-        let mut used = BTreeSet::new();
-        let rows = html! { @for job in self.jobs { (self.job_row(job, &dates, &mut used)) "\n" } };
         html! {
             ul.counts {
-                @for same in self.jobs.chunk_by(|one, other| one.standing == other.standing) {
-                    @if let Some(job) = same.first() { li { b { (same.len()) } " " (state(colour_of(job.standing), job.word())) } }
+                @for same in self.found.rows.chunk_by(|(one, _), (other, _)| one == other) {
+                    @if let Some((standing, _)) = same.first() { li { b { (same.len()) } " " (state(colour_of(*standing), word(*standing))) } }
                 }
             }
             ul.legend aria-label="Legend" {
-                @for (activity, _, meaning) in Activity::legend().filter(|(activity, ..)| used.contains(activity)) {
+                @for (activity, _, meaning) in Activity::legend().filter(|(activity, ..)| self.used.contains(activity)) {
                     li { span.days aria-hidden="true" { (day_box(activity, None)) } (meaning) }
                 }
                 li { "A box is a day in UTC. A bar is its longest successful run." }
@@ -125,75 +149,14 @@ impl Page<'_> {
                     th { (DAYS) " days " small { "today" } }
                     th { "Duration" } th { "Next" }
                 } }
-                tbody { (rows) }
-            }
-        }
-    }
-
-    /// Returns the row of a job, and adds the activities of its days to `used`.
-    fn job_row(&self, job: &Job, dates: &[String], used: &mut BTreeSet<Activity>) -> Markup {
-        let month = Month::of(job.state);
-        let days = last_days(job, &month, DAYS);
-        used.extend(days.iter().map(|day| day.activity));
-        let record = job.state.record;
-        let last_run = job.run.as_ref().and_then(|run| run.end.as_ref());
-        html! {
-            tr.trouble[job.standing.needs_attention()] {
-                th scope="row" {
-                    (text(job.key.as_str()))
-                    @if let Some(schedule) = job.state.schedule() {
-                        small { (text(&schedule.expression)) " " (text(&schedule.zone)) }
-                    }
-                }
-                td.standing {
-                    (state(colour_of(job.standing), job.word()))
-                    @if let Some(due) = job.state.due().filter(|_| job.standing == Standing::Overdue) {
-                        small { "due " (self.time(due)) }
-                    }
-                }
-                td.last data-title="Last run" {
-                    @if let Some(run) = &job.run {
-                        @if run.end.is_none() { "since " }
-                        (self.time(run.began))
-                        @if let Some(cause) = last_run.and_then(cause) { " " strong { (cause) } }
-                        small { @if let Some(took) = run.took { (short_span(took)) " " } "on " (text(short_host(&run.host))) }
-                    } @else { "–" }
-                }
-                td.month {
-                    (strip(&days, dates))
-                    (self.failures(month.failures()))
-                    @if let Some(run) = job.state.last_skip(last_run) {
-                        small { (self.time(run.at)) " " (text(&messages::refusal(run))) }
-                    }
-                    @for pause in record.pauses() {
-                        small { a href="#locks" { "Paused" } @if let Some(note) = &pause.info.note { ": " (text(note)) } }
-                    }
-                    @if !record.queue.is_empty() { small { a href="#locks" { (record.queue.len()) " waiting" } } }
-                }
-                td.chart { (chart(&days)) }
-                td.next data-title="Next" { @if let Some(next) = job.state.next_time() { (self.time(next)) } @else { "–" } }
-            }
-        }
-    }
-
-    /// Returns the last failed runs, newest first. Each has the time of its start, as the last run does.
-    fn failures(&self, failures: &[Failure]) -> Markup {
-        html! {
-            @if !failures.is_empty() {
-                ul.failures {
-                    li { "Last failures:" }
-                    @for end in failures.iter().rev().map(Failure::to_event) {
-                        @let host = text(short_host(&end.info.host));
-                        li { (self.time(end.began())) " " b { (cause(&end).unwrap_or_default()) } " on " (host) }
-                    }
-                }
+                tbody { (PreEscaped(ROWS)) }
             }
         }
     }
 
     /// Returns the holders and waiters of all selected keys, also of those that are no jobs, and then the pauses.
     fn lock_table(&self) -> Markup {
-        let records = &self.found.records;
+        let records = self.records;
         let waiting = WaitingHolders::find(records, |_| None);
         // Each paused key has a copy of its pause. Only the list of pauses knows whether that is unfinished, so it comes last.
         let list = records.iter().filter(|record| record.key == Key::pauses());
@@ -208,15 +171,15 @@ impl Page<'_> {
                         @if let Some(key) = waiting.awaited_by(hold) { small { "waits for " (text(key.as_str())) } }
                     };
                     @let until = hold.hold_until.filter(|_| hold.is_cooling());
-                    (self.lock_row(record.key.as_str(), &standing, hold.granted_at, until, &hold.info))
+                    (self.today.lock_row(record.key.as_str(), &standing, hold.granted_at, until, &hold.info))
                 }
                 @for waiter in &record.queue {
-                    (self.lock_row(record.key.as_str(), &state(Activity::Waiting, "waiting"), waiter.asked_at, None, &waiter.info))
+                    (self.today.lock_row(record.key.as_str(), &state(Activity::Waiting, "waiting"), waiter.asked_at, None, &waiter.info))
                 }
             }
             @for ((pattern, _), hold) in pauses {
                 @let standing = state(Activity::Paused, &messages::hold_state(hold));
-                (self.lock_row(pattern, &standing, hold.granted_at, hold.hold_until, &hold.info))
+                (self.today.lock_row(pattern, &standing, hold.granted_at, hold.hold_until, &hold.info))
             }
         };
         html! {
@@ -225,6 +188,75 @@ impl Page<'_> {
                 table.locks aria-labelledby="locks" {
                     thead { tr { th { "Key" } th { "State" } th { "Since" } th { "Who" } th { "Note" } } }
                     tbody { (rows) }
+                }
+            }
+        }
+    }
+}
+
+impl Today {
+    /// Returns the dates of the days in a row.
+    fn dates(&self) -> Vec<String> {
+        let date = |start| json::time(start).chars().take("2027-12-31".len()).collect();
+        Unit::Day.last(DAYS, self.now).map(|day| date(day.start())).collect()
+    }
+
+    /// Returns the row of a job, and adds the activities of its days to `used`.
+    fn job_row(&self, job: &Job, dates: &[String], used: &mut BTreeSet<Activity>) -> Markup {
+        let month = Month::of(job.state);
+        let days = last_days(job, &month, DAYS, self.now);
+        used.extend(days.iter().map(|day| day.activity));
+        let record = job.state.record;
+        let last_run = job.run.as_ref().and_then(|run| run.end.as_ref());
+        html! {
+            tr.trouble[job.standing.needs_attention()] {
+                th scope="row" {
+                    (text(job.key.as_str()))
+                    @if let Some(schedule) = job.state.schedule() {
+                        small { (text(&schedule.expression)) " " (text(&schedule.zone)) }
+                    }
+                }
+                td.standing {
+                    (state(colour_of(job.standing), word(job.standing)))
+                    @if let Some(due) = job.state.due().filter(|_| job.standing == Standing::Overdue) {
+                        small { "due " (self.short_time(due)) }
+                    }
+                }
+                td.last data-title="Last run" {
+                    @if let Some(run) = &job.run {
+                        @if run.end.is_none() { "since " }
+                        (self.short_time(run.began))
+                        @if let Some(cause) = last_run.and_then(cause) { " " strong { (cause) } }
+                        small { @if let Some(took) = run.took { (short_span(took)) " " } "on " (text(short_host(&run.host))) }
+                    } @else { "–" }
+                }
+                td.month {
+                    (strip(&days, dates))
+                    (self.failures(month.failures()))
+                    @if let Some(run) = job.state.last_skip(last_run) {
+                        small { (self.short_time(run.at)) " " (text(&messages::refusal(run))) }
+                    }
+                    @for pause in record.pauses() {
+                        small { a href="#locks" { "Paused" } @if let Some(note) = &pause.info.note { ": " (text(note)) } }
+                    }
+                    @if !record.queue.is_empty() { small { a href="#locks" { (record.queue.len()) " waiting" } } }
+                }
+                td.chart { (chart(&days)) }
+                td.next data-title="Next" { @if let Some(next) = job.state.next_time() { (self.short_time(next)) } @else { "–" } }
+            }
+        }
+    }
+
+    /// Returns the last failed runs, newest first. Each has the time of its start, as the last run does.
+    fn failures(&self, failures: &[Failure]) -> Markup {
+        html! {
+            @if !failures.is_empty() {
+                ul.failures {
+                    li { "Last failures:" }
+                    @for end in failures.iter().rev().map(Failure::to_event) {
+                        @let host = text(short_host(&end.info.host));
+                        li { (self.short_time(end.began())) " " b { (cause(&end).unwrap_or_default()) } " on " (host) }
+                    }
                 }
             }
         }
@@ -243,18 +275,14 @@ impl Page<'_> {
                 th scope="row" { (text(key)) }
                 td.standing { (state) }
                 td data-title="Since" {
-                    (self.time(since))
-                    @if let Some(until) = until { small { "until " (self.time(until)) } }
+                    (self.short_time(since))
+                    @if let Some(until) = until { small { "until " (self.short_time(until)) } }
                     @else { small { "for " (short_span(self.now.since(since))) } }
                 }
                 td { (text(&info.to_string())) @if let Some(program) = &info.program { small { (text(program)) } } }
                 td { @if let Some(note) = messages::note(info) { (text(&note)) } }
             }
         }
-    }
-
-    fn time(&self, time: Timestamp) -> String {
-        short_time(time, self.now, &self.today)
     }
 }
 

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::cells::{cause, colour_of, last_days, short_host, short_span, short_time};
-use super::{Job, Run};
-use crate::command::view::messages;
-use crate::command::view::picture::Style;
-use crate::job::Month;
-use crate::model::{Timestamp, Unit};
+use super::cells::{cause, colour_of, last_days, short_host, short_span, word};
+use super::{Job, Run, Today};
+use crate::command::view::picture::{Activity, Style};
+use crate::job::{Month, Standing};
+use crate::model::{Key, Unit};
 use crate::output::{Column, Narrowing, Table, Terminal, width};
 
 /// The width from which on the table shows all days that the store has.
@@ -45,51 +44,77 @@ const fn columns(days: &'static str) -> [Column; 8] {
     ]
 }
 
-/// Returns the table. `now` is the time of the store.
-pub(super) fn draw(jobs: &[Job], now: Timestamp, terminal: Option<Terminal>) -> String {
-    let style = Style::of(terminal).with_gaps();
-    let (columns, days) = if style.width < WIDE { (&TWO_WEEKS, 14) } else { (&FIVE_WEEKS, Unit::Day.kept()) };
-    let style = style.with_keys(jobs.iter().map(|job| job.key));
-    let today = messages::local_time(now);
-    let mut table = Table::new(columns).narrowed_by(&NARROWING).with_keys();
-    for job in jobs {
+/// The form of the table that fits the screen.
+pub(super) struct Layout {
+    style: Style,
+    columns: &'static [Column; 8],
+    days: usize,
+}
+
+/// The line of a job.
+pub(super) struct Row {
+    key: Key,
+    cells: Vec<String>,
+    days: Vec<Activity>,
+}
+
+impl Layout {
+    pub(super) fn of(terminal: Option<Terminal>) -> Self {
+        let style = Style::of(terminal).with_gaps();
+        let (columns, days) = if style.width < WIDE { (&TWO_WEEKS, 14) } else { (&FIVE_WEEKS, Unit::Day.kept()) };
+        Self { style, columns, days }
+    }
+
+    pub(super) fn row(&self, job: &Job, today: &Today) -> Row {
         let run = job.run.as_ref();
         let cells = [
             Some(job.key.to_string()),
-            Some(job.word().into()),
-            run.map(|run| describe(run, &short_time(run.began, now, &today))),
+            Some(word(job.standing).into()),
+            run.map(|run| describe(run, &today.short_time(run.began))),
             run.map(|run| short_host(&run.host).into()),
             run.and_then(|run| run.took).map(short_span),
-            Some(" ".repeat(days)),
-            job.state.next_time().map(|next| short_time(next, now, &today)),
+            Some(" ".repeat(self.days)),
+            job.state.next_time().map(|next| today.short_time(next)),
             job.state.schedule().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
         ];
-        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
+        let days = last_days(job, &Month::of(job.state), self.days, today.now);
+        Row {
+            key: job.key.clone(),
+            cells: cells.map(|cell| cell.unwrap_or_else(|| "-".into())).into(),
+            days: days.iter().map(|day| day.activity).collect(),
+        }
     }
-    let widths = table.widths(Some(style.width));
-    let titles = columns.map(|column| column.title.to_owned());
-    let mut lines = vec![style.bold(&line(&style, &titles, &widths, |_, title| title))];
-    let mut used = BTreeSet::new();
-    let keys = table.keys(&widths, style.width, style.cut_mark());
-    for ((job, key), cells) in jobs.iter().zip(keys).zip(table.rows()) {
-        lines.extend(key.above);
-        let cells = [&[key.cell], &cells[1..]].concat();
-        lines.push(line(&style, &cells, &widths, |column, text| match column {
-            STATE => style.tint(&text, colour_of(job.standing)),
-            DAYS => {
-                let days = last_days(job, &Month::of(job.state), days);
-                let activities: Vec<_> = days.iter().map(|day| day.activity).collect();
-                used.extend(activities.iter().copied());
-                style.paint(&activities)
-            }
-            _ => text,
-        }));
+
+    /// Returns the lines of the table.
+    pub(super) fn draw(self, mut rows: Vec<(Standing, Row)>) -> impl Iterator<Item = String> {
+        let style = self.style.with_keys(rows.iter().map(|(_, row)| &row.key));
+        let mut table = Table::new(self.columns).narrowed_by(&NARROWING).with_keys();
+        for (_, row) in &mut rows {
+            table.push(std::mem::take(&mut row.cells));
+        }
+        let widths = table.widths(Some(style.width));
+        let titles = self.columns.map(|column| column.title.to_owned());
+        let mut lines = vec![style.bold(&line(&style, &titles, &widths, |_, title| title))];
+        let mut used = BTreeSet::new();
+        let keys = table.keys(&widths, style.width, style.cut_mark());
+        for (((standing, row), key), cells) in rows.iter().zip(keys).zip(table.rows()) {
+            lines.extend(key.above);
+            let cells = [&[key.cell], &cells[1..]].concat();
+            lines.push(line(&style, &cells, &widths, |column, text| match column {
+                STATE => style.tint(&text, colour_of(*standing)),
+                DAYS => {
+                    used.extend(row.days.iter().copied());
+                    style.paint(&row.days)
+                }
+                _ => text,
+            }));
+        }
+        if !used.is_empty() {
+            lines.push(String::new());
+            lines.extend(style.legend(&used, "A symbol is a day in UTC, and the last one is today."));
+        }
+        lines.into_iter().map(|line| line.trim_end().to_owned() + "\n")
     }
-    if !used.is_empty() {
-        lines.push(String::new());
-        lines.extend(style.legend(&used, "A symbol is a day in UTC, and the last one is today."));
-    }
-    lines.iter().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
 /// Joins the cells of a line. `decorate` gets each one with the number of its column, and must keep its width.

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::key_filter::KeyFilter;
+use super::scan::Reader;
 use crate::clock::BootInstant;
 use crate::command::open_store;
 use crate::config::settings::Settings;
@@ -121,7 +122,7 @@ impl Follower {
         // Observe before reading, so that no change is missed in between.
         let mut observer = store.observe(self.filter.single())?;
         let found = self.filter.read(&**store)?;
-        let mut unreadable: BTreeSet<Key> = found.unreadable.keys().cloned().collect();
+        let mut unreadable: BTreeSet<Key> = found.gaps.unreadable.keys().cloned().collect();
         let read = found.complete()?;
         *unreachable_since = None;
         let mut records: BTreeMap<Key, Record> = read.into_iter().map(|record| (record.key.clone(), record)).collect();
@@ -184,8 +185,8 @@ impl Follower {
         records: &mut BTreeMap<Key, Record>,
     ) -> Result<Vec<Key>, StoreError> {
         let keys: Vec<Key> = changed.iter().cloned().collect();
-        let found = self.filter.read_keys(store, &keys)?;
-        let unreadable = found.unreadable.keys().cloned().collect();
+        let found = self.filter.read_keys(Reader::without_retry(store), &keys)?;
+        let unreadable = found.gaps.unreadable.keys().cloned().collect();
         let read = found.complete()?;
         records.retain(|key, _| !changed.contains(key));
         records.extend(read.into_iter().map(|record| (record.key.clone(), record)));

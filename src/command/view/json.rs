@@ -8,9 +8,37 @@ use super::job_state::LastAttempt;
 use super::messages::system_time;
 use crate::job::{JobState, Success};
 use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter};
+use crate::output;
 
 /// The version of the JSON format. Names in it never change.
 pub(in crate::command) const SCHEMA: u32 = 1;
+
+/// An element of the list in a report, as text. That takes a fraction of the memory of its value.
+pub(in crate::command) struct Item(Box<str>);
+
+impl Item {
+    pub(in crate::command) fn new(value: &Value) -> Self {
+        Self(output::escape_json(&format!("\n{value:#}")).replace('\n', "\n    ").as_str().into())
+    }
+}
+
+/// Returns the parts of the text of a report whose `field` is a list of these items.
+pub(in crate::command) fn report_with(
+    mut report: Value,
+    field: &str,
+    items: impl IntoIterator<Item = Item>,
+) -> impl Iterator<Item = String> {
+    report[field] = json!([]);
+    let mut start = output::escape_json(&format!("{report:#}\n"));
+    let opening = format!("\n  \"{field}\": [");
+    let mut end = start.split_off(start.find(&opening).map_or(0, |at| at + opening.len()));
+    let mut items = items.into_iter().peekable();
+    if items.peek().is_some() {
+        end.insert_str(0, "\n  ");
+    }
+    let items = items.enumerate().map(|(index, Item(text))| if index == 0 { text.into() } else { format!(",{text}") });
+    [start].into_iter().chain(items).chain([end])
+}
 
 pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
     let holders: Vec<Value> = record.holders.iter().map(|hold| hold_json(hold, now)).collect();

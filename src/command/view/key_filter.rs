@@ -1,11 +1,11 @@
 //! Selects keys and reads their records.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
+use std::collections::BTreeMap;
 
+use super::scan::{Reader, Scan};
 use crate::codes::log_warn;
 use crate::model::{Fence, Key, Record, matches};
-use crate::store::{ErrorKind, Inspected, Scope, Store, StoreError};
+use crate::store::{ErrorKind, Inspected, Reach, Store, StoreError};
 
 /// The keys that a subcommand reads.
 #[derive(Clone, Debug)]
@@ -22,26 +22,32 @@ pub(in crate::command) enum KeyFilter {
     Every { prefix: String, free: bool },
 }
 
-/// The records that could be read.
+/// The records that could be read, or what the caller has made of them.
+#[derive(Debug)]
+pub(in crate::command) struct ReadResult<T = Record> {
+    pub(in crate::command) records: Vec<T>,
+    pub(in crate::command) gaps: Gaps,
+}
+
+/// What could not be read, or was not.
 #[derive(Debug, Default)]
-pub(in crate::command) struct ReadResult {
-    pub(in crate::command) records: Vec<Record>,
+pub(in crate::command) struct Gaps {
     /// The error of the part of the store that did not answer, if any. Its records are missing.
     pub(in crate::command) unseen: Option<StoreError>,
     /// The keys whose records cannot be read, each with the reason.
     pub(in crate::command) unreadable: BTreeMap<Key, ErrorKind>,
-    /// The records of free keys that were read and are not shown.
-    free: Vec<Record>,
-    /// Whether the filter may select further free keys, which were not read.
-    lacks_free: bool,
+    /// Whether the filter may select free keys with a schedule that were not read.
+    pub(in crate::command) lacks_jobs: bool,
 }
 
-impl ReadResult {
+impl<T> ReadResult<T> {
     /// Returns the records, or an error if any is missing.
-    pub(in crate::command) fn complete(self) -> Result<Vec<Record>, StoreError> {
-        self.unseen.map_or(Ok(self.records), Err)
+    pub(in crate::command) fn complete(self) -> Result<Vec<T>, StoreError> {
+        self.gaps.unseen.map_or(Ok(self.records), Err)
     }
+}
 
+impl Gaps {
     /// Returns an error that explains to the user which keys are missing.
     pub(in crate::command) fn missing(self) -> Option<StoreError> {
         let error = self.unseen?;
@@ -51,88 +57,126 @@ impl ReadResult {
 }
 
 impl KeyFilter {
-    /// Reads the records in the order of their keys.
-    ///
-    /// An invalid record that the user did not name only causes a warning. If a part of the store does not answer, the
-    /// other records are still returned.
+    /// Reads the records to show, without a retry; see [`Self::fold`].
     pub(in crate::command) fn read(&self, store: &dyn Store) -> Result<ReadResult, StoreError> {
+        let keep = |record| self.shows(&record).then_some(record);
+        let mut found = self.fold(Reader::without_retry(store), self.reach(), keep)?;
+        self.retain_shown(&mut found.records);
+        Ok(found)
+    }
+
+    /// Returns the keys that a list needs for all records to show.
+    pub(in crate::command) const fn reach(&self) -> Reach {
         match self {
-            Self::Named(keys) => self.read_keys(store, keys),
-            Self::Awaited(key) => self.read_keys(store, std::slice::from_ref(key)),
-            Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => {
-                let is_live =
-                    matches!(self, Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. });
-                let named = if let Self::NamedOrMatching { names, .. } = self { &names[..] } else { &[] };
-                let scope = if is_live { Scope::Live } else { Scope::All };
-                let Listed { records, unseen, scope } = list_records(store, scope, &|key| self.includes(key), named)?;
-                let mut found = self.collect(store, records)?;
-                found.free = found.records.extract_if(.., |record| !self.shows(record)).collect();
-                found.lacks_free = scope == Scope::Live;
-                self.retain_shown(&mut found.records);
-                found.unseen = unseen.or(found.unseen);
-                Ok(found)
-            }
+            Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. } => Reach::Live,
+            _ => Reach::All,
         }
     }
 
-    /// Returns the records of the free keys that `found` does not show. Those that cannot be read are left out.
-    pub(in crate::command) fn read_free(
+    /// Passes the selected records to `keep` as they come, at least those within `reach`. Returns its results in the order of
+    /// their keys, or in that of the names if the filter has nothing else.
+    ///
+    /// An invalid record that the user did not name only causes a warning. If a part of the store does not answer, the
+    /// other records are still read.
+    pub(in crate::command) fn fold<T>(
         &self,
-        store: &dyn Store,
-        found: &mut ReadResult,
-    ) -> Result<Vec<Record>, StoreError> {
-        let mut free = mem::take(&mut found.free);
-        if found.lacks_free {
-            let known: BTreeSet<&Key> = free.iter().chain(&found.records).map(|record| &record.key).collect();
-            let rest = list_records(store, Scope::All, &|key| self.includes(key) && !known.contains(key), &[])?;
-            free.extend(rest.records.into_iter().filter_map(|(_, record)| record.ok().flatten()));
+        reader: Reader,
+        reach: Reach,
+        mut keep: impl FnMut(Record) -> Option<T>,
+    ) -> Result<ReadResult<T>, StoreError> {
+        let mut kept = Vec::new();
+        let gaps = self.visit(reader, reach, &mut |record| {
+            let key = record.key.clone();
+            kept.extend(keep(record).map(|part| (key, part)));
+        })?;
+        if !matches!(self, Self::Named(_)) {
+            kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         }
-        Ok(free)
+        Ok(ReadResult { records: kept.into_iter().map(|(_, part)| part).collect(), gaps })
+    }
+
+    /// Reads the named keys, and lists the store only if there is a pattern.
+    fn visit(&self, reader: Reader, reach: Reach, visit: &mut dyn FnMut(Record)) -> Result<Gaps, StoreError> {
+        let mut names = match self {
+            Self::Named(names) | Self::NamedOrMatching { names, .. } => names.clone(),
+            Self::Awaited(key) => vec![key.clone()],
+            Self::Matching(patterns) if !patterns.iter().any(|pattern| pattern.contains('*')) => {
+                patterns.iter().filter_map(|name| Key::parse(name).ok()).filter(|key| !key.is_hidden()).collect()
+            }
+            Self::Matching(_) | Self::Every { .. } => Vec::new(),
+        };
+        if !matches!(self, Self::Named(_)) {
+            names.sort_unstable();
+            names.dedup();
+        }
+        let ReadResult { records, mut gaps } = self.read_keys(reader, &names)?;
+        let patterns: Vec<&str> = match self {
+            Self::Named(_) | Self::Awaited(_) => Vec::new(),
+            Self::NamedOrMatching { names, .. } => {
+                patterns_among(names, &records).into_iter().map(Key::as_str).collect()
+            }
+            Self::Matching(patterns) => patterns.iter().map(String::as_str).collect(),
+            Self::Every { .. } => vec!["*"],
+        };
+        records.into_iter().for_each(&mut *visit);
+        if !patterns.iter().any(|pattern| pattern.contains('*')) {
+            return Ok(gaps);
+        }
+        let is_wanted = |key: &Key| {
+            self.includes(key) && !names.contains(key) && patterns.iter().any(|pattern| matches(pattern, key))
+        };
+        let mut scan = Scan::new(reader, reach, &is_wanted);
+        while let Some(batch) = scan.next_batch()? {
+            self.collect(reader, batch, &mut gaps)?.into_iter().for_each(&mut *visit);
+        }
+        Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.reach < Reach::Jobs, ..gaps })
     }
 
     /// Reads the records of these keys.
-    pub(in crate::command) fn read_keys(&self, store: &dyn Store, keys: &[Key]) -> Result<ReadResult, StoreError> {
-        let inspected = match self {
-            Self::Awaited(_) => keys.iter().map(|key| store.inspect_head(key)).collect(),
-            _ => store.inspect_all(keys)?,
+    pub(in crate::command) fn read_keys(&self, reader: Reader, keys: &[Key]) -> Result<ReadResult, StoreError> {
+        let mut read = match (self, keys) {
+            (_, []) => Vec::new(),
+            (Self::Awaited(_), [key]) => vec![(key.clone(), Ok(reader.retry(|| reader.store.inspect_head(key))?))],
+            _ => reader.inspect(keys)?,
         };
-        self.collect(store, keys.iter().cloned().zip(inspected).collect())
+        if matches!(self, Self::Matching(_)) {
+            read.retain(|(_, record)| !matches!(record, Ok(None)));
+        }
+        let mut gaps = Gaps::default();
+        let records = self.collect(reader, read, &mut gaps)?;
+        Ok(ReadResult { records, gaps })
     }
 
-    /// Sorts the results of reads into records and errors.
-    fn collect(&self, store: &dyn Store, read: Vec<(Key, Inspected)>) -> Result<ReadResult, StoreError> {
-        let mut found = ReadResult::default();
-        for (ref key, inspected) in read {
+    /// Returns the records among the results of reads, and adds the errors to `gaps`.
+    fn collect(&self, reader: Reader, read: Vec<(Key, Inspected)>, gaps: &mut Gaps) -> Result<Vec<Record>, StoreError> {
+        let mut records = Vec::new();
+        for (key, inspected) in read {
             match (self, inspected) {
                 (_, Ok(record)) => {
-                    let mut record = record.unwrap_or_else(|| Record::new(key.clone()));
+                    let mut record = record.unwrap_or_else(|| Record::new(key));
                     record.holders.retain(|holder| holder.pause.as_ref().is_none_or(|pause| self.may_select(pause)));
-                    found.records.push(record);
+                    records.push(record);
                 }
-                (_, Err(error)) if error.is_temporary() => found.unseen = Some(error),
+                (_, Err(error)) if error.is_temporary() => gaps.unseen = Some(error),
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
-                (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(key) => return Err(error),
+                (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(&key) => return Err(error),
                 (Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn!(UnreadableRecord, "{error}");
-                    found.unreadable.insert(key.clone(), error.kind());
+                    gaps.unreadable.insert(key, error.kind());
                 }
             }
         }
-        self.add_pauses(store, &mut found.records)?;
-        // Without any record, the error is returned, so that the caller can retry.
-        match found.unseen {
-            Some(error) if found.records.is_empty() => Err(error),
-            _ => Ok(found),
-        }
+        self.add_pauses(reader, &mut records)?;
+        Ok(records)
     }
 
     /// Adds the pauses of keys that the user has named, and that no run has used yet. They are only in the list.
-    fn add_pauses(&self, store: &dyn Store, records: &mut [Record]) -> Result<(), StoreError> {
+    fn add_pauses(&self, reader: Reader, records: &mut [Record]) -> Result<(), StoreError> {
         let mut new: Vec<&mut Record> = records.iter_mut().filter(|record| record.may_miss_pauses()).collect();
         if new.is_empty() || matches!(self, Self::Matching(_) | Self::Every { .. }) {
             return Ok(());
         }
-        let list = store.inspect(&Key::pauses())?;
+        let list = reader.retry(|| reader.store.inspect(&Key::pauses()))?;
         for pause in list.iter().flat_map(Record::pauses) {
             let pattern = pause.pause.as_deref().unwrap_or_default();
             let lacks = |record: &Record| record.hold(pause.lease).is_none() && !record.was_resumed(pause.lease);
@@ -174,14 +218,11 @@ impl KeyFilter {
 
     /// Removes the records that are not shown.
     ///
-    /// A name that was ever used as a key is no pattern. A pattern is shown as a free key only if it matches no record.
+    /// A pattern is shown as a free key only if it matches no record.
     pub(in crate::command) fn retain_shown(&self, records: &mut Vec<Record>) {
         records.retain(|record| self.shows(record));
         let Self::NamedOrMatching { names, .. } = self else { return };
-        // The record of a pattern may show the pause of that pattern.
-        let was_used = |record: &Record| record.fence != Fence::default() || !record.queue.is_empty();
-        let is_key = |name: &Key| records.iter().any(|record| record.key == *name && was_used(record));
-        let patterns: Vec<&Key> = names.iter().filter(|name| !is_key(name)).collect();
+        let patterns: Vec<&Key> = patterns_among(names, records);
         let is_match = |record: &Record| patterns.iter().any(|pattern| matches(pattern.as_str(), &record.key));
         records.retain(|record| names.contains(&record.key) || is_match(record));
         for pattern in patterns {
@@ -194,7 +235,7 @@ impl KeyFilter {
     /// Returns whether to show a record. Free keys are hidden unless the user asked for them.
     ///
     /// The list of pauses is shown instead of the keys that are only paused.
-    fn shows(&self, record: &Record) -> bool {
+    pub(in crate::command) fn shows(&self, record: &Record) -> bool {
         match self {
             Self::Named(_) | Self::Awaited(_) | Self::Matching(_) => true,
             Self::NamedOrMatching { names, free } => *free || names.contains(&record.key) || is_in_use(record),
@@ -215,34 +256,12 @@ impl KeyFilter {
     }
 }
 
-/// The keys of a list in their order, with their records.
-pub(in crate::command) struct Listed {
-    pub(in crate::command) records: Vec<(Key, Inspected)>,
-    /// The error of a part of the store that did not answer, whose keys are missing.
-    pub(in crate::command) unseen: Option<StoreError>,
-    /// Which keys the list has. Some stores always list all.
-    pub(in crate::command) scope: Scope,
-}
-
-/// Reads the listed keys that are wanted, and the `named` ones. A store whose list has the records is read once.
-pub(in crate::command) fn list_records(
-    store: &dyn Store,
-    scope: Scope,
-    is_wanted: &dyn Fn(&Key) -> bool,
-    named: &[Key],
-) -> Result<Listed, StoreError> {
-    if let Some(listed) = store.inspect_listed(&|key| is_wanted(key) || named.contains(key)) {
-        let missing = named.iter().map(|key| (key.clone(), Ok(None)));
-        let records: BTreeMap<Key, Inspected> = missing.chain(listed?).collect();
-        return Ok(Listed { records: records.into_iter().collect(), unseen: None, scope: Scope::All });
-    }
-    let mut listing = store.list(scope)?;
-    listing.keys.retain(is_wanted);
-    listing.keys.extend(named.iter().cloned());
-    listing.keys.sort_unstable();
-    listing.keys.dedup();
-    let records = store.inspect_all(&listing.keys)?;
-    Ok(Listed { records: listing.keys.into_iter().zip(records).collect(), unseen: listing.unseen.pop(), scope })
+/// Returns the names that count as patterns. A name that was ever used as a key is none.
+fn patterns_among<'a>(names: &'a [Key], records: &[Record]) -> Vec<&'a Key> {
+    // The record of a pattern may show the pause of that pattern.
+    let was_used = |record: &Record| record.fence != Fence::default() || !record.queue.is_empty();
+    let is_key = |name: &Key| records.iter().any(|record| record.key == *name && was_used(record));
+    names.iter().filter(|name| !is_key(name)).collect()
 }
 
 /// Returns whether a key is held, paused or waited for.

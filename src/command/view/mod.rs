@@ -7,5 +7,6 @@ pub(super) mod key_filter;
 pub(super) mod messages;
 pub(super) mod paused_keys;
 pub(super) mod picture;
+pub(super) mod scan;
 pub(super) mod similar_key;
 pub(super) mod waiting_holders;

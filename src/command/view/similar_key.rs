@@ -1,13 +1,18 @@
 //! Names the key that a user at a terminal may have meant.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
+use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
 use crate::config;
 use crate::model::{Key, Record};
-use crate::store::{Scope, Store, StoreError};
+use crate::store::{Reach, Store, StoreError};
 
-/// Warns of each name that was never used as a key, if a similar one was. Only a terminal gets that, because it lists all keys.
+/// How long the search goes on to list keys.
+const SEARCH_TIME: Duration = Duration::from_millis(300);
+
+/// Warns of each name that was never used as a key, if a similar one was. Only a terminal gets that, because it needs a list.
 pub(in crate::command) fn warn_of_typos(store: &dyn Store, names: &[Key]) {
     if !io::stderr().is_terminal() || !log::log_enabled!(log::Level::Warn) {
         return;
@@ -29,7 +34,7 @@ fn look_for_typos(store: &dyn Store, names: &[Key]) -> Result<(), StoreError> {
             continue;
         }
         if keys.is_empty() {
-            keys = store.list(Scope::All)?.keys;
+            keys = first_keys(store)?;
         }
         let mut others: Vec<&Key> = keys.iter().filter(|key| *key != name && !key.is_hidden()).collect();
         while let Some(nearest) = config::nearest(name.as_str(), others.iter().copied().map(Key::as_str))
@@ -42,4 +47,19 @@ fn look_for_typos(store: &dyn Store, names: &[Key]) -> Result<(), StoreError> {
         }
     }
     Ok(())
+}
+
+/// Returns the keys that the store lists within a moment, in their order.
+fn first_keys(store: &dyn Store) -> Result<Vec<Key>, StoreError> {
+    let until = BootInstant::now().after(SEARCH_TIME);
+    let (mut keys, mut from) = (Vec::new(), None);
+    loop {
+        let page = store.list_page(Reach::All, from.as_deref())?;
+        keys.extend(page.keys.into_iter().chain(page.records.into_iter().map(|(key, _)| key)));
+        from = page.next;
+        if from.is_none() || until.left().is_zero() {
+            keys.sort_unstable();
+            return Ok(keys);
+        }
+    }
 }

@@ -33,7 +33,7 @@ pub(crate) fn map<T: Sync, R: Send>(
     if items.len() < 2 {
         return items.iter().map(work).collect();
     }
-    let (next, progress) = (AtomicUsize::new(0), Mutex::new(Progress::start()));
+    let (next, progress) = (AtomicUsize::new(0), Progress::start());
     let total = items.iter().map(&keys_in).sum();
     let end = time_limit::end();
     let gates = [const { Mutex::new(()) }; OPENING];
@@ -45,7 +45,7 @@ pub(crate) fn map<T: Sync, R: Send>(
             let Some(item) = items.get(index) else { return done };
             done.push((index, time_limit::apply(end, || work(item))));
             drop(gate.take());
-            lock(&progress).advance(keys_in(item), Some(total));
+            progress.advance(keys_in(item), Some(total));
         }
     };
     let mut done = thread::scope(|scope| {

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use super::connections::{Connections, NoConnections};
-use super::listing::{Listed, read_each};
+use super::listing::{Page, Reach, read_each};
 use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 #[cfg(doc)]
 use crate::store::Store;
@@ -106,13 +106,6 @@ pub trait RecordBackend: Send + Sync {
         read_each(keys, |key| self.read(key))
     }
 
-    /// See [`Store::inspect_listed`].
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "most lists have only the keys")]
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        None
-    }
-
     /// See [`Store::now`].
     fn now(&self) -> Timestamp {
         Timestamp::default().after(crate::clock::wall_clock())
@@ -172,6 +165,13 @@ pub trait RecordBackend: Send + Sync {
     /// # Errors
     /// [`StoreError`] if the keys cannot be listed.
     fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError>;
+
+    /// See [`Store::list_page`].
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "the whole list is one page")]
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        Ok(Page::new(self.keys(Scope::All)?, None))
+    }
 
     /// See [`Store::observe`].
     ///

@@ -3,7 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use super::listing::Listed;
+use super::listing::{Page, Reach};
 use crate::model::{
     AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Fence, FenceCheck, Forgotten, JobNote, Key, LeaseId,
     LevelId, OwnerInfo, Pause, Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked, WAITER_TTL,
@@ -215,10 +215,6 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.now()
     }
 
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        self.0.inspect_listed(is_wanted)
-    }
-
     fn ask_clock(&self) -> Result<Timestamp, StoreError> {
         self.0.ask_clock()
     }
@@ -249,6 +245,10 @@ impl<R: RecordBackend> Store for RecordStore<R> {
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
         Ok(Listing { keys: self.0.keys(scope)?, unseen: Vec::new() })
+    }
+
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        self.0.list_page(reach, from)
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {

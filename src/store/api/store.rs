@@ -7,8 +7,7 @@ use super::connections::{Connections, NoConnections};
 use super::diagnosis::Diagnosis;
 use super::error::{ErrorKind, StoreError};
 use super::examination;
-use super::listing::Listed;
-use super::listing::{Inspected, Listing, Scope, read_each};
+use super::listing::{Inspected, Listing, Page, Reach, Scope, read_each};
 use super::observer::Observer;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, Mode, OwnerInfo,
@@ -208,13 +207,6 @@ pub trait Store: Send + Sync {
         read_each(keys, |key| self.inspect(key))
     }
 
-    /// Returns the wanted keys with their records, or `None` if a list of this store has only the keys.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "most lists have only the keys")]
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        None
-    }
-
     /// Asks the store for its time. This is as cheap as the cheapest request.
     ///
     /// # Errors
@@ -276,6 +268,14 @@ pub trait Store: Send + Sync {
     /// # Errors
     /// [`StoreError`] if no part of the store answers.
     fn list(&self, scope: Scope) -> Result<Listing, StoreError>;
+
+    /// Returns the first page of a list, or the one that begins at `from`. Each page has the time limit of one request.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "the whole list is one page")]
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        let Listing { keys, unseen } = self.list(reach.scope())?;
+        Ok(Page { unseen, reach: reach.scope().into(), ..Page::new(keys, None) })
+    }
 
     /// Subscribes to all changes of a key, or of all keys.
     ///

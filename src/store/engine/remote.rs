@@ -11,7 +11,7 @@ use super::wait::Wait;
 use crate::clock::{self, BootInstant};
 use crate::model::{AcquireRequest, Clock, Key, LevelId, Record, Timestamp};
 use crate::os::time_limit;
-use crate::store::api::listing::Listed;
+use crate::store::api::listing::{Page, Reach, keys_of_all_pages};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
@@ -54,14 +54,8 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     /// Uses the credentials of `url` for new connections. Returns `false` if it names another kind of store.
     fn use_credentials(&self, url: &StoreUrl) -> bool;
 
-    /// Returns the keys that have a record.
-    fn keys(&self, scope: Scope) -> Result<Vec<Key>, Failure<Self>>;
-
-    /// See [`Store::inspect_listed`](crate::store::Store::inspect_listed).
-    #[expect(unused_variables, reason = "most lists have only the keys")]
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, Failure<Self>>> {
-        None
-    }
+    /// See [`Store::list_page`](crate::store::Store::list_page).
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, Failure<Self>>;
 
     /// See [`Connections::log_in`].
     fn log_in(&self) -> Result<(), Failure<Self>> {
@@ -220,10 +214,6 @@ impl<B: Operations> RecordBackend for B {
         failure.into_inner().map_or_else(|| Ok(records.into_iter().flatten().flatten().collect()), Err)
     }
 
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        Some(Remote::inspect_listed(self, is_wanted)?.map_err(|failure| self.error(failure)))
-    }
-
     fn has_spare_connections(&self) -> Result<bool, StoreError> {
         Remote::has_spare_connections(self).map_err(|failure| self.error(failure))
     }
@@ -261,7 +251,11 @@ impl<B: Operations> RecordBackend for B {
     }
 
     fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {
-        Remote::keys(self, scope).map_err(|failure| self.error(failure))
+        keys_of_all_pages(|from| RecordBackend::list_page(self, scope.into(), from))
+    }
+
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        Remote::list_page(self, reach, from).map_err(|failure| self.error(failure))
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {

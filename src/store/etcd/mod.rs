@@ -23,7 +23,7 @@ mod wait;
 mod watch;
 mod wire;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize, Ordering};
@@ -43,14 +43,14 @@ use super::engine::{Call, Client, Operations, Remote, Wait};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
-use super::{Inspected, Observer, Scope, StoreError, StoreUrl, lock};
+use super::{Inspected, Observer, Page, Reach, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
 use crate::store::diagnosis::Diagnosis;
 
-/// How many records or names one request reads.
-const BATCH_SIZE: u32 = 200;
+/// How many names one request lists. The server counts all later names for each request, so small pages cost it much.
+const PAGE_SIZE: u32 = 5000;
 
 /// Keeps records in etcd.
 pub struct EtcdBackend {
@@ -249,7 +249,7 @@ impl Remote for EtcdBackend {
 
     const LEAST_TTL: Duration = lease::MIN_TTL;
 
-    const READ_BATCH: usize = BATCH_SIZE as usize;
+    const READ_BATCH: usize = 200;
 
     fn client(&self) -> &Client<Connection, ()> {
         &self.client
@@ -271,27 +271,21 @@ impl Remote for EtcdBackend {
         true
     }
 
-    /// Returns the keys that have a record, or with [`Scope::Live`] those that have liveness keys.
-    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
+    /// Lists the keys that have a record, or for [`Reach::Live`] those that have liveness keys.
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
         let all = self.address.keys_prefix();
-        self.run(|connection, until| {
-            let mut keys = BTreeSet::new();
-            let mut from = all.clone();
-            loop {
-                let some = connection.request(&api::names_in(&from, &range_end(&all), BATCH_SIZE), until)?;
-                for kv in &some.kvs {
-                    match self.address.parse_name(&kv.key()) {
-                        Some((key, is_record)) if is_record == (scope == Scope::All) => drop(keys.insert(key)),
-                        Some(_) => {}
-                        None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
-                    }
-                }
-                match some.kvs.last().filter(|_| some.more) {
-                    Some(last) => from = format!("{}\0", last.key()),
-                    None => return Ok(keys.into_iter().collect()),
-                }
+        let request = api::names_in(from.unwrap_or(&all), &range_end(&all), PAGE_SIZE);
+        let names = self.run(|connection, until| connection.request(&request, until))?;
+        let next = names.kvs.last().filter(|_| names.more).map(|last| format!("{}\0", last.key()));
+        let mut page = Page { reach: reach.scope().into(), ..Page::new(Vec::new(), next) };
+        for kv in &names.kvs {
+            match self.address.parse_name(&kv.key()) {
+                Some((key, is_record)) if is_record == (page.reach == Reach::All) => page.keys.push(key),
+                Some((_, is_record)) => page.skipped += usize::from(is_record),
+                None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
             }
-        })
+        }
+        Ok(page)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

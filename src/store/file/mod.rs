@@ -44,6 +44,7 @@ use super::{
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
+use crate::os::progress::Progress;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::directory::io_error;
 
@@ -262,8 +263,9 @@ impl RecordBackend for FileBackend {
     }
 
     fn keys(&self, _: Scope) -> Result<Vec<Key>, StoreError> {
-        let mut keys = Vec::new();
+        let (mut keys, progress) = (Vec::new(), Progress::start());
         for name in self.directory.file_names()? {
+            progress.advance(1, None);
             let Some(name) = name.to_str() else { continue };
             let path = self.directory.path().join(name);
             let read = |file: File| format::read(&file).map_err(|error| io_error("read", &path, &error));

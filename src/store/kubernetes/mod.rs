@@ -11,6 +11,7 @@ mod document;
 mod error;
 mod kubeconfig;
 mod lease;
+mod list;
 mod plugin;
 mod source;
 mod transact;
@@ -18,30 +19,23 @@ mod url;
 mod wait;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use self::api::{Api, Connection, encoded};
+use self::api::{Api, Connection};
 use self::date::DateCheck;
 use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
 use self::watch::Delivery;
-use super::api::listing::Listed;
 use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
-use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
-use crate::os::progress::Progress;
 use crate::store::diagnosis::Diagnosis;
-
-/// The number of keys from which on one list is faster than a request for each.
-const MIN_LISTED: usize = 8;
 
 /// A store in the Leases of a Kubernetes namespace.
 pub struct KubernetesBackend {
@@ -99,36 +93,6 @@ impl KubernetesBackend {
         }
     }
 
-    /// Reads all Leases of the store as they were at one moment. `keep` gets each with the server's time then, and returns what
-    /// the caller needs of it.
-    fn list<T>(
-        &self,
-        connection: &mut Connection,
-        keep: impl Fn(&Key, Lease, CoarseTime) -> Option<T>,
-    ) -> Result<(BTreeMap<Key, T>, CoarseTime), RequestError> {
-        let (mut kept, mut first_time, mut next) = (BTreeMap::new(), None, String::new());
-        let mut progress = Progress::start();
-        loop {
-            let path = format!("{}&limit=200&continue={next}", self.api.selection(None));
-            let mut page = self.api.send(connection, "list", &path, &[], self.until())?.of_kind("LeaseList")?;
-            let time = *first_time.get_or_insert(page.time()?);
-            let items = page.body["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
-            progress.advance(items.len(), None);
-            for lease in items.into_iter().map(Lease) {
-                if let Some(key) = lease.key(&self.api.address) {
-                    kept.extend(keep(&key, lease, time).map(|part| (key, part)));
-                } else {
-                    log_warn!(ForeignEntry, "the Lease '{}' belongs to no valid key", lease.name().unwrap_or_default());
-                }
-            }
-            next = encoded(page.body["metadata"]["continue"].as_str().unwrap_or_default());
-            if next.is_empty() {
-                self.client.clock.note_coarse(page.time()?);
-                return Ok((kept, time));
-            }
-        }
-    }
-
     /// Reads a record that the caller will not change. That also works while the server takes no writes, and so no dry run.
     fn look(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
         let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
@@ -167,18 +131,9 @@ impl Remote for KubernetesBackend {
         false
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        let listed = self.with_connection(self.until(), |connection| self.list(connection, |_, _, _| Some(())));
-        Ok(listed.map_err(RequestError::unchanged)?.0.into_keys().collect())
-    }
-
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, RequestError>> {
-        let decode = |key: &Key, lease, time| {
-            let read = is_wanted(key).then(|| self.snapshot(key, lease, time))?;
-            Some(read.map(|snapshot| snapshot?.into_record()).map_err(|failure| self.error(failure)))
-        };
-        let listed = self.with_connection(self.until(), |connection| self.list(connection, decode));
-        Some(listed.map(|(records, _)| records.into_iter().collect()).map_err(RequestError::unchanged))
+    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let page = self.with_connection(self.until(), |connection| self.list_records(connection, from));
+        page.map_err(RequestError::unchanged)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {
@@ -240,12 +195,7 @@ impl Server for KubernetesBackend {
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        if keys.len() < MIN_LISTED {
-            return Ok(keys.iter().map(|key| self.look(connection, key, until)).collect());
-        }
-        let wanted: BTreeSet<&Key> = keys.iter().collect();
-        let (leases, time) = self.list(connection, |key, lease, _| wanted.contains(key).then_some(lease))?;
-        Ok(keys.iter().map(|key| self.snapshot(key, leases.get(key).cloned().unwrap_or_default(), time)).collect())
+        self.read_named(connection, keys, until)
     }
 
     fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {

@@ -62,7 +62,7 @@ impl KubernetesBackend {
 }
 
 /// Returns the number of waiters and of the levels of holders. Pauses do not count.
-fn participants(record: &Record) -> usize {
+pub(super) fn participants(record: &Record) -> usize {
     record.queue.len() + record.holders.iter().map(|holder| holder.levels.len()).sum::<usize>()
 }
 

@@ -37,7 +37,7 @@ use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
@@ -133,15 +133,15 @@ impl Remote for MysqlBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
-        let statement = if scope == Scope::All { self.statements.list() } else { self.statements.list_live() };
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let statement = self.statements.list(reach, from.unwrap_or_default());
         let (statements, until) = ([format!("SELECT {CLOCK}"), statement], self.until());
         let listed = self.with_connection(until, |connection| {
             self.read_or_leave(connection, until, |connection, until| read::execute(connection, &statements, until))
         });
-        let Some(mut results) = RequestError::unless_missing(listed)? else { return Ok(Vec::new()) };
+        let Some(mut results) = RequestError::unless_missing(listed)? else { return Ok(Page::new(Vec::new(), None)) };
         self.note_clock(&results)?;
-        Ok(rows::keys(&self.address.table, results.pop().unwrap_or_default().rows))
+        Ok(rows::page(&self.address.table, reach, &results.pop().unwrap_or_default().rows))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -6,9 +6,10 @@
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
+use crate::store::Reach;
 use crate::store::engine::overflow::BATCH_SIZE;
 use crate::store::net::into_text;
-use crate::store::sql::rows::overflow_name;
+use crate::store::sql::rows::{READ_BATCH, is_listed, overflow_name};
 use crate::store::sql::table::Table;
 
 /// The server's clock in microseconds since the Unix epoch, when a statement begins. No time zone has an effect on it.
@@ -211,11 +212,6 @@ impl Statements {
         format!("DELETE FROM {liveness} WHERE name = {name} AND lease IN ({entries}) AND {IS_PRIMARY}")
     }
 
-    /// Lists the overflow queues with their lengths.
-    pub(super) fn overflow_lengths(&self) -> String {
-        format!("SELECT name, COUNT(*) FROM {} WHERE name < ' ' GROUP BY name", self.liveness)
-    }
-
     /// Counts the runs that hold a key now, in up to `limit` keys.
     pub(super) fn count_holders(&self, limit: u64) -> String {
         let first = |field: &str| format!("JSON_UNQUOTE(JSON_EXTRACT(record, '$.holders[0].{field}'))");
@@ -227,21 +223,24 @@ impl Statements {
         )
     }
 
-    /// Lists the keys that have a row, with the version of each.
-    pub(super) fn list(&self) -> String {
-        format!("SELECT name, version FROM {} ORDER BY name", self.records)
+    /// Reads the page of rows after a name, and for each whether the list needs it.
+    pub(super) fn list(&self, reach: Reach, after: &str) -> String {
+        self.page(&is_listed(reach, "record"), &format!("name > {}", literal(after)))
     }
 
-    /// Lists the keys that have a holder or a waiter. A malformed record is listed, too, so that its reader gets an error.
-    pub(super) fn list_live(&self) -> String {
-        let Self { records, .. } = self;
-        let is_empty = |field: &str| format!("JSON_LENGTH(record, '$.{field}') <=> 0");
-        format!(
-            "SELECT name FROM {records} \
-             WHERE NOT (JSON_VALID(record) AND {} AND {}) ORDER BY name",
-            is_empty("holders"),
-            is_empty("queue")
-        )
+    /// Reads the versions of the records and the lengths of the overflow queues: of one key, or of the page after a name.
+    pub(super) fn versions(&self, key: Option<&Key>, after: &str) -> [String; 2] {
+        let is = |name: &str| format!("name = {}", literal(name));
+        let (records, queues) = match key {
+            Some(key) => (is(key.as_str()), is(&overflow_name(key))),
+            None => (format!("name > {}", literal(after)), "name < ' '".into()),
+        };
+        let lengths = format!("SELECT name, COUNT(*) FROM {} WHERE {queues} GROUP BY name", self.liveness);
+        [self.page("version", &records), lengths]
+    }
+
+    fn page(&self, column: &str, condition: &str) -> String {
+        format!("SELECT name, {column} FROM {} WHERE {condition} ORDER BY name LIMIT {READ_BATCH}", self.records)
     }
 }
 

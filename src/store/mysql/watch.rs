@@ -1,4 +1,4 @@
-//! Observes the changes of keys by comparing the versions of all rows. There are few observers.
+//! Observes the changes of keys by comparing the versions of their rows. There are few observers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::MysqlBackend;
 use super::address::Address;
 use super::error::RequestError;
+use super::schema::Statements;
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
@@ -17,26 +18,40 @@ use crate::store::{Changed, Observer, StoreError};
 pub(super) struct VersionObserver {
     connection: Connection,
     rows: ObservedRows,
-    statements: [String; 2],
+    statements: Statements,
+    /// The time before which the server gets no further query.
+    rests_until: BootInstant,
     address: Address,
 }
 
 impl VersionObserver {
     pub(super) fn new(backend: &MysqlBackend, key: Option<&Key>) -> Result<Self, RequestError> {
         let connection = backend.connect(backend.until())?;
-        let statements = [backend.statements.list(), backend.statements.overflow_lengths()];
-        let mut observer =
-            Self { connection, rows: ObservedRows::new(key), statements, address: backend.address.clone() };
+        let mut observer = Self {
+            connection,
+            rows: ObservedRows::new(key),
+            statements: Statements::on(&backend.address.table),
+            rests_until: BootInstant::now(),
+            address: backend.address.clone(),
+        };
         observer.compare()?;
         Ok(observer)
     }
 
     /// Returns the keys whose rows have changed since the last call.
     fn compare(&mut self) -> Result<BTreeSet<Key>, RequestError> {
-        let results = self.connection.execute(&self.statements, BootInstant::now().after(REPLY_TIMEOUT));
-        Ok(self
-            .rows
-            .update(RequestError::unless_missing(results)?.into_iter().flatten().flat_map(|result| result.rows)))
+        if !self.rests_until.left().is_zero() {
+            return Ok(BTreeSet::new());
+        }
+        let key = self.rows.key.clone();
+        let changed = self.rows.compare(|after| {
+            let statements = self.statements.versions(key.as_ref(), after);
+            let results = self.connection.execute(&statements, BootInstant::now().after(REPLY_TIMEOUT));
+            let mut results = RequestError::unless_missing(results)?.into_iter().flatten();
+            Ok::<_, RequestError>([(); 2].map(|()| results.next().unwrap_or_default().rows))
+        })?;
+        self.rests_until = BootInstant::now().after(self.rows.rest());
+        Ok(changed)
     }
 
     fn next_changes(&mut self, timeout: Option<Duration>) -> Result<BTreeSet<Key>, RequestError> {

@@ -8,6 +8,7 @@ mod creation;
 mod doctor;
 mod entries;
 mod error;
+mod list;
 mod overflow;
 mod read;
 mod schema;
@@ -27,14 +28,13 @@ use std::time::Duration;
 pub use self::address::Address as NatsAddress;
 use self::error::{RequestError, ServerError};
 use self::value::Version;
-use self::wire::connection::{Connection, KnownServer, plain};
+use self::wire::connection::{Connection, KnownServer};
 use super::engine::{Client, Read, Remote, Server, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
-use super::{ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
+use super::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
 
@@ -86,36 +86,6 @@ impl NatsBackend {
         let subscribed = self.take_connection(Some(subject), until, |connection| connection.subscribe(subject, until));
         Ok(subscribed.map_err(RequestError::unchanged)?.0)
     }
-
-    /// Lists the keys that have a record.
-    fn list_subjects(&self, connection: &mut Connection) -> Result<Vec<Key>, RequestError> {
-        let bucket = &self.address.bucket;
-        let prefix = bucket.records();
-        let mut keys = Vec::new();
-        let mut seen = 0;
-        loop {
-            let request = serde_json::json!({ "subjects_filter": format!("{prefix}>"), "offset": seen }).to_string();
-            let reply =
-                &connection.request(&[plain(bucket.stream_api("INFO"), request)], self.end_of_read(self.until()))?[0];
-            let info = schema::parse_info(reply, &self.address)?;
-            let Some(info) = info else { return Ok(keys) };
-            let subjects = info.state.subjects;
-            seen += subjects.len();
-            let is_last = subjects.is_empty() || seen >= info.total;
-            for subject in subjects.into_keys() {
-                match subject.strip_prefix(&prefix).and_then(address::decode) {
-                    Some(key) => keys.push(key),
-                    None => {
-                        log_warn!(ForeignEntry, "'{subject}' in bucket '{}' is not a valid key", bucket.name);
-                    }
-                }
-            }
-            if is_last {
-                keys.sort_unstable();
-                return Ok(keys);
-            }
-        }
-    }
 }
 
 impl Remote for NatsBackend {
@@ -156,8 +126,9 @@ impl Remote for NatsBackend {
         if may_pass { StoreError { trouble: ErrorKind::Unreachable, ..error } } else { error }
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        self.with_connection(self.until(), |connection| self.list_subjects(connection)).map_err(RequestError::unchanged)
+    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let page = self.with_connection(self.until(), |connection| self.list_subjects(connection, from));
+        page.map_err(RequestError::unchanged)
     }
 
     /// Returns the server's time, whether or not the bucket exists.

@@ -34,7 +34,7 @@ use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{Client, CoarseTime, PollingObserver, Remote, Server as _};
-use crate::store::{ErrorKind, Observer, Scope, SetupOutcome, StoreError, StoreUrl, lock};
+use crate::store::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
 
 /// How far a time stamp with a fraction may lag. It has the time of the last tick of the server's kernel, which can be late.
 const FINE_GRAIN: Duration = Duration::from_millis(100);
@@ -95,9 +95,12 @@ impl Remote for NfsBackend {
         false
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
+    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let request = Request::List { from: from.and_then(|from| from.parse().ok()).unwrap_or_default() };
         let until = self.until();
-        self.with_connection(until, |connection| connection.ask(&Request::List, until))
+        let (keys, next): (_, Option<u64>) =
+            self.with_connection(until, |connection| connection.ask(&request, until))?;
+        Ok(Page::new(keys, next.map(|next| next.to_string())))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -18,8 +18,8 @@ pub(super) enum Request {
     SetUp { may_be_local: bool },
     /// Returns the server's time.
     Time,
-    /// Returns all keys in their order.
-    List,
+    /// Returns some keys from a position in the directory on, and the position after them unless they are the last ones.
+    List { from: u64 },
     /// Returns [`Facts`].
     Examine,
     /// Returns [`Found`].

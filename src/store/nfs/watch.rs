@@ -8,8 +8,9 @@ use super::NfsBackend;
 use super::error::RequestError;
 use super::protocol::{Found, Head, Request};
 use crate::model::{Key, Record};
+use crate::store::api::listing::keys_of_all_pages;
 use crate::store::engine::{PollingObserver, Remote as _, Server as _};
-use crate::store::{Changed, Observer, Scope, StoreError};
+use crate::store::{Changed, Observer, Reach, StoreError};
 
 /// An observer of all keys.
 pub(super) struct Watch {
@@ -29,7 +30,7 @@ impl Watch {
         // That also finds a store which has been moved or unmounted.
         self.backend.ask_clock()?;
         let before = mem::take(&mut self.heads);
-        for key in self.backend.keys(Scope::All)? {
+        for key in keys_of_all_pages(|from| self.backend.list_page(Reach::All, from))? {
             let known = before.get(&key).copied();
             let request = Request::Read { key: key.clone(), known };
             let until = self.backend.until();

@@ -37,14 +37,14 @@ use self::notify::Channels;
 use self::schema::{CLOCK, Statements};
 use self::transact::UnconfirmedCommit;
 use self::wire::backlog::Backlog;
-use self::wire::connection::{Connection, QueryResult, Statement, plain};
+use self::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::engine::{Client, Read, Remote, Server, Swapped, Write};
 use super::net::cancel::CancelToken;
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Observer, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
@@ -159,12 +159,12 @@ impl Remote for PostgresBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn keys(&self, scope: Scope) -> Result<Vec<Key>, RequestError> {
-        let statement = if scope == Scope::All { &self.statements.list } else { &self.statements.list_live };
-        let until = self.until();
-        let rows =
-            self.with_connection(until, |connection| self.read_table(connection, plain(statement), None, until))?;
-        Ok(rows::keys(&self.address.table, rows))
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let (list, until) = (schema::list(&self.address.table, reach), self.until());
+        let rows = self.with_connection(until, |connection| {
+            self.read_table(connection, with(&list, [from.unwrap_or_default().into()]), None, until)
+        })?;
+        Ok(rows::page(&self.address.table, reach, &rows))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

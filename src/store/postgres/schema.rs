@@ -13,8 +13,10 @@
 
 use super::error::in_other_schema;
 use crate::model::WAITER_TTL;
+use crate::store::Reach;
 use crate::store::engine::notify::WATCHERS;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
+use crate::store::sql::rows::{READ_BATCH, is_listed};
 use crate::store::sql::table::Table;
 
 /// Begins a transaction that sees all earlier commits, whatever the defaults of the session are.
@@ -87,14 +89,10 @@ pub(super) struct Statements {
     pub(super) find_overflow: String,
     /// Extends its life as well.
     pub(super) renew_overflow: String,
-    /// Lists the keys that have a row, with the version of each row, and the overflow queues with their lengths.
-    pub(super) versions: String,
-    /// Reads the same for one key.
-    pub(super) versions_of_key: String,
-    /// Lists the keys that have a row.
-    pub(super) list: String,
-    /// Lists the keys that have a holder or a waiter.
-    pub(super) list_live: String,
+    /// Reads the versions of a page of rows after a key, and the lengths of the overflow queues.
+    pub(super) versions: [String; 2],
+    /// Reads the same for one key and its queue.
+    pub(super) versions_of_key: [String; 2],
 }
 
 impl Statements {
@@ -154,22 +152,22 @@ impl Statements {
                 "UPDATE {liveness} SET until = {clock} + {} WHERE key = $1 AND lease = $2 RETURNING {is_oldest}",
                 WAITER_TTL.as_micros()
             ),
-            versions: format!(
-                "SELECT key, xmin::text FROM {records} UNION ALL \
-                 SELECT key, count(*)::text FROM {liveness} WHERE key < ' ' GROUP BY key"
-            ),
-            versions_of_key: format!(
-                "SELECT key, xmin::text FROM {records} WHERE key = $1 UNION ALL \
-                 SELECT key, count(*)::text FROM {liveness} WHERE key = $2 GROUP BY key"
-            ),
-            list: format!("SELECT key FROM {records} ORDER BY key"),
-            // A malformed record is listed, too, so that its reader gets an error.
-            list_live: format!(
-                "SELECT key FROM {records} \
-                 WHERE record->>'holders' IS DISTINCT FROM '[]' OR record->>'queue' IS DISTINCT FROM '[]' ORDER BY key"
-            ),
+            versions: [
+                format!("SELECT key, xmin FROM {records} WHERE key > $1 ORDER BY key LIMIT {READ_BATCH}"),
+                format!("SELECT key, count(*) FROM {liveness} WHERE key < $1 GROUP BY key"),
+            ],
+            versions_of_key: [
+                format!("SELECT key, xmin FROM {records} WHERE key = $1"),
+                format!("SELECT key, count(*) FROM {liveness} WHERE key = $1 GROUP BY key"),
+            ],
         }
     }
+}
+
+/// Returns the statement that reads the page of rows after a key, and for each whether the list needs it.
+pub(super) fn list(table: &Table, reach: Reach) -> String {
+    let (records, is_listed) = (table.records(), is_listed(reach, "record::text"));
+    format!("SELECT key, {is_listed} FROM {records} WHERE key > $1 ORDER BY key LIMIT {READ_BATCH}")
 }
 
 /// Returns expressions for the OIDs of the session's tables for records and for liveness. That of a missing table is NULL.

@@ -9,8 +9,7 @@ use std::time::Duration;
 use super::PostgresBackend;
 use super::address::Address;
 use super::error::RequestError;
-use super::read::query;
-use super::wire::connection::{Connection, plain, with};
+use super::wire::connection::{Connection, with};
 use crate::clock::BootInstant;
 use crate::model::{Key, Record};
 use crate::store::engine::{Remote as _, Server as _};
@@ -28,8 +27,8 @@ pub(super) struct Listener {
     polls: bool,
     rows: ObservedRows,
     next_comparison: BootInstant,
-    /// The query for the versions of the observed rows.
-    versions: String,
+    /// The queries for the versions of the observed rows.
+    versions: [String; 2],
     address: Address,
 }
 
@@ -53,13 +52,20 @@ impl Listener {
 
     /// Returns the keys whose rows have changed since the last call.
     fn compare(&mut self) -> Result<BTreeSet<Key>, RequestError> {
-        let statement = match &self.rows.key {
-            Some(key) => with(&self.versions, [key.as_str().into(), overflow_name(key)]),
-            None => plain(&self.versions),
-        };
-        let rows = query(&mut self.connection, statement, BootInstant::now().after(REPLY_TIMEOUT))?;
-        self.next_comparison = BootInstant::now().after(if self.polls { OBSERVER_POLL } else { COMPARISON });
-        Ok(self.rows.update(rows.into_iter()))
+        let key = self.rows.key.clone();
+        // The names of the queues come before the blank.
+        let queue = key.as_ref().map_or_else(|| " ".into(), overflow_name);
+        let changed = self.rows.compare(|after| {
+            let name = key.as_ref().map_or(after, Key::as_str);
+            let [records, queues] = &self.versions;
+            let statements = [with(records, [name.into()]), with(queues, [queue.clone()])];
+            let results = self.connection.execute(&statements, BootInstant::now().after(REPLY_TIMEOUT));
+            let mut results = RequestError::unless_missing(results)?.into_iter().flatten();
+            Ok::<_, RequestError>([(); 2].map(|()| results.next().unwrap_or_default().rows))
+        })?;
+        let period = if self.polls { OBSERVER_POLL } else { COMPARISON };
+        self.next_comparison = BootInstant::now().after(period.max(self.rows.rest()));
+        Ok(changed)
     }
 
     fn next_changes(&mut self, timeout: Option<Duration>) -> Result<Changed, RequestError> {

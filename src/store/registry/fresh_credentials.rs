@@ -14,7 +14,7 @@ use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
-use crate::store::api::listing::Listed;
+use crate::store::api::listing::{Page, Reach};
 use crate::store::diagnosis::Diagnosis;
 #[cfg(feature = "remote")]
 use crate::store::net::credentials::has_any_file_changed;
@@ -227,11 +227,6 @@ impl Store for RefreshingStore {
         self.request(|store| store.inspect_copies(key, beside))
     }
 
-    fn inspect_listed(&self, is_wanted: &dyn Fn(&Key) -> bool) -> Option<Result<Listed, StoreError>> {
-        // Only Kubernetes has such lists, and it reads its credentials again by itself.
-        self.store.inspect_listed(is_wanted)
-    }
-
     fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         self.request(|store| store.inspect_pauses(key))
     }
@@ -278,6 +273,10 @@ impl Store for RefreshingStore {
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
         self.request(|store| store.list(scope))
+    }
+
+    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        self.request(|store| store.list_page(reach, from))
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {

@@ -25,6 +25,7 @@ mod wait;
 mod watch;
 mod xml;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
@@ -40,7 +41,7 @@ use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{Client, Remote, Server as _};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
 use crate::store::net::tls::{self, Tls};
-use crate::store::{Observer, Scope, StoreError, StoreUrl};
+use crate::store::{Observer, Page, Reach, StoreError, StoreUrl};
 
 /// The records in a bucket.
 pub struct S3Backend {
@@ -115,10 +116,10 @@ impl Remote for S3Backend {
         true
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        let mut keys: Vec<Key> = self.list(KEYS)?.keys().filter_map(|name| url::key_of(name)).collect();
-        keys.sort_unstable();
-        Ok(keys)
+    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+        let mut etags = BTreeMap::new();
+        let next = self.extend_list(&mut etags, KEYS, from)?;
+        Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -120,29 +120,39 @@ impl S3Backend {
 
     /// Returns the names of the objects in a folder of the store, without the folder, and their `ETag`s.
     pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, String>, RequestError> {
-        let prefix = format!("{}/{folder}/", self.address.path);
-        let (mut names, mut next) = (BTreeMap::new(), String::new());
-        loop {
-            let until = self.until();
-            let response =
-                self.with_connection(until, |connection| self.list_page(connection, folder, &next, until))?;
-            if let Some(time) = response.date() {
-                self.client.clock.note_coarse(time);
-            }
-            let body = String::from_utf8_lossy(&response.body);
-            let page = xml::elements(&body, "ListBucketResult").next().ok_or(RequestError::Protocol)?;
-            names.extend(xml::elements(&page, "Contents").filter_map(|object| {
-                let name = xml::text(&object, "Key")?.strip_prefix(&prefix)?.to_owned();
-                Some((name, xml::text(&object, "ETag").unwrap_or_default()))
-            }));
-            let token = xml::text(&page, "NextContinuationToken").filter(|token| !token.is_empty());
-            let Some(token) = token else { return Ok(names) };
-            next = format!("continuation-token={}&", utf8_percent_encode(&token, PLAIN));
+        let mut etags = BTreeMap::new();
+        let mut next = self.extend_list(&mut etags, folder, None)?;
+        while let Some(token) = next {
+            next = self.extend_list(&mut etags, folder, Some(&token))?;
         }
+        Ok(etags)
+    }
+
+    /// Adds the first page of such a list to `etags`, or the one with this `token`. Returns the token of the next one.
+    pub(super) fn extend_list(
+        &self,
+        etags: &mut BTreeMap<String, String>,
+        folder: &str,
+        token: Option<&str>,
+    ) -> Result<Option<String>, RequestError> {
+        let (prefix, until) = (format!("{}/{folder}/", self.address.path), self.until());
+        let from = token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, PLAIN)));
+        let from = from.unwrap_or_default();
+        let response = self.with_connection(until, |connection| self.request_list(connection, folder, &from, until))?;
+        if let Some(time) = response.date() {
+            self.client.clock.note_coarse(time);
+        }
+        let body = String::from_utf8_lossy(&response.body);
+        let page = xml::elements(&body, "ListBucketResult").next().ok_or(RequestError::Protocol)?;
+        etags.extend(xml::elements(&page, "Contents").filter_map(|object| {
+            let name = xml::text(&object, "Key")?.strip_prefix(&prefix)?.to_owned();
+            Some((name, xml::text(&object, "ETag").unwrap_or_default()))
+        }));
+        Ok(xml::text(&page, "NextContinuationToken").filter(|token| !token.is_empty()))
     }
 
     /// Reads one page of the list of a folder. `parameters` has a `&` after each one.
-    pub(super) fn list_page(
+    pub(super) fn request_list(
         &self,
         connection: &mut Connection,
         folder: &str,

@@ -34,7 +34,7 @@ impl S3Backend {
         {
             return Ok(found);
         }
-        match self.list_page(connection, "checks", "max-keys=1&", until) {
+        match self.request_list(connection, "checks", "max-keys=1&", until) {
             Ok(page) => return Ok((None, self.time_of(&page)?)),
             // Other servers than AWS grant locks without the right to list.
             Err(RequestError::Server(Reported::Status { status: 403, .. })) => {}

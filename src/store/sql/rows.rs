@@ -2,15 +2,16 @@
 
 use super::table::Table;
 use crate::codes::log_warn;
-use crate::model::{Key, Record, Timestamp};
+use crate::model::{Key, LAYOUT, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::Entry;
 use crate::store::net::error::RequestError;
+use crate::store::{Page, Reach};
 
 /// A row of a result. A cell is `None` for NULL.
 pub(in crate::store) type Row = Vec<Option<String>>;
 
-/// The most records that one statement reads. With full histories, they take an eighth of the memory for an answer.
+/// The most rows that one statement reads. With full histories, they take an eighth of the memory for an answer.
 pub(in crate::store) const READ_BATCH: usize = 2000;
 
 /// What precedes a key in the name of its overflow queue. No key has this character.
@@ -55,12 +56,33 @@ pub(in crate::store) fn record<S>(
     cell.map(|text| Record::decode(key, text.as_bytes()).map_err(invalid)).transpose()
 }
 
-/// Parses the keys in the first column, and warns of other names.
-pub(in crate::store) fn keys(table: &Table, rows: Vec<Row>) -> Vec<Key> {
-    let parse = |name: String| {
+/// Returns a condition that holds for the rows that a list needs. `record` is the text of a row's record.
+///
+/// It does not parse JSON, and a user's text in there has no bare quotation mark. A malformed record is listed, so that its
+/// reader gets an error.
+pub(in crate::store) fn is_listed(reach: Reach, record: &str) -> String {
+    const FREE: &str = r#"%"holders":[],%"queue":[]%}"#;
+    match reach {
+        Reach::Live => format!("{record} NOT LIKE '{FREE}'"),
+        Reach::Jobs => format!(r#"({record} NOT LIKE '{{"layout":{LAYOUT},{FREE}' OR {record} LIKE '%"schedule":%')"#),
+        Reach::All => "TRUE".into(),
+    }
+}
+
+/// Returns the name after which the next page of a table begins, or `None` if these rows are its last ones.
+pub(super) fn end_of_page(rows: &[Row]) -> Option<String> {
+    let last = rows.last().filter(|_| rows.len() >= READ_BATCH)?;
+    cell(last, 0).map(str::to_owned)
+}
+
+/// Parses a page of rows, each with a name and the result of [`is_listed`]. Warns of names that are no keys.
+pub(in crate::store) fn page(table: &Table, reach: Reach, rows: &[Row]) -> Page {
+    let parse = |name: &str| {
         let warn =
             |why: &_| log_warn!(ForeignEntry, "'{name}' in table '{}' is not a valid key: {why}", table.prefix());
-        Key::parse(&name).inspect_err(warn).ok()
+        Key::parse(name).inspect_err(warn).ok()
     };
-    rows.into_iter().filter_map(|row| row.into_iter().next()?).filter_map(parse).collect()
+    let listed = rows.iter().filter(|row| !matches!(cell(row, 1), Some("f" | "0")));
+    let keys: Vec<Key> = listed.filter_map(|row| parse(cell(row, 0)?)).collect();
+    Page { skipped: rows.len() - keys.len(), reach, ..Page::new(keys, end_of_page(rows)) }
 }

@@ -4,39 +4,58 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::rows::{Row, key_of};
+use super::rows::{READ_BATCH, Row, end_of_page, key_of};
+use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::lock;
 
 /// How often an observer compares the versions if no notification arrives. There are few observers.
 pub(in crate::store) const OBSERVER_POLL: Duration = Duration::from_millis(200);
 
-/// How long the reply to its query may take.
+/// How long the reply to each of its queries may take.
 pub(in crate::store) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The versions that an observer of one key, or of all keys, has read last.
 pub(in crate::store) struct ObservedRows {
     pub(in crate::store) key: Option<Key>,
     versions: HashMap<String, String>,
+    /// How long the last comparison took.
+    took: Duration,
 }
 
 impl ObservedRows {
     pub(in crate::store) fn new(key: Option<&Key>) -> Self {
-        Self { key: key.cloned(), versions: HashMap::new() }
+        Self { key: key.cloned(), versions: HashMap::new(), took: Duration::ZERO }
     }
 
-    /// Takes rows with a name and a version each. Returns the observed keys whose rows have changed since the last call.
-    pub(in crate::store) fn update(&mut self, rows: impl Iterator<Item = Row>) -> BTreeSet<Key> {
+    /// Returns the observed keys whose rows have changed since the last call.
+    ///
+    /// `read` returns the page of the records after a name, and the overflow queues. Each row has a name and a version.
+    pub(in crate::store) fn compare<E>(
+        &mut self,
+        mut read: impl FnMut(&str) -> Result<[Vec<Row>; 2], E>,
+    ) -> Result<BTreeSet<Key>, E> {
         let pair = |row: Row| {
             let mut cells = row.into_iter().flatten();
             Some((cells.next()?, cells.next()?))
         };
-        let before = std::mem::replace(&mut self.versions, rows.filter_map(pair).collect());
+        let started = BootInstant::now();
+        let (mut versions, mut next) = (HashMap::new(), Some(String::new()));
+        while let Some(after) = next {
+            let [records, queues] = read(&after)?;
+            next = end_of_page(&records);
+            versions.extend(records.into_iter().chain(queues).filter_map(pair));
+        }
+        self.took = BootInstant::now().since(started);
+        let before = std::mem::replace(&mut self.versions, versions);
         let names = before.keys().chain(self.versions.keys());
-        names
-            .filter(|name| before.get(*name) != self.versions.get(*name))
-            .filter_map(|name| self.observed(name))
-            .collect()
+        let changed = names.filter(|name| before.get(*name) != self.versions.get(*name));
+        Ok(changed.filter_map(|name| self.observed(name)).collect())
+    }
+
+    /// Returns the time that the server should get to itself after a comparison. Only a table of several pages needs any.
+    pub(in crate::store) fn rest(&self) -> Duration {
+        if self.versions.len() > READ_BATCH { self.took * 2 } else { Duration::ZERO }
     }
 
     /// Returns the key of a row if it is observed.

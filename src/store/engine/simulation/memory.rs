@@ -19,7 +19,7 @@ use crate::store::engine::{
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
-use crate::store::{ErrorKind, Scope, StoreError, StoreUrl};
+use crate::store::{ErrorKind, Page, Reach, StoreError, StoreUrl};
 
 pub(super) type RequestError = error::RequestError<Refusal>;
 
@@ -106,8 +106,8 @@ impl Remote for MemoryBackend {
         false
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        self.network.request(self.until(), |tables| tables.keys.keys().cloned().collect())
+    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<Page, RequestError> {
+        self.network.request(self.until(), |tables| Page::new(tables.keys.keys().cloned().collect(), None))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

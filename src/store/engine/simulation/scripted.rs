@@ -12,7 +12,7 @@ use crate::store::engine::{
     Write,
 };
 use crate::store::net::socket::Endpoint;
-use crate::store::{RecordBackend, Scope, StoreError, StoreUrl, WaitFor, lock};
+use crate::store::{Page, Reach, RecordBackend, StoreError, StoreUrl, WaitFor, lock};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -82,8 +82,8 @@ impl Remote for Scripted {
         false
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, RequestError> {
-        Ok(Vec::new())
+    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<Page, RequestError> {
+        Ok(Page::new(Vec::new(), None))
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

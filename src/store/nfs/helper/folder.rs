@@ -10,6 +10,7 @@ use nix::fcntl::{AtFlags, OFlag, PosixFadviseAdvice, openat, posix_fadvise, rena
 use nix::sys::stat::{Mode, UtimensatFlags, fstatat, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Uid, UnlinkatFlags, fsync, symlinkat, unlinkat};
+use rustix::fs::{RawDir, SeekFrom, seek};
 
 use crate::model::Timestamp;
 use crate::store::directory::Rights;
@@ -51,16 +52,41 @@ impl Folder {
 
     /// Returns the names that the server has now.
     pub(super) fn list(&self) -> nix::Result<Vec<String>> {
-        // The client keeps a listing until the time stamp of the directory changes, and two changes can get the same stamp.
-        if self.is_nfs {
-            posix_fadvise(&self.fd, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
-        }
+        self.forget_listing()?;
         let mut names = Vec::new();
         for entry in Dir::openat(&self.fd, ".", DIRECTORY, Mode::empty())? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.retain(|name| name != "." && name != "..");
         Ok(names)
+    }
+
+    /// Returns the next names after a position, each with the position after it. There are none at the end.
+    ///
+    /// The first position is 0. A position stays valid while other names come and go.
+    pub(super) fn list_from(&self, position: u64) -> nix::Result<Vec<(String, u64)>> {
+        let convert = |errno: rustix::io::Errno| Errno::from_raw(errno.raw_os_error());
+        if position == 0 {
+            self.forget_listing()?;
+        }
+        let folder = self.open(".")?;
+        seek(&folder.fd, SeekFrom::Start(position)).map_err(convert)?;
+        let mut buffer = Vec::with_capacity(READ_SIZE);
+        let mut entries = RawDir::new(&folder.fd, buffer.spare_capacity_mut());
+        let mut names = Vec::new();
+        while let Some(entry) = entries.next() {
+            let entry = entry.map_err(convert)?;
+            names.push((entry.file_name().to_string_lossy().into_owned(), entry.next_entry_cookie()));
+            if entries.is_buffer_empty() {
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    /// Drops the listing that the client keeps until the time stamp of the directory changes. Two changes can get the same stamp.
+    fn forget_listing(&self) -> nix::Result<()> {
+        if self.is_nfs { posix_fadvise(&self.fd, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) } else { Ok(()) }
     }
 
     /// Makes a directory. Returns `false` if it exists, and the client then forgets that it was missing.

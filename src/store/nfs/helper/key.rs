@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::folder::{Folder, unless_gone};
 use super::share::{README, Share, failure};
 use super::sweep;
+use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::directory::names::{NFS_MARKER, file_name, parse_name};
 use crate::store::nfs::protocol::{Found, Head, Renamed, Swap};
@@ -29,6 +30,9 @@ pub(super) const RECORD: &str = "d.";
 
 /// How often a read is tried while other clients change the key.
 const READ_ATTEMPTS: u64 = 20;
+
+/// The time after which a page of the list ends.
+const PAGE_TIME: Duration = Duration::from_millis(250);
 
 /// The result of one attempt to read a key.
 enum Look {
@@ -53,20 +57,35 @@ impl Head {
     }
 }
 
-/// Returns all keys in their order.
-pub(super) fn list(share: &Share) -> Result<BTreeSet<Key>, StoreError> {
-    let names = share.top.list().map_err(|errno| failure("list", &share.path, errno))?;
-    let mut keys = BTreeSet::new();
-    for name in names.iter().filter(|name| name.ends_with(SUFFIX)) {
-        if let Some(key) = parse_name(name, SUFFIX) {
-            keys.insert(key);
-        } else if let Found::Record { contents, .. } = read_named(share, name, None)? {
-            // The name of a long key has only its start.
-            let stored: Value = serde_json::from_str(&contents).unwrap_or_default();
-            keys.extend(stored["record"]["key"].as_str().and_then(|key| Key::parse(key).ok()));
+/// Returns the keys from a position in the directory on, as many as a moment allows, and the position after them.
+pub(super) fn list(share: &Share, mut from: u64) -> Result<(Vec<Key>, Option<u64>), StoreError> {
+    let (mut keys, until) = (Vec::new(), BootInstant::now().after(PAGE_TIME));
+    loop {
+        let entries = share.top.list_from(from).map_err(|errno| failure("list", &share.path, errno))?;
+        if entries.is_empty() {
+            return Ok((keys, None));
+        }
+        for (name, next) in entries {
+            if name.ends_with(SUFFIX) {
+                keys.extend(key_of(share, &name)?);
+            }
+            from = next;
+            if until.left().is_zero() {
+                return Ok((keys, Some(from)));
+            }
         }
     }
-    Ok(keys)
+}
+
+/// Returns the key whose directory has this name.
+fn key_of(share: &Share, name: &str) -> Result<Option<Key>, StoreError> {
+    if let Some(key) = parse_name(name, SUFFIX) {
+        return Ok(Some(key));
+    }
+    // The name of a long key has only its start.
+    let Found::Record { contents, .. } = read_named(share, name, None)? else { return Ok(None) };
+    let stored: Value = serde_json::from_str(&contents).unwrap_or_default();
+    Ok(stored["record"]["key"].as_str().and_then(|key| Key::parse(key).ok()))
 }
 
 /// Reads the record of a key, unless it still has the `known` head.

@@ -94,7 +94,7 @@ fn answer(
         Request::SetUp { .. } => Value::Null,
         Request::Time => json!(share.time()?),
         Request::Examine => json!(share.facts()?),
-        Request::List => json!(share.as_owner(|| key::list(share))?),
+        Request::List { from } => json!(share.as_owner(|| key::list(share, from))?),
         Request::Read { key, known } => json!(share.as_owner(|| key::read(share, &key, known))?),
         Request::Swap(swap) => json!(share.as_owner(|| key::swap(share, &swap, is_awaited))?),
     })

@@ -1,0 +1,112 @@
+//! Reads the records of a whole store in batches, so that neither its time limit nor the memory depends on their number.
+
+use std::time::Duration;
+use std::vec;
+
+use crate::config::settings::Settings;
+use crate::holder;
+use crate::model::Key;
+use crate::os::progress::Progress;
+use crate::store::{Inspected, Reach, Store, StoreError};
+
+/// The most records in a batch.
+const BATCH_SIZE: usize = 1000;
+
+/// A store, and for how long each request to it is retried.
+#[derive(Clone, Copy)]
+pub(in crate::command) struct Reader<'a> {
+    pub(in crate::command) store: &'a dyn Store,
+    timeout: Option<Duration>,
+}
+
+impl<'a> Reader<'a> {
+    /// Returns a reader that retries each request for `--store-timeout`.
+    pub(in crate::command) fn new(settings: &Settings, store: &'a dyn Store) -> Self {
+        Self { store, timeout: Some(settings.store_timeout.value) }
+    }
+
+    /// Returns a reader for a caller that has its own way to retry.
+    pub(in crate::command) fn without_retry(store: &'a dyn Store) -> Self {
+        Self { store, timeout: None }
+    }
+
+    pub(super) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        match self.timeout {
+            Some(timeout) => holder::retry_on(self.store, timeout, request),
+            None => request(),
+        }
+    }
+
+    /// Reads the records of these keys. It is an error if no part of the store answers.
+    pub(super) fn inspect(self, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
+        let records = self.retry(|| {
+            let records = self.store.inspect_all(keys)?;
+            let is_unseen = |record: &Inspected| record.as_ref().is_err_and(StoreError::is_temporary);
+            match records.last() {
+                Some(Err(error)) if records.iter().all(is_unseen) => Err(error.clone()),
+                _ => Ok(records),
+            }
+        })?;
+        Ok(keys.iter().cloned().zip(records).collect())
+    }
+}
+
+/// A pass over the keys of a store. It lists them page by page, and then reads the records that the list did not have.
+pub(in crate::command) struct Scan<'a> {
+    reader: Reader<'a>,
+    is_wanted: &'a dyn Fn(&Key) -> bool,
+    stage: Stage,
+    progress: Progress,
+    /// The keys that the list has. That may be more than the caller has asked for.
+    pub(in crate::command) reach: Reach,
+    /// The error of a part of the store that did not answer, whose keys are missing.
+    pub(in crate::command) unseen: Option<StoreError>,
+}
+
+enum Stage {
+    Listing { asked: Reach, from: Option<String>, keys: Vec<Key> },
+    Reading { keys: vec::IntoIter<Key>, total: usize },
+}
+
+impl<'a> Scan<'a> {
+    pub(in crate::command) fn new(reader: Reader<'a>, reach: Reach, is_wanted: &'a dyn Fn(&Key) -> bool) -> Self {
+        let stage = Stage::Listing { asked: reach, from: None, keys: Vec::new() };
+        Self { reader, is_wanted, stage, progress: Progress::start(), reach, unseen: None }
+    }
+
+    /// Returns some more of the wanted keys with their records, in no order. Returns `None` after the last ones.
+    ///
+    /// A batch may be empty. A key whose record has gone since the list is left out.
+    pub(in crate::command) fn next_batch(&mut self) -> Result<Option<Vec<(Key, Inspected)>>, StoreError> {
+        let mut batch = match &mut self.stage {
+            Stage::Listing { asked, from, keys } => {
+                let mut page = self.reader.retry(|| self.reader.store.list_page(*asked, from.as_deref()))?;
+                self.progress.advance(page.keys.len() + page.records.len() + page.skipped, None);
+                self.reach = page.reach;
+                self.unseen = page.unseen.pop().or(self.unseen.take());
+                keys.extend(page.keys.into_iter().filter(self.is_wanted));
+                *from = page.next;
+                if from.is_none() {
+                    let mut keys = std::mem::take(keys);
+                    keys.sort_unstable();
+                    keys.dedup();
+                    self.stage = Stage::Reading { total: keys.len(), keys: keys.into_iter() };
+                }
+                page.records.retain(|(key, _)| (self.is_wanted)(key));
+                page.records
+            }
+            Stage::Reading { keys, total } => {
+                let keys: Vec<Key> = keys.take(BATCH_SIZE).collect();
+                if keys.is_empty() {
+                    return Ok(None);
+                }
+                self.progress.advance(0, Some(*total));
+                let records = self.reader.inspect(&keys)?;
+                self.progress.advance(keys.len(), Some(*total));
+                records
+            }
+        };
+        batch.retain(|(_, record)| !matches!(record, Ok(None)));
+        Ok(Some(batch))
+    }
+}
