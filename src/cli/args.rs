@@ -104,6 +104,8 @@ pub(crate) enum Subcommand {
     Wait(Wait),
     /// Remove the schedule, build number and past runs of a free lock
     Forget(Forget),
+    /// Delete the locks that no run has asked for in a long time
+    Prune(Prune),
 
     /// Acquire a lock, and print the id of the lease
     Acquire(Acquire),
@@ -270,6 +272,30 @@ pub(crate) struct Forget {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+/// `dlock prune`.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct Prune {
+    /// The names of the locks; '*' stands for any text
+    #[arg(required = true, value_name = "PATTERN")]
+    pub(crate) keys: Vec<OsString>,
+    /// Only locks that no run has asked for during DUR, such as 30d
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) unused_for: String,
+    /// Also delete locks with a build number; an old build can then get them again
+    #[arg(long)]
+    pub(crate) build_numbers: bool,
+    /// Delete nothing; list the locks that would be deleted
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 /// `dlock fence`.

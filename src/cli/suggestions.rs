@@ -185,6 +185,7 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
             "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the last success, schedule and \
              history of a free key"
         }
+        "clean" | "cleanup" | "gc" | "purge" | "expire" => "'dlock prune PATTERN --unused-for DUR' deletes old keys",
         "rerun" | "retry" => {
             "to run a failed job again, use 'dlock cron FILE --run NAME', or add '--catch-up' to its 'dlock run'"
         }

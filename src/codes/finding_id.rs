@@ -22,6 +22,7 @@ stable_ids! {
     ClockDiffers "clock-differs"
     SlowAnswers "slow-answers"
     UnreadableRecords "unreadable-records"
+    OldKeys "old-keys"
     // Several kinds of stores.
     OldVersion "old-version"
     UntestedVersion "untested-version"

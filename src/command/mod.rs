@@ -15,6 +15,7 @@ mod lease;
 mod metrics;
 mod overdue;
 mod pause;
+mod prune;
 mod release;
 mod renew;
 mod resume;
@@ -99,6 +100,8 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
                 | Subcommand::Metrics(_)
                 | Subcommand::Pause(_)
                 | Subcommand::Resume(_)
+                | Subcommand::Prune(_)
+                | Subcommand::Doctor(_)
         ),
     };
     if reads_many_keys && !cli.global.quiet {
@@ -126,6 +129,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &settings()?),
         Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &settings()?),
         Subcommand::Forget(forget) => forget::forget(&forget, &settings()?),
+        Subcommand::Prune(prune) => prune::prune(&prune, &settings()?),
         Subcommand::Fence(fence) => fence::fence(&fence, &settings()?),
         Subcommand::Acquire(acquire) => acquire::acquire(acquire, &cli.global),
         Subcommand::Renew(renew) => renew::renew(&renew, &settings()?),

@@ -12,7 +12,7 @@ const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 const MIN_TTL: Duration = Duration::from_millis(500);
 
 /// The longest time of `--once-per`. Redis keeps free keys for so long.
-const MAX_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+pub(crate) const MAX_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Parses a duration: either the format of humantime, or a plain number of seconds.
 ///

@@ -35,7 +35,7 @@ use std::path::PathBuf;
 
 pub(crate) use self::catch_up::CatchUp;
 pub use self::duration::parse_duration;
-pub(crate) use self::duration::positive as positive_duration;
+pub(crate) use self::duration::{MAX_PERIOD, positive as positive_duration};
 pub use self::enclosing::EnclosingLeases;
 pub(crate) use self::flock_keys::{warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
 pub(crate) use self::once::{job_rule, retry_after};

@@ -77,7 +77,7 @@ impl Record {
 }
 
 impl Event {
-    fn is_of_pause(&self) -> bool {
+    pub(super) fn is_of_pause(&self) -> bool {
         matches!(self.kind, EventKind::Paused | EventKind::Resumed)
     }
 }

@@ -266,6 +266,13 @@ impl Record {
         grants.chain(self.events.time_of_last(0)).max().unwrap_or_default()
     }
 
+    /// Returns when a run last asked for the key or held it. A pause is no use of a key.
+    pub(crate) fn last_use(&self) -> Timestamp {
+        let events = self.events.iter().filter(|event| !event.is_of_pause()).map(|event| event.at);
+        // A fence is not below the time of its grant, and stays when the events are gone.
+        events.chain(self.refused.iter().map(|run| run.at)).fold(Timestamp::from_micros(self.fence.0), Timestamp::max)
+    }
+
     /// Returns whether a lease expires by time or has a minimum hold time.
     ///
     /// All other leases end when the store no longer sees their holder.

@@ -1,5 +1,6 @@
 //! The texts of the man pages, except for the options.
 
+use super::man_maintenance::{FORGET, PAUSE, PRUNE, RESUME, UNLOCK, WAIT};
 use crate::exit::TABLE;
 
 /// The texts of one man page.
@@ -126,55 +127,6 @@ const STATUS: Page = Page {
     ],
 };
 
-const UNLOCK: Page = Page {
-    about: &[
-        "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
-         holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
-         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, the \
-         waiter leaves the queue.",
-        "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
-         of dlock acquire without --while is also freed at once: dlock cannot stop the script that holds it.",
-    ],
-    exit: &[
-        ("0", "the lock was freed, or the waiter was removed"),
-        ("1", "the lock was free already"),
-        ("75", "the holder did not stop in time, or the lock is held by another lease than --lease"),
-    ],
-    examples: &[("Stop a deploy", "dlock unlock deploy/prod --yes")],
-};
-
-const PAUSE: Page = Page {
-    about: &[
-        "Keeps KEY from being acquired on any host until the time of --for is over, say during maintenance. In KEY, '*' \
-         stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
-         waiting runs go on waiting. A run that does not wait is skipped.",
-        "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
-    ],
-    exit: &[
-        ("0", "the locks are paused; the names of those that are still held were printed"),
-        ("1", "a pause was ended before it had reached all its locks"),
-    ],
-    examples: &[("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42")],
-};
-
-const RESUME: Page = Page {
-    about: &[
-        "Ends a pause. KEY is the text that was given to dlock pause. It can also be a single lock, which is then taken \
-         out of all pauses.",
-    ],
-    exit: &[("0", "the pauses have ended"), ("1", "one of the names was not paused")],
-    examples: &[("The maintenance is over", "dlock resume 'nightly/*'")],
-};
-
-const WAIT: Page = Page {
-    about: &[
-        "Waits until KEY has no holder, no pause and no waiter. It takes nothing and leaves no trace, so another run may \
-         acquire KEY right afterwards. A KEY with '*' stands for all locks that match it.",
-    ],
-    exit: &[("0", "the lock is free"), ("75", "it is still taken after --wait, or held by the enclosing dlock run")],
-    examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
-};
-
 const JOBS: Page = Page {
     about: &[
         "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each \
@@ -197,21 +149,6 @@ const OVERDUE: Page = Page {
     ],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
     examples: &[("In a crontab: get a mail about jobs that did not run", "5 8 * * * dlock overdue nightly")],
-};
-
-const FORGET: Page = Page {
-    about: &[
-        "Removes the last success, the schedule, the attempts, the build number and the history of KEY, so that its \
-         job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
-         guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
-         because its --start-within is over.",
-    ],
-    exit: &[
-        ("0", "the data of the lock was removed"),
-        ("1", "the store has nothing to remove"),
-        ("75", "the lock is held, or the question was answered with no"),
-    ],
-    examples: &[("Retire a job after removing its crontab line", "dlock forget nightly --yes")],
 };
 
 const FENCE: Page = Page {
@@ -408,7 +345,7 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 20] = [
+pub(super) const VERBS: [(&str, Page); 21] = [
     ("run", RUN),
     ("cron", CRON),
     ("status", STATUS),
@@ -420,6 +357,7 @@ pub(super) const VERBS: [(&str, Page); 20] = [
     ("resume", RESUME),
     ("wait", WAIT),
     ("forget", FORGET),
+    ("prune", PRUNE),
     ("acquire", ACQUIRE),
     ("renew", RENEW),
     ("release", RELEASE),

@@ -3,6 +3,7 @@
 mod completions;
 mod man;
 mod man_lists;
+mod man_maintenance;
 
 use clap::Command;
 use clap_mangen::Man;

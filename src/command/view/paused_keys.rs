@@ -1,20 +1,14 @@
 //! Finds the keys that a pause includes, and changes many of them at once.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::sync::Mutex;
 
+use super::many_keys::change_each;
 use super::scan::{Reader, Scan};
-use crate::command::retry;
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, Record, matches};
-use crate::os::mutex::lock;
-use crate::store::{Inspected, Reach, Store, StoreError, parallel};
-
-/// After so many keys in a row have found a server unreachable, its other keys are left out.
-const MAX_FAILURES: usize = 3;
+use crate::store::{Inspected, Reach, Store, StoreError};
 
 /// Parses the names and patterns of keys. A pattern follows the same rules as a key.
 pub(in crate::command) fn patterns(words: &[OsString]) -> Result<Vec<String>, ExitError> {
@@ -63,10 +57,7 @@ fn state_of((key, read): (Key, Inspected)) -> (Key, Result<KeyState, StoreError>
     (key, state)
 }
 
-/// Changes all these keys, several at the same time. Each change is retried while the store is unreachable.
-///
-/// `change` gets the state as it was read, or `None` if that has failed. A key that cannot be changed does not keep the
-/// others from being changed.
+/// Changes all keys of a pause; see [`change_each`]. `change` gets the state as it was read, or `None` if that has failed.
 ///
 /// # Errors
 /// The first [`StoreError`], also if keys are missing from the list.
@@ -76,24 +67,7 @@ pub(in crate::command) fn change_all(
     selected: &Selected,
     change: impl Fn(&Key, Option<&KeyState>) -> Result<(), StoreError> + Sync,
 ) -> Result<(), StoreError> {
-    let failures: Mutex<BTreeMap<Option<String>, Vec<StoreError>>> = Mutex::default();
-    let results = parallel::map(
-        &selected.keys,
-        store.connections().parallel_requests(),
-        |_| 1,
-        |(key, state)| {
-            let server = store.connections().shard_of(key);
-            if let Some(error) = lock(&failures).get(&server).and_then(|errors| errors.get(MAX_FAILURES - 1)) {
-                return Err(error.clone());
-            }
-            let result = retry(settings, store, || change(key, state.as_ref().ok()));
-            match &result {
-                Err(error) if error.is_temporary() => lock(&failures).entry(server).or_default().push(error.clone()),
-                _ => drop(lock(&failures).remove(&server)),
-            }
-            result
-        },
-    );
+    let results = change_each(settings, store, &selected.keys, &|key, state| change(key, state.as_ref().ok()));
     all(selected.unseen.clone().map(Err).into_iter().chain(results))
 }
 

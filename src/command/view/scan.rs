@@ -74,6 +74,11 @@ impl<'a> Scan<'a> {
         Self { reader, is_wanted, stage, progress: Progress::start(), reach, unseen: None }
     }
 
+    /// Returns the number of keys that have yet to be read, or `None` before the end of the list.
+    pub(in crate::command) fn keys_left(&self) -> Option<usize> {
+        if let Stage::Reading { keys, .. } = &self.stage { Some(keys.len()) } else { None }
+    }
+
     /// Returns some more of the wanted keys with their records, in no order. Returns `None` after the last ones.
     ///
     /// A batch may be empty. A key whose record has gone since the list is left out.

@@ -10,6 +10,7 @@ use nix::sys::signal::Signal;
 use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
 use crate::clock::BootInstant;
 use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
+use crate::store::retry::LONGEST_ATTEMPT;
 use crate::store::retry::backoff_time;
 use crate::store::{ErrorKind, StoreError};
 
@@ -348,7 +349,7 @@ impl State {
     fn attempt(&self, now: BootInstant, is_retry: bool) -> Step {
         let time = self.outage.as_ref().map_or(self.limit.timeouts.store, |outage| self.end_of(outage).since(now));
         // A slow store needs a long attempt, and a lost request a further one.
-        let mut timeout = (time * 2 / 3).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT * 2).min(time);
+        let mut timeout = (time * 2 / 3).clamp(REQUEST_TIMEOUT, LONGEST_ATTEMPT).min(time);
         if self.outage.is_none() && (self.was_taken || self.crowd.is_some()) {
             timeout = timeout.min(REQUEST_TIMEOUT);
         }

@@ -9,6 +9,9 @@ use crate::model::{Key, RecordError};
 #[cfg(feature = "remote")]
 const MAX_MESSAGE: usize = 200;
 
+/// What the message of a full store suggests.
+pub(in crate::store) const PRUNE_ADVICE: &str = "'dlock prune' deletes old keys";
+
 /// The kind of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -52,6 +55,11 @@ impl StoreError {
     /// Creates an error with a message. The store may have done what it was asked for.
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
         Self { trouble: kind, maybe_done: true, refused: kind == ErrorKind::Refused, words: message.to_string() }
+    }
+
+    /// Returns the error of a store that has no way to delete keys.
+    pub(in crate::store) fn cannot_delete(store: &str) -> Self {
+        Self::new(ErrorKind::Unfit, format_args!("{store} cannot delete keys"))
     }
 
     /// Returns the kind of error.

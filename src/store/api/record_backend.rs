@@ -72,6 +72,20 @@ pub trait RecordBackend: Send + Sync {
         self.transact_for_new_lease(key, request.level, within, change)
     }
 
+    /// See [`Store::check_deletion`].
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a backend of another crate may not know this")]
+    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
+        Err(StoreError::cannot_delete(&self.describe()))
+    }
+
+    /// See [`Store::delete_if`].
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a backend of another crate may not know this")]
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        Err(StoreError::cannot_delete(&self.describe()))
+    }
+
     /// See [`Store::connections`].
     #[doc(hidden)]
     fn connections(&self) -> &dyn Connections {

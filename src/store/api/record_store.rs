@@ -187,6 +187,14 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.transact(key, None, None, |record, clock| record.forget(clock, state))
     }
 
+    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
+        self.0.check_deletion(may_write)
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.0.delete_if(key, is_unused)
+    }
+
     fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         self.0.read_head(key)
     }

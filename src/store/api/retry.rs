@@ -11,6 +11,9 @@ use crate::store::{ErrorKind, StoreError};
 /// It is shorter than the usual total time, so that a lost reply leaves time for another attempt.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The most time that one request for a key gets, from its read to its write.
+pub(crate) const LONGEST_ATTEMPT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
+
 /// The maximum delay before a request to a store that has failed. The minimum is half of it.
 pub const MAX_BACKOFF: Duration = Duration::from_millis(400);
 

@@ -151,6 +151,22 @@ pub trait Store: Send + Sync {
         Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot forget keys", self.describe())))
     }
 
+    /// Checks that [`Store::delete_if`] is safe here. With `may_write`, it may try that on data of its own.
+    ///
+    /// Returns how long a key must have been unused, so that no later fencing token is lower than its last one.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a store of another crate may not know this")]
+    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
+        Err(StoreError::cannot_delete(&self.describe()))
+    }
+
+    /// Reads the record of a key, and deletes exactly that version if it `is_unused`. Returns whether the key is gone.
+    #[doc(hidden)]
+    #[expect(unused_variables, reason = "a store of another crate may not know this")]
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        Err(StoreError::cannot_delete(&self.describe()))
+    }
+
     /// Returns the record of a key as an operation would find it now.
     ///
     /// Returns `None` if the key was never held. Changes nothing.

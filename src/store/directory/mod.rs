@@ -16,6 +16,7 @@ pub(super) use self::file_system::FileSystem;
 pub(super) use self::rights::MAPPED_USERS;
 pub(super) use self::rights::Rights;
 use crate::process::missing_proc;
+use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::{ErrorKind, StoreError};
 use crate::sys;
 
@@ -41,5 +42,7 @@ pub(super) fn io_error(action: &str, path: &Path, error: &io::Error) -> StoreErr
     } else {
         ErrorKind::Untrusted
     };
-    StoreError::new(kind, format!("cannot {action} '{}': {}", path.display(), sys::words(error)))
+    let is_full = [Errno::ENOSPC, Errno::EDQUOT].iter().any(|known| Some(*known as i32) == code);
+    let advice = if is_full && action.starts_with("write") { format!("; {PRUNE_ADVICE}") } else { String::new() };
+    StoreError::new(kind, format!("cannot {action} '{}': {}{advice}", path.display(), sys::words(error)))
 }

@@ -15,7 +15,7 @@ use crate::store::api::listing::{Page, Reach, keys_of_all_pages};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
-use crate::store::retry::retry;
+use crate::store::retry::{LONGEST_ATTEMPT, retry};
 use crate::store::{
     Capabilities, Changed, Connections, Inspected, Observer, OwnLevel, RecordBackend, Scope, SetupOutcome, StoreError,
     StoreUrl, WaitFor, examination, parallel,
@@ -56,6 +56,11 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
 
     /// See [`Store::list_page`](crate::store::Store::list_page).
     fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, Failure<Self>>;
+
+    /// Tries whether the server obeys the condition of a deletion, if some do not.
+    fn probe_deletion(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// See [`Connections::log_in`].
     fn log_in(&self) -> Result<(), Failure<Self>> {
@@ -124,6 +129,9 @@ pub(in crate::store) trait Operations: Remote {
     /// Reads the records of at most [`Remote::READ_BATCH`] keys. Without `is_whole`, the end of a long queue may be missing.
     fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<Self>>;
 
+    /// See [`Store::delete_if`](crate::store::Store::delete_if).
+    fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, Failure<Self>>;
+
     /// Waits until the caller has to act, or until its time is over.
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<Self>>;
 }
@@ -183,6 +191,19 @@ impl<B: Operations> RecordBackend for B {
         call.replaces = request.terms().replace;
         call.is_newcomer = !call.replaces && !self.client().was_served();
         self.change(call, change).map_err(|failure| self.error(failure))
+    }
+
+    /// A client that has found no record creates it with a token from the time of that read. If another client has held the
+    /// key meanwhile, that record has to stay until the first one has given up. Both may have misread a coarse clock.
+    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
+        if may_write {
+            self.probe_deletion()?;
+        }
+        Ok(LONGEST_ATTEMPT + Remote::clock_grain(self) * 2)
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.delete_record(key, is_unused).map_err(|failure| self.error(failure))
     }
 
     fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {

@@ -57,6 +57,16 @@ pub(in crate::store) trait Server: Remote {
         write: &mut Write<'_, Self::Version>,
     ) -> Result<Swapped<Self::Version>, Failure<Self>>;
 
+    /// Deletes a record, and what else its key has, on the condition that it still has this version. Returns whether it did.
+    ///
+    /// No write that is based on this version may succeed afterwards.
+    fn remove(
+        &self,
+        connection: &mut Self::Connection,
+        snapshot: &Snapshot<Self::Version>,
+        until: BootInstant,
+    ) -> Result<bool, Failure<Self>>;
+
     /// Reads the records of keys. Each key has a result of its own, so that a malformed record does not hide the others.
     fn read_many(
         &self,
@@ -160,6 +170,31 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
             records.push(read.map_err(|failure| self.error(failure)));
         }
         Ok(records)
+    }
+
+    fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, Failure<S>> {
+        let until = self.until();
+        let read = |connection: &mut _| -> Read<S> { Ok(self.read(connection, key, until)?.filter(|it| it.is_stored)) };
+        self.with_connection(until, |connection| {
+            let Some(snapshot) = read(connection)? else { return Ok(true) };
+            let mut record = snapshot.current.clone().seen(&snapshot.now);
+            if record.has_overflow {
+                self.add_overflow(connection, &mut record, snapshot.now)?;
+            }
+            if !is_unused(&record) {
+                return Ok(false);
+            }
+            if self.remove(connection, &snapshot, until)? {
+                return Ok(true);
+            }
+            match read(connection)? {
+                Some(after) if after.current == snapshot.current => Err(RequestError::Invalid(format!(
+                    "it has not deleted '{key}', although that is unchanged; look for a policy or a trigger that forbids it"
+                ))),
+                // The server may have got the request twice, or from another client.
+                after => Ok(after.is_none()),
+            }
+        })
     }
 
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<S>> {

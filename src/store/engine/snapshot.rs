@@ -41,6 +41,12 @@ impl<V> Snapshot<V> {
         Self { current, is_stored, is_converted: false, liveness, now, version }
     }
 
+    /// Returns whether the server may have data of waiters beside the record.
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    pub(in crate::store) fn may_have_waiters(&self) -> bool {
+        self.current.has_overflow || !self.liveness.is_empty()
+    }
+
     /// Returns the record as an operation would find it, or `None` if the key has none.
     pub(in crate::store) fn into_record(self) -> Option<Record> {
         self.is_stored.then(|| self.current.seen(&self.now))

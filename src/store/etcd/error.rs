@@ -5,7 +5,7 @@ use std::io;
 use super::address::Address;
 use super::wire::answer::Refusal;
 use crate::store::ErrorKind;
-use crate::store::api::error::shown;
+use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::tls;
 
@@ -327,7 +327,9 @@ fn describe(refusal: &Refusal, address: &Address) -> (ErrorKind, String) {
         ),
         code::EXHAUSTED if refusal.is_full() => (
             ErrorKind::Unreachable,
-            format!("its database is full ('{message}'): compact and defragment it, and disarm the alarm"),
+            format!(
+                "its database is full ('{message}'): compact and defragment it, and disarm the alarm; {PRUNE_ADVICE}"
+            ),
         ),
         code::EXHAUSTED if contains("too many requests") => (ErrorKind::Crowded, format!("it says '{message}'")),
         code::UNIMPLEMENTED => (ErrorKind::Unfit, format!("it is too old: it says '{message}'")),

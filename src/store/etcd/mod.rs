@@ -240,6 +240,19 @@ impl EtcdBackend {
         self.client.idle.keep(connection);
         Ok(done)
     }
+
+    /// Reads the snapshots of keys with their events and all their waiters.
+    fn read_whole(
+        &self,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Result<Snapshot, RequestError>>, RequestError> {
+        let mut snapshots = self.read_snapshots(connection, keys, None, until)?;
+        self.add_events(connection, &mut snapshots, until)?;
+        self.add_overflow(connection, &mut snapshots, until)?;
+        Ok(snapshots)
+    }
 }
 
 impl Remote for EtcdBackend {
@@ -320,16 +333,28 @@ impl Operations for EtcdBackend {
     }
 
     fn read_records(&self, keys: &[Key], _: bool) -> Result<Vec<Inspected>, RequestError> {
-        let snapshots = self.run(|connection, until| {
-            let mut snapshots = self.read_snapshots(connection, keys, None, until)?;
-            self.add_events(connection, &mut snapshots, until)?;
-            self.add_overflow(connection, &mut snapshots, until)?;
-            Ok(snapshots)
-        })?;
+        let snapshots = self.run(|connection, until| self.read_whole(connection, keys, until))?;
         let into_record = |snapshot: Result<Snapshot, RequestError>| {
             snapshot.map(Snapshot::into_record).map_err(|failure| self.error(failure))
         };
         Ok(snapshots.into_iter().map(into_record).collect())
+    }
+
+    fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, RequestError> {
+        self.run(|connection, until| {
+            let snapshot = self.read_whole(connection, std::slice::from_ref(key), until)?.pop();
+            let snapshot = snapshot.ok_or(RequestError::Protocol)??;
+            let is_unchanged = api::revision_is(&self.address.record_name(key), snapshot.written);
+            let Some(record) = snapshot.into_record() else { return Ok(true) };
+            if !is_unused(&record) {
+                return Ok(false);
+            }
+            let (state, events) = (self.address.key_prefix(key), self.address.events_prefix(key));
+            let deletions = [&state, &events].map(|prefix| api::delete_all(prefix, &range_end(prefix)));
+            let txn = api::txn(is_unchanged, deletions.into(), api::read_all(&state, &range_end(&state)));
+            let txn = connection.request(&txn, until)?;
+            Ok(txn.succeeded || txn.responses.iter().all(|read| read.response_range.kvs.is_empty()))
+        })
     }
 
     fn wait(&self, wait: Wait<'_>) -> Result<(), RequestError> {

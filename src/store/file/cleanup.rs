@@ -13,7 +13,7 @@ use super::format::{self, Content, Page};
 use super::snapshot::Extent;
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::clock::BootInstant;
-use crate::model::Key;
+use crate::model::{Key, Record};
 use crate::store::StoreError;
 
 /// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.
@@ -94,6 +94,19 @@ impl FileBackend {
         let cleaned = is_unused.and_then(|is_unused| if is_unused { self.shrink(key, file, kept) } else { Ok(()) });
         // Closing the file is not enough: a child that another thread starts shares the lock until its `exec`.
         cleaned.and(lock::unlock(file, &lock::MUTEX).map_err(error))
+    }
+
+    /// Deletes the file of a key under its mutex, if its record `is_unused`. Returns whether the key is gone.
+    pub(super) fn delete_file(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        let Some(locked) = self.lock_file(key, None, false)? else { return Ok(true) };
+        let file = &locked.opened.file;
+        let content = format::read(file).map_err(|error| self.key_error("read", key, &error))?;
+        let snapshot = self.snapshot_from(key, file, None, Extent::Whole, content)?;
+        if !is_unused(&snapshot.record.clone().seen(&snapshot)) {
+            return Ok(false);
+        }
+        let deleted = self.directory.delete(&self.directory.file_name(key));
+        deleted.map(|()| true).map_err(|error| self.key_error("delete", key, &error))
     }
 
     /// Deletes, cuts or rewrites the file of a key if the key is free. The caller has the mutex.

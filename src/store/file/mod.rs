@@ -245,6 +245,14 @@ impl RecordBackend for FileBackend {
         Ok(answer)
     }
 
+    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.delete_file(key, is_unused)
+    }
+
     fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         // The file need not be writable to inspect a key.
         let Some(file) = self.directory.open_by_name(&self.directory.file_name(key))? else { return Ok(None) };

@@ -121,6 +121,7 @@ impl Api {
         let method = match verb {
             "create" => Method::POST,
             "update" => Method::PUT,
+            "delete" => Method::DELETE,
             _ => Method::GET,
         };
         let mut attempt = || {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::url::Address;
 use crate::store::ErrorKind;
+use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::tls;
 
@@ -73,6 +74,13 @@ impl ClassifyError for ServerError {
         let cause = if message.is_empty() { format!("status {code}") } else { format!("status {code}: {message}") };
         match code {
             401 | 407 => (ErrorKind::Refused, format!("it does not accept the credentials ({cause})")),
+            403 if verb == "delete" => {
+                let right = format!("the verb 'delete' for leases in the namespace '{namespace}'");
+                (ErrorKind::Refused, format!("{} ({message})", error::may_not_delete(&right)))
+            }
+            403 if message.contains("exceeded quota") => {
+                (ErrorKind::Refused, format!("the namespace '{namespace}' is full ({message}); {PRUNE_ADVICE}"))
+            }
             403 => {
                 let refusal = format!("dlock may not {verb} leases in the namespace '{namespace}'");
                 (

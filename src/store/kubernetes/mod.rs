@@ -29,7 +29,7 @@ use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
 use self::watch::Delivery;
-use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Swapped, Write};
+use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Snapshot, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
 use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
@@ -196,6 +196,15 @@ impl Server for KubernetesBackend {
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
         self.read_named(connection, keys, until)
+    }
+
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Lease>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        self.delete_lease(connection, &snapshot.version, until)
     }
 
     fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {

@@ -1,9 +1,11 @@
-//! Replaces the Lease of a key.
+//! Replaces or deletes the Lease of a key.
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::KubernetesBackend;
-use super::api::Connection;
+use super::api::{Connection, encoded};
 use super::date::Trust;
 use super::error::{RequestError, ServerError};
 use super::lease::Lease;
@@ -58,6 +60,32 @@ impl KubernetesBackend {
         self.check_date(&answer)?;
         let lease = Lease(answer.of_kind("Lease")?.body);
         Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
+    }
+
+    /// Deletes a Lease on the condition that it is unchanged. Returns whether it did.
+    pub(super) fn delete_lease(
+        &self,
+        connection: &mut Connection,
+        lease: &Lease,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let metadata = &lease.0["metadata"];
+        let (Some(name), Some(version), Some(uid)) = (lease.name(), lease.version(), metadata["uid"].as_str()) else {
+            return Err(RequestError::Protocol);
+        };
+        if metadata["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty()) {
+            let why = "the server would delete it later, even if it is held by then; remove the finalizer first";
+            return Err(RequestError::Invalid(format!("the Lease '{name}' has a finalizer, so {why}")));
+        }
+        let options = json!({ "preconditions": { "uid": uid, "resourceVersion": version } }).to_string();
+        // A proxy may drop the body of a DELETE. The server then takes the conditions from the query.
+        let path = self.api.leases(&format!("/{name}?uid={}&resourceVersion={}", encoded(uid), encoded(version)));
+        let answer = self.api.send(connection, "delete", &path, options.as_bytes(), until)?;
+        match answer.code {
+            200 => Ok(true),
+            404 | 409 => Ok(false),
+            _ => Err(answer.into_error()),
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::api::error::shown;
+use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError, unprepared};
 
 /// An error in an exchange with a server.
@@ -63,6 +63,9 @@ const ENGINE_FAILED: [u16; 2] = [1005, 1015];
 /// The server is a node of a cluster that has lost the majority, or still joins it.
 const NOT_READY: u16 = 1047;
 
+/// The disk or the table is full.
+const FULL: [u16; 2] = [1021, 1114];
+
 /// A commit failed for a reason outside the server, say in a cluster.
 const FAILED_COMMIT: u16 = 1180;
 
@@ -97,8 +100,8 @@ const PERMANENT: [&[u16]; 5] = [
 
 /// The errors that may be over soon: an interrupted statement or commit, a collision, a shutdown, a full disk or table, a cluster
 /// node that is not ready, and a lost connection between a proxy and the server.
-const PASSING: [&[u16]; 5] =
-    [&INTERRUPTED, &COLLISIONS, &FAREWELLS, &SERVER_LOST, &[1021, NOT_READY, 1114, FAILED_COMMIT, 9001]];
+const PASSING: [&[u16]; 6] =
+    [&INTERRUPTED, &COLLISIONS, &FAREWELLS, &SERVER_LOST, &FULL, &[NOT_READY, FAILED_COMMIT, 9001]];
 
 impl SqlError {
     fn is_in(&self, lists: &[&[u16]]) -> bool {
@@ -276,6 +279,7 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
             let database = &address.access.database;
             (ErrorKind::Unfit, format!("it has no database '{database}'; name another one in the URL, or create it"))
         }
+        code if FULL.contains(&code) => (ErrorKind::Unreachable, format!("it says '{text}'; {PRUNE_ADVICE}")),
         _ if error.is_in(&PASSING) => (ErrorKind::Unreachable, format!("it says '{text}'")),
         code => (ErrorKind::Unfit, format!("it says '{text}' ({code})")),
     }

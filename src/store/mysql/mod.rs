@@ -32,7 +32,7 @@ use self::error::{RequestError, ServerError};
 use self::hosts::Hosts;
 use self::schema::{CLOCK, Statements};
 use self::wire::connection::{Connection, QueryResult};
-use super::engine::{Client, Read, Remote, Server, Swapped, Write};
+use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
@@ -216,6 +216,23 @@ impl Server for MysqlBackend {
         write: &mut Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
         self.release(connection, write)
+    }
+
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let key = &snapshot.current.key;
+        let mut statements = vec![self.statements.delete(key, snapshot.version)];
+        statements.extend(snapshot.may_have_waiters().then(|| self.statements.delete_dead_waiters(key)));
+        match connection.execute(&statements, until) {
+            Err(failure) if failure.is_denied() => {
+                Err(RequestError::MayNotDelete(self.address.table.right_to_delete()))
+            }
+            results => Ok(results.map_err(RequestError::at_commit)?.first().is_some_and(|result| result.changed > 0)),
+        }
     }
 
     /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.

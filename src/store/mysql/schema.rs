@@ -142,6 +142,18 @@ impl Statements {
         )
     }
 
+    /// Deletes this `version` of a record.
+    pub(super) fn delete(&self, key: &Key, version: u64) -> String {
+        let (Self { records, .. }, name) = (self, literal(key.as_str()));
+        format!("DELETE FROM {records} WHERE name = {name} AND version = {version} AND {IS_PRIMARY}")
+    }
+
+    /// Deletes what the dead waiters of a key have left.
+    pub(super) fn delete_dead_waiters(&self, key: &Key) -> String {
+        let (Self { liveness, .. }, name, queue) = (self, literal(key.as_str()), literal(&overflow_name(key)));
+        format!("DELETE FROM {liveness} WHERE name IN ({name}, {queue}) AND until < {CLOCK} AND {IS_PRIMARY}")
+    }
+
     /// Stores until when a waiter counts as alive.
     pub(super) fn renew_liveness(&self, key: &Key, level: LevelId, until: Timestamp) -> String {
         self.put_liveness(key.as_str(), &level.secret(), until)

@@ -13,6 +13,7 @@ use super::{NatsBackend, RequestError};
 use crate::clock::BootInstant;
 use crate::codes::FindingId;
 use crate::model::Timestamp;
+use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Remote as _, Server as _};
 use crate::store::net::socket::Endpoint;
@@ -358,7 +359,7 @@ fn is_almost_full(facts: &Facts) -> Option<Finding> {
         FindingId::AlmostFull,
         format!("{} KiB of {} KiB ({name}) are in use", used >> 10, limit >> 10),
         "when JetStream is full, it refuses renewals, too: dlock cannot acquire locks, and stops all running commands",
-        format!("raise '{name}', or delete other streams"),
+        format!("raise '{name}', or delete other streams; {PRUNE_ADVICE}"),
     ))
 }
 

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::api::error::shown;
+use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, CLOSED, ClassifyError, unprepared};
 
 /// An error in an exchange with a server.
@@ -224,16 +224,17 @@ fn api_error(error: &ApiError) -> Option<(ErrorKind, String)> {
         10002 | 10023 | 10047 => (
             ErrorKind::Unreachable,
             format!(
-                "it says '{text}': its JetStream is full; raise its 'max_file_store' or the 'max_file' of the account, or delete streams"
+                "it says '{text}': its JetStream is full; raise its 'max_file_store' or the 'max_file' of the account, or delete streams; {PRUNE_ADVICE}"
             ),
         ),
         // There are too few servers for the replicas, or there is no cluster.
         10005 | 10074 => {
             (ErrorKind::Unfit, format!("it says '{text}'; '?replicas=' asks for more servers than it has"))
         }
-        10077 if error.description.contains("maximum") => {
-            (ErrorKind::Unreachable, format!("it says '{text}': the bucket is full; raise its 'max_bytes'"))
-        }
+        10077 if error.description.contains("maximum") => (
+            ErrorKind::Unreachable,
+            format!("it says '{text}': the bucket is full; raise its 'max_bytes'; {PRUNE_ADVICE}"),
+        ),
         // The stream is offline.
         10118 => (ErrorKind::Unreachable, format!("it says '{text}'")),
         _ if error.code == 503 => (ErrorKind::Unreachable, format!("it says '{text}'")),

@@ -10,6 +10,7 @@ mod entries;
 mod error;
 mod list;
 mod overflow;
+mod purge;
 mod read;
 mod schema;
 mod swap;
@@ -29,7 +30,7 @@ pub use self::address::Address as NatsAddress;
 use self::error::{RequestError, ServerError};
 use self::value::Version;
 use self::wire::connection::{Connection, KnownServer};
-use super::engine::{Client, Read, Remote, Server, Swapped, Write};
+use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
@@ -131,6 +132,16 @@ impl Remote for NatsBackend {
         page.map_err(RequestError::unchanged)
     }
 
+    fn probe_deletion(&self) -> Result<(), StoreError> {
+        let until = self.until();
+        let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until));
+        if info.map_err(|failure| self.error(failure))?.is_some_and(|info| info.config.deny_purge) {
+            let why = format!("bucket '{}' has 'deny_purge', so no key can be deleted", self.address.bucket.name);
+            return Err(self.error(RequestError::Config(why)));
+        }
+        Ok(())
+    }
+
     /// Returns the server's time, whether or not the bucket exists.
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {
         let probe = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
@@ -204,6 +215,15 @@ impl Server for NatsBackend {
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
         self.read_snapshots(connection, keys, false, self.end_of_read(until))
+    }
+
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        self.purge_key(connection, snapshot, until)
     }
 
     fn swap(

@@ -53,6 +53,7 @@ pub(super) struct Config {
     max_msg_size: i64,
     discard_new_per_subject: bool,
     sealed: bool,
+    pub(super) deny_purge: bool,
     mirror: Option<Value>,
     sources: Option<Value>,
 }

@@ -35,6 +35,8 @@ pub(in crate::store) enum RequestError<S> {
     Config(String),
     /// The login failed: the server refused the credentials, or dlock refused the server's terms.
     Login(String),
+    /// The user lacks this right, which only a deletion needs.
+    MayNotDelete(String),
     /// The stored data or an answer is invalid.
     Invalid(String),
     /// Other clients changed the data first, again and again.
@@ -286,6 +288,7 @@ impl<S: ClassifyError> RequestError<S> {
             Self::Protocol => (ErrorKind::Unreachable, format!("its answer does not follow {}", S::protocol(address))),
             Self::Tls(error) => S::of_tls(&error),
             Self::Login(message) => (ErrorKind::Refused, message),
+            Self::MayNotDelete(right) => (ErrorKind::Refused, may_not_delete(&right)),
             Self::Config(message) | Self::Invalid(message) => (ErrorKind::Unfit, message),
             Self::Contended => {
                 (ErrorKind::Contended, "every write failed, because other clients changed the data first".into())
@@ -305,6 +308,11 @@ impl<S> From<TooLarge> for RequestError<S> {
 
 /// The message for a connection that the server closed.
 pub(in crate::store) const CLOSED: &str = "it closed the connection";
+
+/// Returns the message for a user who lacks this right, which only a deletion needs.
+pub(in crate::store) fn may_not_delete(right: &str) -> String {
+    format!("this user may not delete keys; 'dlock prune' also needs {right}")
+}
 
 /// Returns the error for a missing `object` that this user may not create. `reason` is the server's message.
 pub(in crate::store) fn unprepared(object: &str, reason: &str) -> (ErrorKind, String) {

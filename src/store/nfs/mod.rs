@@ -5,6 +5,7 @@
 //! | `dlock.nfs/` | marks the store, tells the server's time, and has the keys that are being created |
 //! | `KEY.key/h.N.NONCE` | the head, a link whose name says which record is valid. A change renames it |
 //! | `KEY.key/d.N.NONCE` | a record, which never changes |
+//! | `KEY.key/x.N.NONCE` | the last head of a key that is being deleted |
 //!
 //! No name of a head or a record is used twice, so a stale cache of them can only make a write fail.
 //!

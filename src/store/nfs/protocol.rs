@@ -26,6 +26,8 @@ pub(super) enum Request {
     Read { key: Key, known: Option<Head> },
     /// Returns [`Renamed`].
     Swap(Swap),
+    /// Deletes a key if it has this head. Returns whether it did.
+    Delete { key: Key, head: Head },
 }
 
 /// The name of one version of a record.

@@ -113,6 +113,16 @@ impl Server for NfsBackend {
         self.snapshot(connection, key, None, TIME_FOR_READS, until).map(Some)
     }
 
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let head = snapshot.version.head.ok_or(RequestError::Protocol)?;
+        connection.ask(&Request::Delete { key: snapshot.current.key.clone(), head }, until)
+    }
+
     fn swap(
         &self,
         connection: &mut Connection,

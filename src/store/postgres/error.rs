@@ -5,7 +5,7 @@ use postgres_protocol::message::backend::ErrorResponseBody;
 
 use super::address::Address;
 use crate::store::ErrorKind;
-use crate::store::api::error::shown;
+use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError, unprepared};
 use crate::store::net::tls;
 
@@ -338,6 +338,8 @@ fn classify(error: &SqlError, address: &Address) -> (ErrorKind, String) {
             "another client keeps the key's row locked, or a commit waits for a standby".into(),
         ),
         _ if error.is_crowded() => (ErrorKind::Crowded, format!("it says '{text}'")),
+        // disk_full
+        "53100" => (ErrorKind::Unreachable, format!("it says '{text}'; {PRUNE_ADVICE}")),
         "28000" | "28P01" => (ErrorKind::Refused, format!("it says '{text}'")),
         // invalid_column_reference: no unique index fits `ON CONFLICT`.
         "42P10" => (

@@ -7,6 +7,7 @@
 
 mod address;
 mod crowd;
+mod delete;
 mod doctor;
 mod drivers;
 mod encoding;
@@ -38,7 +39,7 @@ use self::schema::{CLOCK, Statements};
 use self::transact::UnconfirmedCommit;
 use self::wire::backlog::Backlog;
 use self::wire::connection::{Connection, QueryResult, Statement, plain, with};
-use super::engine::{Client, Read, Remote, Server, Swapped, Write};
+use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
 use super::net::cancel::CancelToken;
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
@@ -237,6 +238,15 @@ impl Server for PostgresBackend {
         write: &mut Write<'_, Version>,
     ) -> Result<Swapped<Version>, RequestError> {
         self.replace(connection, write)
+    }
+
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        self.delete_row(connection, snapshot, until)
     }
 
     /// Keeps a connection unless the next one may reach a better server.

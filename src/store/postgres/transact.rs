@@ -24,7 +24,7 @@ use crate::store::lock;
 use crate::store::net::into_text;
 
 /// How long the server usually waits for the next statement in a transaction.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The maximum number of unconfirmed commits that are kept.
 const MAX_UNCONFIRMED: usize = 8;
@@ -268,13 +268,13 @@ impl PostgresBackend {
 }
 
 /// Returns whether a transaction was committed, and its statement at the index `write` has changed a row.
-fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
+pub(super) fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
     let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed() > 0));
     is_written && results.last().is_some_and(|result| result.tag == "COMMIT")
 }
 
 /// Returns the statement that limits the wait for a lock, the time of each statement, and the time between two.
-fn limits(lock: Duration, statement: Duration, idle: Duration) -> Statement<'static> {
+pub(super) fn limits(lock: Duration, statement: Duration, idle: Duration) -> Statement<'static> {
     with(LIMITS, [millis(lock), millis(statement), millis(idle)])
 }
 

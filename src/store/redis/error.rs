@@ -1,7 +1,7 @@
 //! Errors of requests, and what they mean for a lock.
 
 use super::address::{Address, Endpoint, Servers};
-use crate::store::api::error::shown;
+use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::{ErrorKind, Membership};
 
@@ -193,6 +193,7 @@ fn classify(error: &redis::ServerError, address: &Address) -> (ErrorKind, String
             let command = command.to_lowercase();
             (kind, format!("it refuses '{command}': '{quoted}'; the user needs '+{command}'"))
         }
+        None if code == "OOM" => (kind, format!("it says '{quoted}'; {PRUNE_ADVICE}")),
         None => (kind, format!("it says '{quoted}'")),
     }
 }

@@ -88,6 +88,7 @@ if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
     local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'mark' or op == 'forget' or op == 'remove'
+      or op == 'delete'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -123,6 +124,19 @@ if op == 'look' then
   if not queue then return {'record', int(now), raw, {}, {}, {}, {}} end
   return {'record', int(now), raw, call('ZRANGE', queue, 0, -1, 'WITHSCORES'), call('HGETALL', waiters),
     call('ZRANGE', life, 0, -1, 'WITHSCORES'), call('LRANGE', events, 0, -1), elsewhere and elsewhere[2]}
+end
+
+-- Deletes the key if its record has exactly the fields in the arguments. The next fence comes from the clock alone.
+if op == 'delete' then
+  local expected = {}
+  for at = 4, #ARGV, 2 do expected[ARGV[at]] = ARGV[at + 1] end
+  for at = 1, #raw, 2 do
+    if #raw ~= #ARGV - 3 or expected[raw[at]] ~= raw[at + 1] or fence >= now then return {'changed'} end
+  end
+  call('DEL', record, queue, waiters, life, events)
+  call('ZREM', index, key)
+  call('ZREM', in_use, key)
+  return {'deleted'}
 end
 
 local holds = {}

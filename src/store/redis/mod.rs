@@ -9,6 +9,7 @@ mod address;
 mod arguments;
 mod cluster;
 mod connection;
+mod delete;
 mod doctor;
 mod error;
 mod fan_out;
@@ -373,6 +374,14 @@ impl Store for RedisStore {
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
         let reply = self.run_script(key, "forget", &[&json!(state).to_string()], self.timeout);
         reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
+    }
+
+    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.delete_record(key, is_unused).map_err(|failure| self.store_error(failure))
     }
 
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {

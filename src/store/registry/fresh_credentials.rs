@@ -215,6 +215,14 @@ impl Store for RefreshingStore {
         self.request(|store| store.forget(key, state))
     }
 
+    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
+        self.request(|store| store.check_deletion(may_write))
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.request(|store| store.delete_if(key, is_unused))
+    }
+
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         self.request(|store| store.inspect(key))
     }

@@ -23,7 +23,7 @@ const PROBE_LIMIT: Duration = Duration::from_secs(5 * 60);
 const PROBES: u32 = 16;
 
 /// An `ETag` that no object has.
-const WRONG_ETAG: &str = "\"0123456789abcdef0123456789abcdef\"";
+pub(super) const WRONG_ETAG: &str = "\"0123456789abcdef0123456789abcdef\"";
 
 /// A good result.
 #[derive(Clone, Serialize, Deserialize)]

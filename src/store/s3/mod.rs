@@ -5,10 +5,11 @@
 //! | `keys/KEY.json` | the record; see [`transact`] |
 //! | `checks/…` | when the server was last found to obey conditions; see [`conditions`] |
 //!
-//! The time comes from the `Date` of the server's answers; see [`time`]. dlock never deletes an object.
+//! The time comes from the `Date` of the server's answers; see [`time`]. Only `dlock prune` deletes objects; see [`deletion`].
 
 mod auth;
 mod conditions;
+mod deletion;
 mod doctor;
 mod error;
 mod ini;
@@ -120,6 +121,10 @@ impl Remote for S3Backend {
         let mut etags = BTreeMap::new();
         let next = self.extend_list(&mut etags, KEYS, from)?;
         Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
+    }
+
+    fn probe_deletion(&self) -> Result<(), StoreError> {
+        deletion::probe(self)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

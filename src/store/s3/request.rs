@@ -1,4 +1,4 @@
-//! Signs and sends the three requests that dlock needs: it reads, writes and lists objects.
+//! Signs and sends the requests that dlock needs: it reads, writes, deletes and lists objects.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -95,10 +95,7 @@ impl S3Backend {
     ) -> Result<Option<Stamp>, RequestError> {
         let header = match condition {
             Condition::Missing => ("if-none-match", "*"),
-            Condition::Unchanged(etag) if self.wants_bare_etags.load(Ordering::Relaxed) => {
-                ("if-match", etag.trim_matches('"'))
-            }
-            Condition::Unchanged(etag) => ("if-match", etag),
+            Condition::Unchanged(etag) => self.if_match(etag),
         };
         // A bucket with Object Lock demands a checksum.
         let checksum = BASE64_STANDARD.encode(Md5::digest(body));
@@ -116,6 +113,31 @@ impl S3Backend {
         } else {
             Err(RequestError::Server(reported))
         }
+    }
+
+    /// Deletes an object of the store if it has this `ETag`. Returns `false` if the server says that it has not.
+    pub(super) fn delete(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        etag: &str,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let target = format!("{}/{name}", self.address.path);
+        let response = self.send(connection, &Method::DELETE, &target, &[self.if_match(etag)], &[], until)?;
+        match (response.status, Reported::of(&response, "s3:DeleteObject")) {
+            (200 | 204, _) => Ok(true),
+            (status, reported) if status == 412 || reported.has_code("NoSuchKey") => Ok(false),
+            (403, reported @ Reported::Status { .. }) if !reported.is_about_credentials() => {
+                let objects = format!("{}/{}/*", self.address.bucket, self.address.path);
+                Err(RequestError::MayNotDelete(format!("s3:DeleteObject on '{objects}'")))
+            }
+            (_, reported) => Err(RequestError::Server(reported)),
+        }
+    }
+
+    fn if_match<'a>(&self, etag: &'a str) -> (&'static str, &'a str) {
+        ("if-match", if self.wants_bare_etags.load(Ordering::Relaxed) { etag.trim_matches('"') } else { etag })
     }
 
     /// Returns the names of the objects in a folder of the store, without the folder, and their `ETag`s.

@@ -79,6 +79,16 @@ impl Server for S3Backend {
         Ok(keys.iter().map(|key| self.read_again(connection, key, None, until)).collect())
     }
 
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let name = format!("{KEYS}/{}", object_of(&snapshot.current.key));
+        self.delete(connection, &name, snapshot.version.etag.as_deref().ok_or(RequestError::Protocol)?, until)
+    }
+
     fn swap(
         &self,
         connection: &mut Connection,

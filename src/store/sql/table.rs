@@ -61,6 +61,11 @@ impl Table {
         )
     }
 
+    /// Returns the right that only a deletion needs.
+    pub(in crate::store) fn right_to_delete(&self) -> String {
+        format!("the right DELETE on the table '{}'", self.prefix)
+    }
+
     /// Returns the message for tables that another session keeps locked.
     pub(in crate::store) fn is_locked(&self) -> String {
         let advice = "as a dump or a change of the schema does; give dlock a database of its own";

@@ -144,6 +144,15 @@ impl Server for MemoryBackend {
         Ok(Some(self.client.clock.snapshot(key, record, time, version.unwrap_or(0))))
     }
 
+    fn remove(
+        &self,
+        _: &mut Self::Connection,
+        _: &crate::store::engine::Snapshot<Self::Version>,
+        _: BootInstant,
+    ) -> Result<bool, RequestError> {
+        unreachable!("no simulated client deletes a key")
+    }
+
     fn swap(&self, connection: &mut Connection, write: &mut Write<'_, u64>) -> Result<Swapped<u64>, RequestError> {
         self.network.pass(connection.opened, write.call.until)?;
         let (record, version) = (write.after.clone(), write.before.version);

@@ -127,6 +127,15 @@ impl Server for Scripted {
         Ok(keys.iter().map(|key| Server::read(self, connection, key, until)).collect())
     }
 
+    fn remove(
+        &self,
+        _: &mut Self::Connection,
+        _: &Snapshot<Self::Version>,
+        _: BootInstant,
+    ) -> Result<bool, RequestError> {
+        unreachable!("no script deletes a key")
+    }
+
     fn swap(&self, _: &mut Connection, _: &mut Write<'_, ()>) -> Result<Swapped<()>, RequestError> {
         lock(&self.calls).push("swap");
         Ok(Swapped::Written(None))

@@ -312,6 +312,14 @@ impl Store for Ring {
         self.node_of(key).forget(key, state)
     }
 
+    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
+    }
+
+    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.node_of(key).delete_if(key, is_unused)
+    }
+
     fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
         let inspected = self.or_if_blank(self.node_of(key).inspect(key), || None);
         match inspected {

@@ -166,6 +166,11 @@ impl Folder {
     pub(super) fn delete(&self, name: &str) -> nix::Result<()> {
         // This call waits for the delegations. The next one would block the whole directory on this host while it waits.
         self.touch(name)?;
+        self.unlink(name)
+    }
+
+    /// Deletes a file of which no host has a delegation.
+    pub(super) fn unlink(&self, name: &str) -> nix::Result<()> {
         unlinkat(&self.fd, name, UnlinkatFlags::NoRemoveDir)
     }
 
@@ -176,7 +181,7 @@ impl Folder {
         if is_fresh { Ok(()) } else { self.touch(name) }
     }
 
-    fn touch(&self, name: &str) -> nix::Result<()> {
+    pub(super) fn touch(&self, name: &str) -> nix::Result<()> {
         utimensat(&self.fd, name, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW, UtimensatFlags::NoFollowSymlink)
     }
 }

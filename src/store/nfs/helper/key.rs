@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::folder::{Folder, unless_gone};
 use super::share::{README, Share, failure};
-use super::sweep;
+use super::{deletion, sweep};
 use crate::clock::BootInstant;
 use crate::model::Key;
 use crate::store::directory::names::{NFS_MARKER, file_name, parse_name};
@@ -22,7 +22,7 @@ use crate::store::nfs::protocol::{Found, Head, Renamed, Swap};
 use crate::store::{ErrorKind, StoreError};
 
 /// The end of the name of a key's directory.
-const SUFFIX: &str = ".key";
+pub(super) const SUFFIX: &str = ".key";
 
 /// The starts of the names in that directory.
 pub(super) const HEAD: &str = "h.";
@@ -139,6 +139,10 @@ fn look(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<Look> {
     if names.is_empty() {
         // A new key may have replaced this directory. Only the server knows.
         return top.remove_if_empty(name).map(nothing_if);
+    }
+    if deletion::has_begun(&names) {
+        // Its client may have died.
+        return deletion::finish(top, name, &folder).map(|_| Look::Torn(Vec::new()));
     }
     let found = match Head::among(&names) {
         None => None,

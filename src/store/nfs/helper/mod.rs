@@ -3,6 +3,7 @@
 //! If the server is silent, a process with an open file there can outlive SIGKILL. So the helper holds no descriptor of the
 //! user, and dlock can exit without it.
 
+mod deletion;
 mod folder;
 mod key;
 mod share;
@@ -97,5 +98,6 @@ fn answer(
         Request::List { from } => json!(share.as_owner(|| key::list(share, from))?),
         Request::Read { key, known } => json!(share.as_owner(|| key::read(share, &key, known))?),
         Request::Swap(swap) => json!(share.as_owner(|| key::swap(share, &swap, is_awaited))?),
+        Request::Delete { key, head } => json!(share.as_owner(|| deletion::delete(share, &key, head))?),
     })
 }

@@ -62,13 +62,29 @@ fn start_to_touch(ReadKey { share, key, head }: ReadKey) {
 }
 
 fn in_background(work: impl FnOnce() + Send + 'static) {
-    let sweep = move || {
+    let running = Running::start();
+    // Without a thread, the next change cleans up.
+    let _ = thread::Builder::new().spawn(move || {
         work();
+        drop(running);
+    });
+}
+
+/// Work for which [`finish`] waits, until this is dropped.
+pub(super) struct Running(());
+
+impl Running {
+    pub(super) fn start() -> Self {
+        *lock(&RUNNING) += 1;
+        Self(())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
         *lock(&RUNNING) -= 1;
         HAS_ENDED.notify_all();
-    };
-    let mut running = lock(&RUNNING);
-    *running += usize::from(thread::Builder::new().spawn(sweep).is_ok());
+    }
 }
 
 /// Starts the last sweeps before the exit. Waits until all have ended, but no longer than `timeout`.

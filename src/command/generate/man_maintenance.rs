@@ -1,0 +1,89 @@
+//! The texts of the man pages of the verbs for maintenance.
+
+use super::man::Page;
+
+pub(super) const UNLOCK: Page = Page {
+    about: &[
+        "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
+         holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
+         it needs --yes. It only frees the lease that it showed, not a newer one. If --lease names a waiter, the \
+         waiter leaves the queue.",
+        "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
+         of dlock acquire without --while is also freed at once: dlock cannot stop the script that holds it.",
+    ],
+    exit: &[
+        ("0", "the lock was freed, or the waiter was removed"),
+        ("1", "the lock was free already"),
+        ("75", "the holder did not stop in time, or the lock is held by another lease than --lease"),
+    ],
+    examples: &[("Stop a deploy", "dlock unlock deploy/prod --yes")],
+};
+
+pub(super) const PAUSE: Page = Page {
+    about: &[
+        "Keeps KEY from being acquired on any host until the time of --for is over, say during maintenance. In KEY, '*' \
+         stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
+         waiting runs go on waiting. A run that does not wait is skipped.",
+        "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
+    ],
+    exit: &[
+        ("0", "the locks are paused; the names of those that are still held were printed"),
+        ("1", "a pause was ended before it had reached all its locks"),
+    ],
+    examples: &[("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42")],
+};
+
+pub(super) const RESUME: Page = Page {
+    about: &[
+        "Ends a pause. KEY is the text that was given to dlock pause. It can also be a single lock, which is then taken \
+         out of all pauses.",
+    ],
+    exit: &[("0", "the pauses have ended"), ("1", "one of the names was not paused")],
+    examples: &[("The maintenance is over", "dlock resume 'nightly/*'")],
+};
+
+pub(super) const WAIT: Page = Page {
+    about: &[
+        "Waits until KEY has no holder, no pause and no waiter. It takes nothing and leaves no trace, so another run may \
+         acquire KEY right afterwards. A KEY with '*' stands for all locks that match it.",
+    ],
+    exit: &[("0", "the lock is free"), ("75", "it is still taken after --wait, or held by the enclosing dlock run")],
+    examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
+};
+
+pub(super) const FORGET: Page = Page {
+    about: &[
+        "Removes the last success, the schedule, the attempts, the build number and the history of KEY, so that its \
+         job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
+         guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
+         because its --start-within is over.",
+    ],
+    exit: &[
+        ("0", "the data of the lock was removed"),
+        ("1", "the store has nothing to remove"),
+        ("75", "the lock is held, or the question was answered with no"),
+    ],
+    examples: &[("Retire a job after removing its crontab line", "dlock forget nightly --yes")],
+};
+
+pub(super) const PRUNE: Page = Page {
+    about: &[
+        "Deletes the locks that match a PATTERN and that no run has asked for during --unused-for, with all their \
+         history. A pause does not count as a use. It says how many locks it deletes and spares, and why. It asks for \
+         confirmation unless --yes or --dry-run is given.",
+        "It spares a lock that is held, cooling, waited for or paused, one that was resumed out of a pause that still \
+         lasts, one with a schedule, and one with a success in the last 30 days. It spares a lock with a build number \
+         unless --build-numbers is given. dlock forget retires a job with a schedule.",
+        "It never deletes a lock that a run has just acquired, and later fencing tokens are higher than those of the \
+         deleted lock. It refuses a store that cannot guarantee this: a quorum, and some S3 servers. On most servers, it \
+         needs a right that locks do not need.",
+    ],
+    exit: &[("0", "all old locks were deleted, or there are none"), ("75", "the question was answered with no")],
+    examples: &[
+        ("See what is old", "dlock prune '*' --unused-for 90d --dry-run"),
+        (
+            "In a crontab: delete the locks of old pull requests",
+            "0 4 * * 0 dlock prune -q 'pr-*' --unused-for 30d --build-numbers --yes",
+        ),
+    ],
+};

@@ -1,0 +1,171 @@
+//! `dlock prune`: deletes the keys that no run has asked for in a long time.
+//!
+//! It first finds all old keys, so that the user can confirm their number. Then it reads each of them again, and deletes that
+//! version of its record if nothing has happened to the key.
+
+mod report;
+pub(super) mod rule;
+
+use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
+
+use self::report::Spared;
+use self::rule::{Reason, Rule};
+use super::view::key_filter::{KeyFilter, ReadResult};
+use super::view::many_keys::change_each;
+use super::view::scan::Reader;
+use super::view::{messages, paused_keys};
+use crate::cli::args;
+use crate::clock;
+use crate::codes::{MessageCode, log_warn};
+use crate::config;
+use crate::config::settings::Settings;
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::holder::pauses;
+use crate::model::{Fence, Key, Record, Timestamp, matches};
+use crate::output::{self, Level};
+use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
+
+/// What changes in the record of an old key if a run asks for it, or if a user pauses or resumes it.
+#[derive(PartialEq, Eq)]
+struct Trace {
+    fence: Fence,
+    last_use: Timestamp,
+    last_intervention: Option<Timestamp>,
+}
+
+impl Trace {
+    fn of(record: &Record) -> Self {
+        let last_intervention = record.interventions.last().map(|event| event.at);
+        Self { fence: record.fence, last_use: record.last_use(), last_intervention }
+    }
+}
+
+/// One run of the subcommand.
+struct Pruning<'a> {
+    settings: &'a Settings,
+    store: &'a dyn Store,
+    rule: Rule,
+    spared: Spared,
+    /// The first error that has kept a key from being found or deleted.
+    error: Option<StoreError>,
+}
+
+/// Deletes the old keys of these patterns.
+pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStatus, ExitError> {
+    let patterns = paused_keys::patterns(&prune.keys)?;
+    let unused_for = config::parse_duration("--unused-for", &prune.unused_for)?;
+    let number = prune.unused_for.trim();
+    if !unused_for.is_zero() && number.bytes().all(|byte| byte.is_ascii_digit()) {
+        log_warn!(AmbiguousDuration, "--unused-for '{number}' is in seconds; add a unit, such as '{number}d'");
+    }
+    let must_ask = !prune.yes && !prune.dry_run;
+    if must_ask && !io::stdin().is_terminal() {
+        let advice = "use '--yes' to delete without confirmation, or '--dry-run' to see what would be deleted";
+        return Err(ExitError::usage(format!("no terminal to confirm on; {advice}")));
+    }
+    let store = super::open(settings, OpenMode::Look)?;
+    let least_age = super::retry(settings, &*store, || store.check_deletion(!prune.dry_run))?;
+    let rule = Rule { unused_for, deletes_build_numbers: prune.build_numbers };
+    let mut pruning = Pruning { settings, store: &*store, rule, spared: Spared::default(), error: None };
+    let old = pruning.find(&patterns)?;
+    if must_ask && !old.is_empty() && !pruning.confirm(old.len())? {
+        return Ok(Code::Busy.into());
+    }
+    let deleted = if prune.dry_run {
+        old.into_iter().map(|(key, _)| key).collect()
+    } else {
+        let last_use = old.iter().map(|(_, trace)| trace.last_use).max();
+        clock::sleep(last_use.map(|at| at.after(least_age).since(store.now())).unwrap_or_default().min(least_age));
+        pruning.delete(old)
+    };
+    pruning.report(prune, &deleted)?;
+    pruning.error.map_or(Ok(ExitStatus::OK), |error| Err(error.into()))
+}
+
+impl Pruning<'_> {
+    /// Returns the old keys, and counts the others.
+    fn find(&mut self, patterns: &[String]) -> Result<Vec<(Key, Trace)>, StoreError> {
+        let Self { settings, store, rule, .. } = *self;
+        let keep_if_old = |record: Record| match rule.reason_to_spare(&record, store.now()) {
+            _ if record.key == Key::pauses() => None,
+            None => Some((record.key.clone(), Trace::of(&record))),
+            Some(reason) => {
+                self.spared.add(reason);
+                None
+            }
+        };
+        let ReadResult { records: mut old, gaps } =
+            KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, store), Reach::All, keep_if_old)?;
+        for _ in &gaps.unreadable {
+            self.spared.add(Reason::Unreadable);
+        }
+        // The list comes after the records, so it has each pause that one of them was taken out of.
+        let pauses = super::retry(settings, store, || pauses::list(store))?;
+        for (_, trace) in old.extract_if(.., |(key, _)| pauses.iter().any(|pause| matches(&pause.pattern, key))) {
+            self.spared.add(if trace.last_intervention.is_some() { Reason::Resumed } else { Reason::Paused });
+        }
+        self.error = gaps.missing();
+        if old.is_empty() && self.spared.is_empty() && self.error.is_none() {
+            messages::report_nothing(&format!("no key matches '{}' in {}", patterns.join("' or '"), store.describe()));
+        }
+        Ok(old)
+    }
+
+    fn confirm(&self, count: usize) -> Result<bool, ExitError> {
+        for line in self.spared.lines(["this deletes", "spares"], count, self.rule.unused_for) {
+            output::print_always(Level::Info, MessageCode::Question, &line);
+        }
+        let keys = messages::count(count as u64, "key");
+        let answer = output::confirm(&format!("delete {keys} with all history in {}?", self.store.describe()));
+        answer.map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+    }
+
+    /// Deletes the keys that are still unused, and returns them.
+    fn delete(&mut self, old: Vec<(Key, Trace)>) -> Vec<Key> {
+        let Self { settings, store, rule, .. } = *self;
+        let refusal: OnceLock<StoreError> = OnceLock::new();
+        let delete = |key: &Key, trace: &Trace| {
+            if let Some(refusal) = refusal.get() {
+                return Err(refusal.clone());
+            }
+            let is_unused =
+                |record: &Record| Trace::of(record) == *trace && rule.reason_to_spare(record, store.now()).is_none();
+            store.delete_if(key, &is_unused).map_err(|error| match error.kind() {
+                // The server would refuse all other keys, too.
+                ErrorKind::Refused => refusal.get_or_init(|| error).clone(),
+                _ => error,
+            })
+        };
+        let results = change_each(settings, store, &old, &delete);
+        let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+        for ((key, _), result) in old.into_iter().zip(results) {
+            match result {
+                Ok(true) => deleted.push(key),
+                Ok(false) => self.spared.add(Reason::Used),
+                Err(error) => errors.push(error),
+            }
+        }
+        if let Some(error) = errors.first() {
+            let words = format!("{error}; {} could not be deleted", messages::count(errors.len() as u64, "old key"));
+            self.error = Some(StoreError { words, ..error.clone() });
+        }
+        deleted
+    }
+
+    fn report(&self, prune: &args::Prune, deleted: &[Key]) -> Result<(), ExitError> {
+        if prune.json {
+            return super::print_parts(self.spared.json(self.store.identity(), prune.dry_run, deleted));
+        }
+        let mut lines = Vec::new();
+        if prune.dry_run {
+            lines.extend(deleted.iter().map(|key| output::escape(key.as_str())));
+        }
+        // With `-q`, a job of a crontab sends no mail.
+        if log::log_enabled!(log::Level::Warn) {
+            let verbs = if prune.dry_run { ["would delete", "spare"] } else { ["deleted", "spared"] };
+            lines.extend(self.spared.lines(verbs, deleted.len(), self.rule.unused_for));
+        }
+        super::print_parts(lines.into_iter().map(|line| line + "\n"))
+    }
+}

@@ -1,0 +1,74 @@
+//! Tells what `dlock prune` deletes and spares, as text or as JSON.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::rule::Reason;
+use crate::command::view::json::{Item, SCHEMA, report_with};
+use crate::command::view::messages;
+use crate::model::Key;
+
+/// The number of keys that stay for each reason.
+#[derive(Default)]
+pub(super) struct Spared(BTreeMap<Reason, u64>);
+
+impl Reason {
+    /// Returns the name in JSON, and the words for people.
+    const fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Held => ("held", "held"),
+            Self::Cooling => ("cooling", "cooling after --min-hold"),
+            Self::Awaited => ("waited_for", "waited for"),
+            Self::Paused => ("paused", "paused"),
+            Self::Resumed => ("resumed", "resumed out of a pause that still lasts"),
+            Self::Schedule => ("schedule", "with a schedule; 'dlock forget' retires a job"),
+            Self::Used => ("used", "used in the last "),
+            Self::Success => ("success", "with a success in the last 30 days"),
+            Self::BuildNumber => ("build_number", "with a build number; --build-numbers deletes such keys"),
+            Self::Unreadable => ("unreadable", "with a record that cannot be read"),
+        }
+    }
+}
+
+impl Spared {
+    pub(super) fn add(&mut self, reason: Reason) {
+        *self.0.entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a line with both numbers, and one for each reason. The `verbs` are forms of "delete" and "spare".
+    pub(super) fn lines(&self, verbs: [&str; 2], deleted: usize, unused_for: Duration) -> Vec<String> {
+        let [delete, spare] = verbs;
+        let total = self.0.values().sum::<u64>().to_string();
+        let colon = if self.is_empty() { "" } else { ":" };
+        let mut lines =
+            vec![format!("{delete} {}, and {spare} {total}{colon}", messages::count(deleted as u64, "key"))];
+        for (reason, count) in &self.0 {
+            let span = if *reason == Reason::Used { days_or_less(unused_for) } else { String::new() };
+            lines.push(format!("  {count:>0$} {1}{span}", total.len(), reason.texts().1));
+        }
+        lines
+    }
+
+    /// Returns the parts of the report for programs.
+    pub(super) fn json(&self, store: &str, is_dry_run: bool, deleted: &[Key]) -> impl Iterator<Item = String> {
+        let mut report = json!({ "schema": SCHEMA, "store": store, "dry_run": is_dry_run, "spared": {} });
+        for (reason, count) in &self.0 {
+            report["spared"][reason.texts().0] = json!(count);
+        }
+        report_with(report, "deleted", deleted.iter().map(|key| Item::new(&json!(key.as_str()))))
+    }
+}
+
+/// Formats whole days as such, since the months of [`messages::span`] have 30.44 days.
+fn days_or_less(span: Duration) -> String {
+    match span.as_secs() {
+        seconds @ 1.. if seconds.is_multiple_of(86_400) => messages::count(seconds / 86_400, "day"),
+        _ => messages::span(span),
+    }
+}

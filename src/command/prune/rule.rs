@@ -1,0 +1,51 @@
+//! Decides which keys are old, and why the others stay.
+
+use std::time::Duration;
+
+use crate::config::MAX_PERIOD;
+use crate::model::{Holder, Record, Timestamp};
+
+/// The reason why a key stays. The first one that applies counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::command) enum Reason {
+    Held,
+    Cooling,
+    Awaited,
+    Paused,
+    /// A pause still includes its name, so a new record would be paused.
+    Resumed,
+    Schedule,
+    Used,
+    /// `--once-per` may still need its success.
+    Success,
+    BuildNumber,
+    Unreadable,
+}
+
+/// What makes a key old.
+#[derive(Clone, Copy)]
+pub(in crate::command) struct Rule {
+    pub(in crate::command) unused_for: Duration,
+    pub(in crate::command) deletes_build_numbers: bool,
+}
+
+impl Rule {
+    /// Returns why a key stays, as far as its record tells. Returns `None` if it is old.
+    pub(in crate::command) fn reason_to_spare(self, record: &Record, now: Timestamp) -> Option<Reason> {
+        let has_lease = |is_wanted: fn(&Holder) -> bool| {
+            record.holders.iter().any(|holder| holder.pause.is_none() && is_wanted(holder))
+        };
+        let last_success = record.last_success().map(|success| success.at).max(record.secondary_success);
+        let reasons = [
+            (has_lease(|holder| !holder.is_cooling()), Reason::Held),
+            (has_lease(Holder::is_cooling), Reason::Cooling),
+            (!record.queue.is_empty(), Reason::Awaited),
+            (record.pauses().next().is_some(), Reason::Paused),
+            (record.schedule.is_some(), Reason::Schedule),
+            (record.last_use().after(self.unused_for) >= now, Reason::Used),
+            (last_success.is_some_and(|at| at.after(MAX_PERIOD) >= now), Reason::Success),
+            (record.sequence.is_some() && !self.deletes_build_numbers, Reason::BuildNumber),
+        ];
+        reasons.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+    }
+}
