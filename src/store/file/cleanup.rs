@@ -13,8 +13,8 @@ use super::format::{self, Content, Page};
 use super::snapshot::Extent;
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::clock::BootInstant;
-use crate::model::{Key, Record};
-use crate::store::StoreError;
+use crate::model::{Key, Record, matches};
+use crate::store::{RecordBackend as _, StoreError};
 
 /// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.
 const KEPT: Duration = Duration::from_secs(400 * 86_400);
@@ -81,7 +81,10 @@ impl FileBackend {
         let error = |error: io::Error| self.key_error("clean up", key, &error);
         let age = || file.metadata()?.modified().map(|time| time.elapsed().unwrap_or_default());
         let is_small = file.metadata().map_err(error)?.len() <= format::SLOT_SIZE;
-        if age().map_err(error)? < if is_small { kept } else { recent } {
+        // A pause changes the file, but is no use of the key.
+        let is_unused = || self.read(key).is_ok_and(|it| it.is_some_and(|it| !it.fence.is_none() && is_old(&it, kept)));
+        let unchanged_for = age().map_err(error)?;
+        if unchanged_for < recent || is_small && unchanged_for < kept && !is_unused() {
             return Ok(());
         }
         // Others would wait for this if it happened under the mutex.
@@ -90,8 +93,8 @@ impl FileBackend {
             return Ok(());
         }
         // Another process may have used the key in the meantime.
-        let is_unused = age().map(|age| age >= recent).map_err(error);
-        let cleaned = is_unused.and_then(|is_unused| if is_unused { self.shrink(key, file, kept) } else { Ok(()) });
+        let is_quiet = age().map(|age| age >= recent).map_err(error);
+        let cleaned = is_quiet.and_then(|is_quiet| if is_quiet { self.shrink(key, file, kept) } else { Ok(()) });
         // Closing the file is not enough: a child that another thread starts shares the lock until its `exec`.
         cleaned.and(lock::unlock(file, &lock::MUTEX).map_err(error))
     }
@@ -119,15 +122,11 @@ impl FileBackend {
         if !record.is_free() || !self.directory.has_inode(key, metadata.ino()) {
             return Ok(());
         }
-        // The fence contains the time of the last hold, also if the clock was wrong when the file was written.
-        // A key that was taken out of a pause needs its record for that, even if it was never held.
-        let used_at = record.interventions.last().map_or(0, |event| event.at.micros()).max(record.fence.0);
-        let used_at = i64::try_from(used_at).unwrap_or(i64::MAX);
         if record != snapshot.record || !page.is_first() {
             // The next day continues with this page, which is in the first slot then.
             let generation = (page.generation + 1).next_multiple_of(2);
             format::write(file, &Page { generation, record: record.encode(), ..page }).map_err(error)
-        } else if wall_clock() - used_at > micros(kept) && !record.is_kept() {
+        } else if is_old(&record, kept) && !self.is_in_a_pause(key)? {
             self.directory.delete(&self.directory.file_name(key)).map_err(error)
         } else if metadata.len() > format::SLOT_SIZE && self.directory.free_space() > MIN_FREE {
             format::cut(file, &page).map_err(error)
@@ -135,6 +134,21 @@ impl FileBackend {
             Ok(())
         }
     }
+
+    /// Returns whether a pause includes the name of a key. If the key was taken out of it, only its record says so.
+    fn is_in_a_pause(&self, key: &Key) -> Result<bool, StoreError> {
+        let list = self.read(&Key::pauses())?;
+        let mut patterns = list.iter().flat_map(|list| &list.holders).filter_map(|holder| holder.pause.as_deref());
+        Ok(patterns.any(|pattern| matches(pattern, key)))
+    }
+}
+
+/// Returns whether a key has nothing that must stay, and was not used for the time `kept`.
+fn is_old(record: &Record, kept: Duration) -> bool {
+    // A key that was never held may have nothing but its pauses.
+    let paused_at = record.interventions.last().filter(|_| record.fence.is_none()).map(|event| event.at);
+    let used_at = record.last_use().max(paused_at.unwrap_or_default());
+    !record.is_kept() && wall_clock() - i64::try_from(used_at.micros()).unwrap_or(i64::MAX) > micros(kept)
 }
 
 #[cfg(test)]

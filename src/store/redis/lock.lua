@@ -202,6 +202,26 @@ end
 -- Returns whether the key stays until a user forgets it.
 local function is_kept() return fields.schedule ~= nil or fields.sequence ~= nil end
 
+-- Returns for how many seconds a key is kept that has just become free. `values` are the fields of its record.
+--
+-- A pause is no use of a key, so after one the time counts from the last run. A key that was taken out of a pause needs its
+-- record to the end of that pause.
+local function time_to_keep(values, its_events)
+  if not values.fence or not (values.interventions or ''):find('paused', 1, true) then return KEPT end
+  local used_at = tonumber(values.fence)
+  local function note_times(text, name)
+    for time in (text or ''):gmatch('"' .. name .. '":"?(%d+)') do used_at = math.max(used_at, tonumber(time)) end
+  end
+  note_times(call('LRANGE', its_events, 0, 0)[1], 'at')
+  note_times(values.refused, 'at')
+  note_times(values.forgotten, 'at')
+  for name, text in pairs(values) do
+    if name:sub(1, 2) == 'h:' then note_times(text, 'until') end
+  end
+  local left = math.max(used_at + KEPT * 1000000, tonumber(values.resumed_until or 0)) - now
+  return int(math.min(math.max(math.ceil(left / 1000000), 1), KEPT))
+end
+
 -- Returns the terms in the data of a user, as in src/model/terms.rs.
 local function terms_of(info) return info:find('"terms":{', 1, true) and cjson.decode(info).terms or {} end
 
@@ -689,6 +709,7 @@ do
     local word, text = ends and 'evicted' or 'revoked', nil
     if hold.pause then
       text = event('resumed', hold, now - tonumber(hold.granted_at), nil, by)
+      if tonumber(hold.hold_until) > tonumber(fields.resumed_until or 0) then set_field('resumed_until', hold.hold_until) end
     elseif ends or not hold.revoked then
       note(word, hold, hold.granted_at, by)
       text = noted[#noted]
@@ -732,14 +753,15 @@ do
     return 0
   end
 
-  -- Returns when the last lease or sign of life of another key ends.
+  -- Returns when the last lease or sign of life of another key ends, and the fields of its record.
   --
   -- Returns nothing if that cannot be read: the slot is moving to another node, or a newer version wrote the record.
   local function last_use(others_record, others_life)
     local found, signs = redis.pcall('HGETALL', others_record), redis.pcall('ZRANGE', others_life, -1, -1, 'WITHSCORES')
     if found.err or signs.err then return end
-    local last = tonumber(signs[2] or 0)
+    local last, values = tonumber(signs[2] or 0), {}
     for at = 1, #found, 2 do
+      values[found[at]] = found[at + 1]
       if found[at] == 'layout' and tonumber(found[at + 1]) > LAYOUT then return end
       if found[at]:sub(1, 2) == 'h:' then
         local is_read, hold = pcall(cjson.decode, found[at + 1])
@@ -748,16 +770,17 @@ do
         last = math.max(last, ends_at(hold))
       end
     end
-    return last
+    return last, values
   end
 
   -- Sets a TTL on keys whose holders and waiters all died and that no caller has requested since.
   function retire()
     for _, other in ipairs(call('ZRANGEBYSCORE', in_use, '-inf', int(now - LONG_OVER), 'LIMIT', 0, RETIRED)) do
       local start = start_of(other)
-      local last = last_use(start .. 'record', start .. 'life')
+      local last, values = last_use(start .. 'record', start .. 'life')
       if last and last <= now - LONG_OVER then
-        for _, part in ipairs({'record', 'queue', 'waiters', 'life'}) do call('EXPIRE', start .. part, KEPT) end
+        local seconds = time_to_keep(values, start .. 'events')
+        for _, part in ipairs({'record', 'queue', 'waiters', 'life'}) do call('EXPIRE', start .. part, seconds) end
         call('ZREM', in_use, other)
       else
         call('ZADD', in_use, int(last or now), other)
@@ -1296,7 +1319,7 @@ do
       in_batches('HDEL', record, gone)
     end
     in_batches('HSET', record, writes)
-    if not stays then call('EXPIRE', record, KEPT) end
+    if not stays then call('EXPIRE', record, op == 'unlock' and time_to_keep(fields, events) or KEPT) end
   end
 
   -- Stores a schedule, and removes the TTL that the key had before or got from an older version of dlock.

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "13f7a0591ed78ae36c13aecba08207c2f5c5e8ba";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "ac62e84d5750fc6fb177b11c14674117b9e8f379";
 
 #[cfg(test)]
 mod tests {
