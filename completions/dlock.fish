@@ -45,6 +45,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep all run
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the schedule, build number and past runs of a free lock'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "prune" -d 'Delete the locks that no run has asked for in a long time'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock, and print the id of the lease'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Extend a lease from \'dlock acquire\''
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "release" -d 'End a lease from \'dlock acquire\''
@@ -221,6 +222,20 @@ complete -c dlock -n "__fish_dlock_using_subcommand forget" -l yes -d 'Do not as
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l unused-for -d 'Only locks that no run has asked for during DUR, such as 30d' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l build-numbers -d 'Also delete locks with a build number; an old build can then get them again'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l dry-run -d 'Delete nothing; list the locks that would be deleted'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l yes -d 'Do not ask for confirmation'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l json -d 'Print JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -s q -l quiet -d 'Print only errors and important warnings'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r

@@ -54,6 +54,7 @@ const FOLDERS: &[&str] = &[
     "command/history",
     "command/jobs",
     "command/lease",
+    "command/prune",
     "command/run",
     "command/run/dry_run",
     "command/view",

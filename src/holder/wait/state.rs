@@ -10,8 +10,7 @@ use nix::sys::signal::Signal;
 use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
 use crate::clock::BootInstant;
 use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
-use crate::store::retry::LONGEST_ATTEMPT;
-use crate::store::retry::backoff_time;
+use crate::store::retry::{LONGEST_ATTEMPT, backoff_time};
 use crate::store::{ErrorKind, StoreError};
 
 /// The minimum timeout of an attempt. The error of a request that was cut short says nothing about the store.
