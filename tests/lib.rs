@@ -26,6 +26,7 @@ mod cli;
 mod jobs;
 mod lock;
 mod model;
+mod old_keys;
 mod pipelines;
 mod process;
 mod project;

@@ -54,7 +54,7 @@ static RELEASED: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Returns the released binary. If it was not built, the test is skipped by name.
-fn released() -> Option<&'static str> {
+pub(crate) fn released() -> Option<&'static str> {
     let binary = RELEASED.as_str();
     (!binary.is_empty() || skipped("the released binary was not built: 'tests/run --ci' does that")).then_some(binary)
 }

@@ -12,7 +12,7 @@ mod kubernetes;
 #[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 mod mysql;
 #[cfg(feature = "nats")]
-mod nats;
+pub(crate) mod nats;
 #[cfg(feature = "nfs")]
 mod nfs;
 #[cfg(feature = "postgres")]

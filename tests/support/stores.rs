@@ -71,6 +71,18 @@ pub(crate) const BARE_QUORUM: Stores = server!("redis", "bare_quorum", super::re
 /// Meant for tests that depend on sessions or notifications. `DLOCK_TEST_POOLER=all` runs the others there as well.
 pub(crate) const POOLER: Stores = server!("postgres", "pooler", super::postgres::through_a_pooler);
 
+/// An S3 server that obeys the condition of a deletion, unlike the usual one.
+pub(crate) const SEAWEEDFS: Stores = server!("s3", "seaweedfs", |test| {
+    if let Some(server) = super::s3::Server::start(super::s3::SEAWEEDFS) {
+        // A new server takes a quarter of a minute for its first lock.
+        Store::on_s3(&server).run(&["run", "--store-timeout", "1m", "k", "--", "true"]).is(0, "", "");
+        test(&Store::on_s3(&server));
+    }
+});
+
+/// The stores of CI on which `dlock prune` works, one of each kind.
+pub(crate) const PRUNABLE: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, NFS]);
+
 /// One store of each kind.
 pub(crate) const EACH_KIND: Stores = Stores::Set(&[FILE, REDIS, POSTGRES, MYSQL, NATS, ETCD, KUBERNETES, S3, NFS]);
 

@@ -22,7 +22,7 @@ use crate::support::race::WITHIN;
 const BOUNDED: [&str; 2] = ["-w", "60"];
 
 /// Opens a NATS store within the process of the test.
-pub(super) fn ledger(url: &str) -> RecordStore<NatsBackend> {
+pub(crate) fn ledger(url: &str) -> RecordStore<NatsBackend> {
     let address = NatsAddress::parse(url, "/".as_ref()).expect("a URL");
     RecordStore::new(NatsBackend::new(&address, true, WITHIN))
 }

@@ -123,3 +123,15 @@ fn a_server_may_map_all_users_to_one() {
 fn doctor_warns_of_directory_delegations() {
     run_in_guest(Stamps::Fine, &format!("add_client 1 {V4}; add_client 2 {V3}; turn_on_directory_delegations"));
 }
+
+#[test(all(nfs), alone)]
+fn runs_race_with_the_deletion_of_their_keys_while_replies_are_lost() {
+    let Some(old) = crate::released::released() else { return };
+    let mounts = [
+        format!("start_lossy_proxy 20; mount_clients 3 {V3},port=2050"),
+        format!("start_lossy_proxy 20; mount_clients 3 {V4},port=2050"),
+    ];
+    for mount in mounts {
+        run_in_guest(Stamps::Fine, &format!("{mount}; race_with_prune '{old}'; grep -q lost lost"));
+    }
+}

@@ -12,7 +12,7 @@ use super::{ADMIN_TOKEN, Api, PORT, Server, TOKEN, leases_of};
 use crate::support::address::new_prefix;
 use crate::support::http_proxy::{HttpPlace, Judge};
 use crate::support::sockets::listens;
-use crate::support::{Running, Store, command};
+use crate::support::{Running, Store, command, finish, wait_for};
 
 /// The location of a store in Kubernetes.
 pub(crate) struct Place {
@@ -42,6 +42,14 @@ impl Place {
     pub(crate) fn leftovers(&self) -> Vec<String> {
         let foreign = self.leases().into_iter().filter(|lease| lease["metadata"]["annotations"]["dlock/key"].is_null());
         foreign.map(|lease| lease["metadata"]["name"].to_string()).collect()
+    }
+
+    /// Gives the user `dlock` the right that only `dlock prune` needs.
+    pub(crate) fn allow_deletion(&self) {
+        let kubectl = |words: &str| finish(&mut self.kubectl(&words.split(' ').collect::<Vec<_>>()));
+        assert!(kubectl("create role prune --verb=delete --resource=leases").status.success());
+        assert!(kubectl("create rolebinding prune --role=prune --user=dlock").status.success());
+        wait_for("the right to apply", || kubectl("auth can-i delete leases --as=dlock").status.success());
     }
 
     /// Deletes all Leases.

@@ -124,10 +124,13 @@ impl Server {
             }
             _ => {
                 server.env("AWS_ACCESS_KEY_ID", ACCESS_KEY).env("AWS_SECRET_ACCESS_KEY", SECRET_KEY);
+                // Its parts talk through sockets in /tmp that are named after their ports, whatever the address is.
+                let number: u16 = host.rsplit('.').next().and_then(|last| last.parse().ok()).expect("an address");
+                let [master, volume, filer] = [7000, 7300, 7600].map(|first| first + number);
                 format!(
                     "server -dir=. -ip={host} -ip.bind={host} -master.telemetry=false -master.peers=none \
                      -master.volumeSizeLimitMB=64 -volume.max=40 -s3 -s3.port={PORT} -filer.localSocket=f.sock \
-                     -s3.localSocket=s.sock -s3.port.iceberg=0"
+                     -s3.localSocket=s.sock -s3.port.iceberg=0 -master.port={master} -volume.port={volume} -filer.port={filer}"
                 )
             }
         };

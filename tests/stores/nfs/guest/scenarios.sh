@@ -121,6 +121,39 @@ END
     echo "$(wc -l <fences) runs"
 }
 
+# Client 1 deletes each key while client 2 asks for it with another version, and then client 3.
+race_with_prune() { # OTHER_DLOCK
+    local key jobs round=0 end
+    cat >work <<'END'
+exec 9>inside
+flock -n 9 || echo "$DLOCK_FENCE" >>overlaps
+echo "$DLOCK_FENCE" >>fences
+sleep 0.2
+exit 3
+END
+    touch overlaps
+    for key in k{1..30}; do
+        expect 3 '*' on 2 run "$key" -- sh work
+        echo progress
+    done
+    end=$((SECONDS + 60))
+    while ((SECONDS < end)); do
+        key=k$((round++ % 30 + 1))
+        on 1 prune "$key" --unused-for 0s --yes >>pruned &
+        jobs=($!)
+        sleep "$(printf 0.%03d $((round * 7 % 20 * 10)))"
+        expect 3 '*' "$1" -S nfs:/mnt/2/locks run "$key" -- sh work &
+        jobs+=($!)
+        expect 3 '*' on 3 run "$key" -- sh work
+        join "${jobs[@]}"
+        echo progress
+    done
+    expect 0 '' cat overlaps
+    expect 0 '' sort --check --numeric-sort --unique fences
+    grep -q '^deleted 1' pruned
+    echo "$(grep -c '^deleted 1' pruned) of $round deletions have won"
+}
+
 # Client 2 makes a backup, and is cut off with its delegations. The holder must not wait for them.
 keep_a_delegation() {
     local id

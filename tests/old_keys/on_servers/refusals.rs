@@ -1,0 +1,128 @@
+//! Stores that are full, that cannot delete safely, or whose user may not delete.
+
+use serde_json::json;
+
+use super::{MODEL, aged, bucket_of, stream_info};
+use crate::old_keys::{await_unused, prune, prune_args, use_key};
+use crate::support::s3::front::{Front, answer};
+use crate::support::{Store, finish, nats, s3};
+
+#[test(ci(nats))]
+fn a_full_bucket_works_again() {
+    nats::on_both(|program| {
+        let store = Store::on_nats(program);
+        store.run(&["run", "model", "--", "true"]).is(0, "", "");
+        let record = aged(&String::from_utf8(store.bucket().value("key.model").expect("a record")).expect("text"));
+        let (mut client, subjects) = bucket_of(&store);
+        let mut config = stream_info(&store)["config"].take();
+        config["max_bytes"] = json!(300_000);
+        client.api(&format!("STREAM.UPDATE.{}", store.bucket().stream()), &config);
+        let mut add = |key: &str| {
+            let reply = client.publish(&format!("{subjects}.key.{key}"), "", record.replace("model", key).as_bytes());
+            reply["error"].is_null()
+        };
+        assert!((0..1000).take_while(|number| add(&format!("pr-{number}"))).count() < 1000);
+        // The record of this run is larger than the rest of the space.
+        let run =
+            |note: &str| store.run(&["run", "--store-timeout", "1", "--note", note, &MODEL.repeat(4), "--", "true"]);
+        run(&"n".repeat(200)).says(69, &["the bucket is full", "'dlock prune'"]);
+        store.run(&["prune", "pr-*", "--unused-for", "30d", "--yes", "-q"]).is(0, "", "");
+        run(&"n".repeat(200)).is(0, "", "");
+        assert!(stream_info(&store)["state"]["bytes"].as_u64() < Some(10_000));
+    });
+}
+
+#[test(ci(quorum))]
+fn a_quorum_refuses_to_delete(store: &Store) {
+    use_key(store, "k");
+    for option in ["--yes", "--dry-run"] {
+        prune(store, "*", &[option]).says(78, &["a quorum cannot delete", "30 days"]);
+    }
+    assert!(store.keeps("k"));
+}
+
+#[test(ci(s3))]
+fn an_s3_server_that_ignores_the_condition_of_a_deletion_is_refused() {
+    let Some(server) = s3::Server::start(s3::MINIO) else { return };
+    let store = Store::on_s3(&server);
+    use_key(&store, "k");
+    prune(&store, "*", &["--yes"]).says(78, &["ignores the condition of a deletion"]);
+    let [key, secret, token] = s3::session(&server, &store.run(&["setup", "--print"]).stdout);
+    let mut least = store.dlock(&prune_args("*", &["--yes"]));
+    least.env("DLOCK_STORE", format!("s3://locks/{}?endpoint={}", store.s3().path, server.endpoint()));
+    least.envs([("AWS_ACCESS_KEY_ID", key), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_SESSION_TOKEN", token)]);
+    finish(&mut least).says(77, &["may not delete keys", "s3:DeleteObject"]);
+    assert!(store.keeps("k") && !store.s3().objects("checks").concat().contains("deletion"));
+}
+
+#[test(all(s3))]
+fn an_s3_server_that_lets_a_deleted_object_be_written_back_is_refused() {
+    let Some(server) = s3::shared_server().filter(|_| std::env::var_os("DLOCK_TEST_S3").is_none()) else { return };
+    // With this, MinIO seems to obey the condition of a deletion, but still not that of a write after one.
+    let front = Front::start(|request| {
+        let is_wrong = request.head.starts_with("DELETE")
+            && request.header("if-match").is_some_and(|etag| etag.contains("0123456789"));
+        if is_wrong { answer(412, "") } else { request.forward(&server.host) }
+    });
+    let store = Store::on_s3_through(server, &front.endpoint());
+    prune(&store, "*", &["--yes"]).says(78, &["a write to a deleted object"]);
+    assert!(!store.s3().objects("checks").concat().contains("deletion"));
+}
+
+#[test(all(postgres, mysql, kubernetes))]
+fn the_printed_rights_allow_no_deletion_and_the_message_names_the_missing_one(store: &Store) {
+    use_key(store, "k");
+    let (scheme, rest) = store.url().split_once("://").unwrap_or(("kubernetes", ""));
+    let name = match scheme {
+        "postgres" => store.prefix_of_tables(),
+        "mysql" => store.mysql_table(),
+        _ => "",
+    };
+    let url = rest.split_once('@').map_or(store.url().into(), |(_, place)| format!("{scheme}://{name}@{place}"));
+    let user = Store::new().at_url(&url);
+    let script = user.run(&["setup", "--print"]).stdout;
+    let grants = script.lines().filter(|line| line.starts_with("GRANT")).collect::<String>();
+    match scheme {
+        "postgres" => drop(store.sql(&format!("CREATE ROLE {name} LOGIN; {grants}"))),
+        "mysql" => drop(store.mysql_sql(&format!("CREATE USER {name}; {grants}"))),
+        _ => {}
+    }
+    assert!(!user.run(&["doctor"]).stdout.to_lowercase().contains("right"));
+    await_unused(&user, "k");
+    let right =
+        if name.is_empty() { "the verb 'delete' for leases".into() } else { format!("DELETE on the table '{name}'") };
+    prune(&user, "*", &["--yes"]).says(77, &["may not delete keys", &right, "1 old key could not be deleted"]);
+    assert!(store.keeps("k"));
+}
+
+#[test(all(nats))]
+fn a_user_of_nats_needs_the_permission_to_purge() {
+    nats::on_both(|program| {
+        let users = "authorization { users: [ { user: a, password: a, permissions: { publish: { deny: \"$JS.API.STREAM.PURGE.>\" } } } ] }";
+        let server = nats::Server::start(program, users);
+        let store = Store::new().at_url(&server.url().replace("//", "//a:a@"));
+        use_key(&store, "k");
+        await_unused(&store, "k");
+        prune(&store, "*", &["--yes"]).says(77, &["may not delete keys", "'$JS.API.STREAM.PURGE.KV_dlock'"]);
+    });
+}
+
+#[test(all(postgres))]
+fn a_deletion_that_the_server_silently_skips_is_an_error(store: &Store) {
+    use_key(store, "k");
+    store.sql("CREATE RULE keep AS ON DELETE TO TABLE DO INSTEAD NOTHING");
+    prune(store, "*", &["--yes"]).says(78, &["has not deleted 'k'"]);
+}
+
+#[test(all(kubernetes))]
+fn a_lease_with_a_finalizer_is_not_deleted(store: &Store) {
+    store.kubernetes().allow_deletion();
+    use_key(store, "k");
+    let patch = json!({ "metadata": { "finalizers": ["example.org/keep"] } }).to_string();
+    let name = store.kubernetes().leases()[0]["metadata"]["name"].take();
+    let name = name.as_str().expect("a name");
+    assert!(finish(&mut store.kubernetes().kubectl(&["patch", "lease", name, "-p", &patch])).status.success());
+    await_unused(store, "k");
+    prune(store, "*", &["--yes"]).says(78, &["has a finalizer"]);
+    assert!(store.kubernetes().leases()[0]["metadata"]["deletionTimestamp"].is_null());
+}
