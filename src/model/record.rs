@@ -59,7 +59,7 @@ pub struct Record {
     pub(super) tally: Option<Lazy<Tally>>,
     /// The release of the last job that succeeded. Older versions keep it, but only note their own in `events`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) success: Option<Event>,
+    pub(super) success: Option<Box<Event>>,
     /// When a command that was not the key's job last succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) secondary_success: Option<Timestamp>,
@@ -347,7 +347,7 @@ impl Record {
     pub fn must_last(&self) -> bool {
         let is_over = self.holders.iter().all(|holder| holder.ending.is_some());
         let is_awaited = |success: &Event| is_over && success.ending.as_ref().is_some_and(|ending| ending.once_per);
-        self.is_timed() || !self.passed.is_none() || self.is_kept() || self.success.as_ref().is_some_and(is_awaited)
+        self.is_timed() || !self.passed.is_none() || self.is_kept() || self.success.as_deref().is_some_and(is_awaited)
     }
 
     /// Returns whether the record stays until a user forgets the key, however long the key is free.

@@ -12,7 +12,7 @@ impl Record {
     pub fn last_success(&self) -> Option<&Event> {
         let released = self.events.iter().filter(|event| event.is_success());
         // Fences rise, even if the clock is set back.
-        released.chain(&self.success).max_by_key(|event| event.fence)
+        released.chain(self.success.as_deref()).max_by_key(|event| event.fence)
     }
 
     /// Returns how the command of a released lease has ended.
@@ -25,13 +25,13 @@ impl Record {
         let short = lease.short();
         let is_end =
             |event: &&Event| event.lease == short && matches!(event.kind, EventKind::Released | EventKind::Expired);
-        let kept = [self.attempt.as_deref(), self.success.as_ref()].into_iter().flatten();
+        let kept = [self.attempt.as_deref(), self.success.as_deref()].into_iter().flatten();
         self.events.iter().chain(kept).find(is_end)?.ending.as_ref()
     }
 
     /// Replaces the success that is kept besides the events.
     pub(crate) fn keep_success(&mut self, success: Option<Event>) {
-        self.success = success;
+        self.success = success.map(Box::new);
     }
 
     /// Notes how a level of the holder at `index` has ended. Returns the event for the end of its lease.
@@ -53,7 +53,7 @@ impl Record {
         let is_job = holder.mode == Mode::Exclusive && (is_outermost || is_known);
         event.secondary = !is_job && event.ending.as_ref().is_some_and(CommandExit::is_success);
         if has_succeeded && is_outermost && is_job {
-            self.success = Some(event.clone());
+            self.success = Some(Box::new(event.clone()));
             if event.ending.as_ref().is_some_and(|ending| ending.details().occurrence.is_some()) {
                 self.scheduled_success = Some(Box::new(event.clone()));
             }
