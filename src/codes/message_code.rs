@@ -1,5 +1,8 @@
 //! The codes of all messages on stderr. `--log-format json` prints them, so that alerts need not match words.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
 use log::kv::{ToValue, Value};
 
 use super::stable_ids::stable_ids;
@@ -140,6 +143,24 @@ macro_rules! log_warn_once {
     }};
 }
 
+/// Prints a warning unless this process has printed it before. It is for problems that each list of keys has.
+macro_rules! log_warn_if_new {
+    ($code:ident, $($text:tt)+) => {
+        $crate::codes::MessageCode::$code.warn_if_new(format!($($text)+))
+    };
+}
+
+impl MessageCode {
+    pub(crate) fn warn_if_new(self, text: String) {
+        static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+        if !printed.contains(&text) {
+            log::warn!(code = self; "{text}");
+            printed.insert(text);
+        }
+    }
+}
+
 /// Prints information with a code, if the user asked for it with `-v`.
 macro_rules! log_info {
     ($code:ident, $($text:tt)+) => {
@@ -147,4 +168,4 @@ macro_rules! log_info {
     };
 }
 
-pub(crate) use {log_error, log_info, log_warn, log_warn_once};
+pub(crate) use {log_error, log_info, log_warn, log_warn_if_new, log_warn_once};

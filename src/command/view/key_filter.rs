@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::scan::{Reader, Scan};
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::{Fence, Key, Record, matches};
 use crate::store::{ErrorKind, Inspected, Reach, Store, StoreError};
 
@@ -137,6 +137,7 @@ impl KeyFilter {
         let mut read = match (self, keys) {
             (_, []) => Vec::new(),
             (Self::Awaited(_), [key]) => vec![(key.clone(), Ok(reader.retry(|| reader.store.inspect_head(key))?))],
+            (Self::NamedOrMatching { .. }, _) => reader.inspect_some(keys)?,
             _ => reader.inspect(keys)?,
         };
         if matches!(self, Self::Matching(_)) {
@@ -161,7 +162,7 @@ impl KeyFilter {
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
                 (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(&key) => return Err(error),
                 (Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. }, Err(error)) => {
-                    log_warn!(UnreadableRecord, "{error}");
+                    log_warn_if_new!(UnreadableRecord, "{error}");
                     gaps.unreadable.insert(key, error.kind());
                 }
             }

@@ -37,13 +37,22 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the records of these keys. It is an error if no part of the store answers.
+    /// Reads the records of these keys. It is an error if the store answers for none of them.
     pub(super) fn inspect(self, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
+        self.inspect_or_fail_if(keys, || true)
+    }
+
+    /// Reads the records of some keys of a list. It is only an error if no part of the store answers.
+    pub(super) fn inspect_some(self, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
+        self.inspect_or_fail_if(keys, || self.store.ask_clock().is_err())
+    }
+
+    fn inspect_or_fail_if(self, keys: &[Key], fails: impl Fn() -> bool) -> Result<Vec<(Key, Inspected)>, StoreError> {
         let records = self.retry(|| {
             let records = self.store.inspect_all(keys)?;
             let is_unseen = |record: &Inspected| record.as_ref().is_err_and(StoreError::is_temporary);
             match records.last() {
-                Some(Err(error)) if records.iter().all(is_unseen) => Err(error.clone()),
+                Some(Err(error)) if records.iter().all(is_unseen) && fails() => Err(error.clone()),
                 _ => Ok(records),
             }
         })?;
@@ -106,7 +115,7 @@ impl<'a> Scan<'a> {
                     return Ok(None);
                 }
                 self.progress.advance(0, Some(*total));
-                let records = self.reader.inspect(&keys)?;
+                let records = self.reader.inspect_some(&keys)?;
                 self.progress.advance(keys.len(), Some(*total));
                 records
             }

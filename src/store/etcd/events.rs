@@ -12,7 +12,7 @@ use super::wire::answer::Kv;
 use super::wire::api::{self, Operation};
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::{Event, EventBatch, EventKind, Holder, MAX_EVENTS, Record};
 
 /// After this many new events, those before them are deleted.
@@ -104,7 +104,7 @@ fn parse_events(kv: &Kv, written: i64) -> Vec<Event> {
     match replaced {
         Some(replaced) if replaced >= written => Vec::new(),
         _ => serde_json::from_str(&kv.value()).unwrap_or_else(|_| {
-            log_warn!(ForeignEntry, "'{}' is not a valid list of events; dlock ignores it", kv.key());
+            log_warn_if_new!(ForeignEntry, "'{}' is not a valid list of events; dlock ignores it", kv.key());
             Vec::new()
         }),
     }

@@ -45,7 +45,7 @@ use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::{Inspected, Observer, Page, Reach, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
 use crate::store::diagnosis::Diagnosis;
 
@@ -295,7 +295,7 @@ impl Remote for EtcdBackend {
             match self.address.parse_name(&kv.key()) {
                 Some((key, is_record)) if is_record == (page.reach == Reach::All) => page.keys.push(key),
                 Some((_, is_record)) => page.skipped += usize::from(is_record),
-                None => log_warn!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
+                None => log_warn_if_new!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
             }
         }
         Ok(page)

@@ -42,7 +42,7 @@ use super::{
     Capabilities, ErrorKind, Observer, RecordBackend, Scope, StoreError, WaitFor, examination, lock as lock_mutex,
 };
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
 use crate::os::progress::Progress;
 use crate::store::diagnosis::Diagnosis;
@@ -281,7 +281,7 @@ impl RecordBackend for FileBackend {
                 Ok(content) => content,
                 Err(error) => {
                     // A file that cannot be read does not hide the others.
-                    log_warn!(UnreadableRecord, "{error}");
+                    log_warn_if_new!(UnreadableRecord, "{error}");
                     continue;
                 }
             };
@@ -293,7 +293,7 @@ impl RecordBackend for FileBackend {
             };
             match key {
                 Some(key) => keys.push(key),
-                None => log_warn!(ForeignEntry, "'{}' is not a dlock record; dlock ignores it", path.display()),
+                None => log_warn_if_new!(ForeignEntry, "'{}' is not a dlock record; dlock ignores it", path.display()),
             }
         }
         keys.sort();

@@ -8,7 +8,7 @@ use super::error::RequestError;
 use super::lease::Lease;
 use super::transact::participants;
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::Key;
 use crate::store::Page;
 use crate::store::engine::{CoarseTime, Read, Remote as _, Snapshot};
@@ -94,7 +94,11 @@ impl KubernetesBackend {
             match lease.key(&self.api.address) {
                 Some(key) => items.push((key, lease)),
                 None => {
-                    log_warn!(ForeignEntry, "the Lease '{}' belongs to no valid key", lease.name().unwrap_or_default());
+                    log_warn_if_new!(
+                        ForeignEntry,
+                        "the Lease '{}' belongs to no valid key",
+                        lease.name().unwrap_or_default()
+                    );
                 }
             }
         }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::error::RequestError;
 use super::wire::connection::{Connection, plain};
 use super::{NatsBackend, address, schema};
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::store::Page;
 use crate::store::engine::Remote as _;
 
@@ -38,7 +38,7 @@ impl NatsBackend {
         for subject in subjects.into_keys().filter(|subject| subject.as_str() > last) {
             match subject.strip_prefix(&prefix).and_then(address::decode) {
                 Some(key) => keys.push(key),
-                None => log_warn!(ForeignEntry, "'{subject}' in bucket '{}' is not a valid key", bucket.name),
+                None => log_warn_if_new!(ForeignEntry, "'{subject}' in bucket '{}' is not a valid key", bucket.name),
             }
         }
         Ok(Page::new(keys, next))

@@ -1,7 +1,7 @@
 //! Parses the rows of the two tables of a store.
 
 use super::table::Table;
-use crate::codes::log_warn;
+use crate::codes::log_warn_if_new;
 use crate::model::{Key, LAYOUT, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::Entry;
@@ -78,8 +78,9 @@ pub(super) fn end_of_page(rows: &[Row]) -> Option<String> {
 /// Parses a page of rows, each with a name and the result of [`is_listed`]. Warns of names that are no keys.
 pub(in crate::store) fn page(table: &Table, reach: Reach, rows: &[Row]) -> Page {
     let parse = |name: &str| {
-        let warn =
-            |why: &_| log_warn!(ForeignEntry, "'{name}' in table '{}' is not a valid key: {why}", table.prefix());
+        let warn = |why: &_| {
+            log_warn_if_new!(ForeignEntry, "'{name}' in table '{}' is not a valid key: {why}", table.prefix());
+        };
         Key::parse(name).inspect_err(warn).ok()
     };
     let listed = rows.iter().filter(|row| !matches!(cell(row, 1), Some("f" | "0")));

@@ -126,6 +126,11 @@ fn a_failed_node_affects_only_its_own_keys() {
     let status = store.run(&["--store-timeout", "300ms", "status", "--all"]);
     status.says(69, &[&dead, "missing from the output"]);
     assert!(shows(&status, &keys[0]) && !shows(&status, &keys[1]), "{status:#?}");
+    // The text of a pattern belongs to a node, too.
+    for stars in 1..=20 {
+        let status = store.run(&["--store-timeout", "300ms", "status", "--all", &"*".repeat(stars)]);
+        assert!(shows(&status, &keys[0]) && status.status.code() == Some(69), "{status:#?}");
+    }
     let page = store.run(&["--store-timeout", "300ms", "jobs", "--html"]);
     page.says(69, &[&dead, "missing from the output"]);
     assert!(page.stdout.contains("A part of the store did not answer") && page.stdout.ends_with("</html>\n"));
