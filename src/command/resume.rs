@@ -15,7 +15,7 @@ use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
-use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
+use crate::model::{Details, Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{OpenMode, Store, StoreError};
 
 /// The exit status if nothing was paused.
@@ -62,9 +62,10 @@ fn end(
 ) -> Result<Option<Vec<Key>>, StoreError> {
     let named: Vec<LeaseId> =
         listed.iter().filter(|pause| pause.pattern == name.as_str()).map(|pause| pause.lease).collect();
-    let revoke = |key: &Key, leases: &[LeaseId]| match leases {
-        [] => Ok(()),
-        leases => store.revoke(key, leases, true, by).map(drop),
+    let revoke = |key: &Key, leases: &[LeaseId]| {
+        let is_exemption = key == name && leases.iter().any(|lease| !named.contains(lease));
+        let by = by.clone().with_details(&Details { is_exemption, ..by.details() });
+        if leases.is_empty() { Ok(()) } else { store.revoke(key, leases, true, &by).map(drop) }
     };
     let found =
         |key: &Key, state: Option<&KeyState>| state.map(|state| pauses_to_end(key, state, name)).unwrap_or_default();

@@ -35,6 +35,8 @@ pub(crate) struct Details {
     pub(crate) keeper_processes: Option<KeeperProcesses>,
     /// Whether this is an entry in the list of pauses that may not have reached all its keys.
     pub(crate) is_unfinished_pause: bool,
+    /// Whether a user takes a key out of pauses that go on for other keys.
+    pub(crate) is_exemption: bool,
 }
 
 /// A keeper and the process that it guards, each as the text of its `ProcessIdentity`.
@@ -91,6 +93,7 @@ impl OwnerInfo {
             has_keeper: fields.contains_key("keeper"),
             keeper_processes: read(fields, "keeper_processes"),
             is_unfinished_pause: fields.contains_key("unfinished"),
+            is_exemption: fields.contains_key("exemption"),
         }
     }
 
@@ -108,6 +111,7 @@ impl OwnerInfo {
         write(fields, "keeper", &old.has_keeper, &new.has_keeper);
         write(fields, "keeper_processes", &old.keeper_processes, &new.keeper_processes);
         write(fields, "unfinished", &old.is_unfinished_pause, &new.is_unfinished_pause);
+        write(fields, "exemption", &old.is_exemption, &new.is_exemption);
         self
     }
 

@@ -73,9 +73,9 @@ fn redis_drops_a_key_30_days_after_its_last_run_unless_it_was_taken_out_of_a_pau
         for name in names {
             run(name, ago(20));
         }
-        store.run(&["pause", "dead", "--for", "1h"]).is(0, "", "");
+        store.run(&["pause", "dead", "de*", "--for", "25d"]).is(0, "", "");
         store.run(&["pause", "res*", "--for", "25d"]).is(0, "", "");
-        store.run(&["resume", "dead", "resumed"]).is(0, "", "");
+        store.run(&["resume", "de*", "dead", "resumed"]).is(0, "", "");
         let (since, info) = (ago(1), OwnerInfo::default());
         redis.set_clock(Some(since));
         let pause = Pause { lease: LeaseId::new([2; 16]), since, pattern: "e*".into(), left: long, info };

@@ -709,7 +709,8 @@ do
     local word, text = ends and 'evicted' or 'revoked', nil
     if hold.pause then
       text = event('resumed', hold, now - tonumber(hold.granted_at), nil, by)
-      if tonumber(hold.hold_until) > tonumber(fields.resumed_until or 0) then set_field('resumed_until', hold.hold_until) end
+      local lasts_longer = tonumber(hold.hold_until) > tonumber(fields.resumed_until or 0)
+      if lasts_longer and by:find('"exemption":true', 1, true) then set_field('resumed_until', hold.hold_until) end
     elseif ends or not hold.revoked then
       note(word, hold, hold.granted_at, by)
       text = noted[#noted]
