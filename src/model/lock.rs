@@ -109,17 +109,27 @@ impl Record {
     }
 
     /// Raises the fence for a grant, and returns the fencing token of that grant.
-    fn next_fence(&mut self, now: Timestamp, request: &AcquireRequest) -> Fence {
+    fn next_fence(&mut self, now: Timestamp, proposal: Option<Proposal>) -> Fence {
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
         let next = || Fence((self.fence.0 + 1).max(now.micros())).max(self.least_fence);
-        let fence = request.proposal.map_or_else(next, |proposal| proposal.fence);
+        let fence = proposal.map_or_else(next, |proposal| proposal.fence);
         self.fence = self.fence.max(fence);
         fence
     }
 
+    /// Gives a lease a new fencing token if it has had its present one for the time `age`. Its holder must not know that one.
+    pub(crate) fn replace_token_after(&mut self, age: Duration, lease: LeaseId, now: Timestamp) {
+        let is_old =
+            |holder: &Holder| holder.lease == lease && !holder.is_cooling() && now.since(holder.granted_at) >= age;
+        let Some(index) = self.holders.iter().position(is_old) else { return };
+        let (old, new) = (self.holders[index].fence, self.next_fence(now, None));
+        (self.holders[index].fence, self.holders[index].granted_at) = (new, now);
+        self.events.iter_mut().filter(|event| event.fence == old).for_each(|event| event.fence = new);
+    }
+
     fn grant(&mut self, now: Timestamp, request: &Request, waiter: Option<&Waiter>) -> Grant {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
-        let fence = self.next_fence(now, request);
+        let fence = self.next_fence(now, request.proposal);
         let terms = &request.terms;
         let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));
         let holder = Holder {
@@ -174,7 +184,7 @@ impl Record {
         }
         let mut level = Level::new(request.level, self.next_ticket(), request.ttl.map(|ttl| now.after(ttl)));
         if terms.is_step() {
-            let fence = self.next_fence(now, request);
+            let fence = self.next_fence(now, request.proposal);
             let process = request.info.process.clone();
             level.step =
                 Some(Box::new(Step { fence, process, sequence: terms.sequence, unknown: serde_json::Map::new() }));

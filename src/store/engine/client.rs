@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use super::deletion::Creators;
 use super::overflow::OwnEntries;
 use super::rationing::Rationing;
 use super::snapshot::Snapshot;
@@ -37,6 +38,7 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) written: Mutex<HashMap<(Key, LevelId), Written<V>>>,
     /// The keys whose last write is on its way or has failed. The server may show such a write although no standby has it.
     pub(super) unconfirmed: Mutex<HashSet<Key>>,
+    pub(super) creators: Creators,
     /// Whether holders were many when a holder of this process last asked.
     pub(super) has_many_holders: AtomicBool,
     /// Whether the server has taken a change of this process.
@@ -66,6 +68,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             rationing: Rationing::default(),
             written: Mutex::default(),
             unconfirmed: Mutex::default(),
+            creators: Creators::default(),
             has_many_holders: AtomicBool::new(false),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::client::Client;
+use super::deletion::QUIET_TIME;
 use super::transact::Call;
 use super::wait::Wait;
 use crate::clock::{self, BootInstant};
@@ -15,7 +16,7 @@ use crate::store::api::listing::{Page, Reach, keys_of_all_pages};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
-use crate::store::retry::{LONGEST_ATTEMPT, retry};
+use crate::store::retry::retry;
 use crate::store::{
     Capabilities, Changed, Connections, Inspected, Observer, OwnLevel, RecordBackend, Scope, SetupOutcome, StoreError,
     StoreUrl, WaitFor, examination, parallel,
@@ -142,6 +143,21 @@ fn read_one(backend: &impl Operations, key: &Key, is_whole: bool) -> Inspected {
     records.map_err(|failure| backend.error(failure))?.pop().unwrap_or(Ok(None))
 }
 
+/// Changes the record of one key.
+fn change_record<T>(
+    backend: &impl Operations,
+    call: Call<'_>,
+    mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> Result<T, StoreError> {
+    let creators = &backend.client().creators;
+    let changed = backend.change(call, |record, clock| {
+        call.me.inspect(|me| creators.prepare(*me, record, clock.now()));
+        change(record, clock)
+    });
+    call.me.filter(|_| changed.is_ok()).inspect(|me| creators.note_answer(*me));
+    changed.map_err(|failure| backend.error(failure))
+}
+
 impl<B: Operations> RecordBackend for B {
     fn identity(&self) -> &str {
         &self.client().identity
@@ -176,7 +192,7 @@ impl<B: Operations> RecordBackend for B {
         let within = time_limit::shorten(within.unwrap_or(self.client().timeout));
         let call = Call::new(key, me, BootInstant::now().after(within));
         let _own_level = me.map(|level| OwnLevel::set(key, level));
-        self.change(call, change).map_err(|failure| self.error(failure))
+        change_record(self, call, change)
     }
 
     fn transact_for_request<T>(
@@ -190,16 +206,15 @@ impl<B: Operations> RecordBackend for B {
         // A run that replaces holders waits only briefly, so a crowded server does not turn it away.
         call.replaces = request.terms().replace;
         call.is_newcomer = !call.replaces && !self.client().was_served();
-        self.change(call, change).map_err(|failure| self.error(failure))
+        change_record(self, call, change)
     }
 
-    /// A client that has found no record creates it with a token from the time of that read. If another client has held the
-    /// key meanwhile, that record has to stay until the first one has given up. Both may have misread a coarse clock.
+    /// Two clients may both have misread a coarse clock.
     fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
         if may_write {
             self.probe_deletion()?;
         }
-        Ok(LONGEST_ATTEMPT + Remote::clock_grain(self) * 2)
+        Ok(QUIET_TIME + Remote::clock_grain(self) * 2)
     }
 
     fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {

@@ -107,7 +107,7 @@ impl KubernetesBackend {
     ///
     /// A Lease that loses the label of a waiter looks deleted to that waiter. The server then refuses to create it.
     fn restore(&self, connection: &mut Connection, deleted: &Snapshot<Lease>, until: BootInstant) {
-        deleted.restore(until, |record| {
+        deleted.restore(self.client.clock.for_rules(self.now()), until, |record| {
             let body = Lease::default().with_record(&self.api.address, record, record, deleted.now).to_string();
             // Another client may have been faster, or the namespace is being deleted. The next read shows what happened.
             let answer = self.api.send(connection, "create", &self.api.leases(""), body.as_bytes(), until);

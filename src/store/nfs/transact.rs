@@ -157,7 +157,7 @@ impl Waits for NfsBackend {
                 self.with_connection(until, |other| self.replace(other, Version::default(), record, until))
             };
             // Another client may have been faster. The caller's next request shows what happened.
-            deleted.restore(until, |record| create(record).is_ok());
+            deleted.restore(read.now, until, |record| create(record).is_ok());
         }
         Ok(Some(read))
     }

@@ -13,12 +13,14 @@ impl Waits for S3Backend {
     fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Polling<Version>) -> Read<Self> {
         let sent = BootInstant::now();
         let read = self.read_again(connection, wait.key, state.last.as_ref(), wait.deadline())?;
-        if let Some(deleted) = read.as_ref().and_then(|read| state.note(read, sent)) {
+        if let Some(read) = &read
+            && let Some(deleted) = state.note(read, sent)
+        {
             let (mut version, until) = (deleted.version.clone(), wait.deadline());
             version.etag = None;
             version.writes.add()?;
             // Another client may have been faster. The caller's next request shows what happened.
-            deleted.restore(until, |record| self.put_record(connection, record, &version, until).is_ok());
+            deleted.restore(read.now, until, |record| self.put_record(connection, record, &version, until).is_ok());
         }
         Ok(read)
     }

@@ -4,6 +4,7 @@ mod conditions;
 mod lists;
 mod race;
 mod refusals;
+mod stalls;
 
 use serde_json::{Value, json};
 
