@@ -135,11 +135,8 @@ impl Remote for NatsBackend {
     fn probe_deletion(&self) -> Result<(), StoreError> {
         let until = self.until();
         let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until));
-        if info.map_err(|failure| self.error(failure))?.is_some_and(|info| info.config.deny_purge) {
-            let why = format!("bucket '{}' has 'deny_purge', so no key can be deleted", self.address.bucket.name);
-            return Err(self.error(RequestError::Config(why)));
-        }
-        Ok(())
+        let checked = info.and_then(|info| info.map_or(Ok(()), |info| self.check_purge(&info)));
+        checked.map_err(|failure| self.error(failure))
     }
 
     /// Returns the server's time, whether or not the bucket exists.

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::error::{ApiError, RequestError, ServerError, is_missing_permission};
+use super::schema::StreamInfo;
 use super::value::Snapshot;
 use super::wire::connection::{Connection, plain};
 use super::{NatsBackend, schema};
@@ -21,6 +22,24 @@ struct PurgeReply {
 }
 
 impl NatsBackend {
+    /// Fails if the bucket allows no purge, or if one could cost it other keys.
+    ///
+    /// A server of a cluster repeats its last purges after a crash. Before 2.9.18 it does so without their filters
+    /// (nats-server, issue 4196).
+    pub(super) fn check_purge(&self, info: &StreamInfo) -> Result<(), RequestError> {
+        let name = &self.address.bucket.name;
+        if info.config.deny_purge {
+            Err(RequestError::Config(format!("bucket '{name}' has 'deny_purge', so no key can be deleted")))
+        } else if info.is_old_cluster() {
+            Err(RequestError::Config(format!(
+                "a cluster of servers before 2.10 can lose all of bucket '{name}' in a crash after a deletion; upgrade all \
+                 servers first"
+            )))
+        } else {
+            Ok(())
+        }
+    }
+
     /// See [`Server::remove`](crate::store::engine::Server::remove).
     pub(super) fn purge_key(
         &self,

@@ -26,9 +26,13 @@ enum Step<'a> {
 /// Fails if a deletion could remove a key that is held, or if a client could write back a deleted record.
 pub(super) fn probe(backend: &S3Backend) -> Result<(), StoreError> {
     let nonce = getrandom::u64().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
-    let trial = Trial { backend, name: format!("checks/deletion-{nonce:016x}.json") };
-    // A user who may not delete finds that out before there is an object to leave behind.
-    trial.take(Step::Delete(WRONG_ETAG))?;
+    let [missing, trial] =
+        [!nonce, nonce].map(|nonce| Trial { backend, name: format!("checks/deletion-{nonce:016x}.json") });
+    // A user who may not delete finds that out before there is an object to leave behind. With versioning, some servers
+    // take very long to answer for a missing object.
+    missing
+        .try_once(Step::Delete(WRONG_ETAG))
+        .or_else(|error| if error.is_temporary() { Ok(None) } else { Err(error) })?;
     let fault = trial.find_fault();
     let left = trial.take(Step::Delete(WRONG_ETAG));
     let removed = left.and_then(|etag| etag.map_or(Ok(true), |etag| trial.remove(&etag)));
@@ -66,23 +70,24 @@ impl Trial<'_> {
 
     /// Sends a request. Returns the `ETag` of the object after it, or `None` if it is missing.
     fn take(&self, step: Step) -> Result<Option<String>, StoreError> {
-        let Self { backend, name } = self;
-        let attempt = || {
-            let until = backend.until();
-            let etag = backend.with_connection(until, |connection| {
-                let sent = match step {
-                    Step::Put(condition) => backend.put(connection, name, b"{}", condition, until).map(drop),
-                    Step::Delete(etag) => backend.delete(connection, name, etag, until).map(drop),
-                };
-                match sent {
-                    Ok(()) | Err(RequestError::Server(Reported::Status { status: 501, .. })) => {}
-                    Err(failure) => return Err(failure),
-                }
-                Ok(backend.get(connection, name, until)?.0.map(|object| object.etag))
-            });
-            etag.map_err(|failure| backend.error(failure))
-        };
         // Some servers take only one write a second for an object.
-        retry(REQUEST_TIMEOUT, || backend.retry_after(), attempt)
+        retry(REQUEST_TIMEOUT, || self.backend.retry_after(), || self.try_once(step))
+    }
+
+    fn try_once(&self, step: Step) -> Result<Option<String>, StoreError> {
+        let Self { backend, name } = self;
+        let until = backend.until();
+        let etag = backend.with_connection(until, |connection| {
+            let sent = match step {
+                Step::Put(condition) => backend.put(connection, name, b"{}", condition, until).map(drop),
+                Step::Delete(etag) => backend.delete(connection, name, etag, until).map(drop),
+            };
+            match sent {
+                Ok(()) | Err(RequestError::Server(Reported::Status { status: 501, .. })) => {}
+                Err(failure) => return Err(failure),
+            }
+            Ok(backend.get(connection, name, until)?.0.map(|object| object.etag))
+        });
+        etag.map_err(|failure| backend.error(failure))
     }
 }

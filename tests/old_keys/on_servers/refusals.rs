@@ -1,9 +1,16 @@
 //! Stores that are full, that cannot delete safely, or whose user may not delete.
 
+use std::collections::HashSet;
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fs, thread};
+
 use serde_json::json;
 
 use super::{MODEL, aged, bucket_of, stream_info};
 use crate::old_keys::{await_unused, prune, prune_args, use_key};
+use crate::support::nfs::names;
+use crate::support::relay::lock;
 use crate::support::s3::front::{Front, answer};
 use crate::support::{Store, finish, nats, s3};
 
@@ -125,4 +132,53 @@ fn a_lease_with_a_finalizer_is_not_deleted(store: &Store) {
     await_unused(store, "k");
     prune(store, "*", &["--yes"]).says(78, &["has a finalizer"]);
     assert!(store.kubernetes().leases()[0]["metadata"]["deletionTimestamp"].is_null());
+}
+
+#[test(all(nats))]
+fn a_cluster_that_repeats_a_purge_without_its_filter_is_refused() {
+    nats::on_both(|program| {
+        let store = Store::on_nats_cluster(nats::shared_cluster(program));
+        use_key(&store, "k");
+        await_unused(&store, "k");
+        if program == nats::NATS_2_9 {
+            prune(&store, "*", &["--yes"]).says(78, &["before 2.10", "upgrade"]);
+        } else {
+            prune(&store, "*", &["--yes", "-q"]).is(0, "", "");
+        }
+        assert_eq!(store.keeps("k"), program == nats::NATS_2_9);
+    });
+}
+
+#[test(all(nfs))]
+fn a_key_with_a_directory_of_another_program_stays_whole(store: &Store) {
+    let folder = store.key_file("k");
+    use_key(store, "k");
+    fs::create_dir(folder.join("@eaDir")).expect("a directory");
+    await_unused(store, "k");
+    prune(store, "*", &["--yes"]).says(78, &["another program has made a directory"]);
+    use_key(store, "k");
+    // If it has appeared during the deletion, only this key is affected.
+    let head = names(&folder).into_iter().find(|name| name.starts_with("h.")).expect("a head");
+    fs::rename(folder.join(&head), folder.join(head.replacen('h', "x", 1))).expect("it is ours");
+    let holder = store.hold("other");
+    store.run(&["status"]).says(0, &["another program has made a directory"]);
+    holder.finish().is(0, "", "");
+    fs::remove_dir(folder.join("@eaDir")).expect("it is empty");
+    use_key(store, "k");
+}
+
+#[test(all(seaweedfs))]
+fn a_server_that_is_slow_to_delete_a_missing_object_is_not_refused(store: &Store) {
+    let host = store.s3().endpoint.split(['/', ':']).nth(3).expect("a host").to_owned();
+    let written = Mutex::new(HashSet::new());
+    let front = Front::start(move |request| {
+        if request.head.starts_with("PUT") {
+            lock(&written).insert(request.target().to_owned());
+        } else if request.head.starts_with("DELETE") && !lock(&written).contains(request.target()) {
+            thread::sleep(Duration::from_secs(13));
+        }
+        request.forward(&host)
+    });
+    let url = store.url().replace(&store.s3().endpoint, &front.endpoint());
+    prune(store, "*", &["--yes", "-q", "-S", &url]).is(0, "", "");
 }

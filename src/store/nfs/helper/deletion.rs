@@ -14,9 +14,9 @@ use super::key::{HEAD, RECORD, SUFFIX};
 use super::share::{Share, failure};
 use super::sweep::Running;
 use crate::model::Key;
-use crate::store::StoreError;
 use crate::store::directory::names::file_name;
 use crate::store::nfs::protocol::Head;
+use crate::store::{ErrorKind, StoreError};
 
 /// The start of the last name of a head.
 const DELETED: &str = "x.";
@@ -33,13 +33,24 @@ pub(super) fn delete(share: &Share, key: &Key, head: Head) -> Result<bool, Store
         let folder = share.top.open(&name)?;
         // With the sticky bit, this fails for the directory of another user.
         share.top.remove_if_empty(&name)?;
+        if folder.list()?.iter().any(|name| folder.open(name).is_ok()) {
+            return Err(Errno::EISDIR);
+        }
         folder.touch(&head.name(RECORD))?;
         folder.rename(&head.name(HEAD), &folder, &head.name(DELETED))?;
         finish(&share.top, &name, &folder)
     };
     // The kernel may have repeated the rename. The next read of the caller then finishes the deletion.
-    let deleted = unless_gone(delete()).map_err(|errno| failure("delete", &share.path.join(&name), errno))?;
-    Ok(deleted.unwrap_or_default())
+    match unless_gone(delete()) {
+        Ok(deleted) => Ok(deleted.unwrap_or_default()),
+        Err(Errno::EISDIR) => Err(StoreError::new(ErrorKind::Unfit, subdirectory_problem(&name))),
+        Err(errno) => Err(failure("delete", &share.path.join(&name), errno)),
+    }
+}
+
+/// Explains why the directory of a key cannot be deleted if it has a subdirectory.
+pub(super) fn subdirectory_problem(name: &str) -> String {
+    format!("cannot delete '{name}', because another program has made a directory in it; remove that one")
 }
 
 /// Returns whether these are the names in the directory of a deleted key.

@@ -142,7 +142,10 @@ fn look(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<Look> {
     }
     if deletion::has_begun(&names) {
         // Its client may have died.
-        return deletion::finish(top, name, &folder).map(|_| Look::Torn(Vec::new()));
+        return match deletion::finish(top, name, &folder) {
+            Err(Errno::EISDIR) => Ok(Look::Found(Found::Unusable(deletion::subdirectory_problem(name)))),
+            finished => finished.map(|_| Look::Torn(Vec::new())),
+        };
     }
     let found = match Head::among(&names) {
         None => None,
