@@ -58,6 +58,8 @@ impl Way {
 fn no_commands_overlap_no_token_falls_and_no_run_fails(store: &Store) {
     let Some(old) = released().filter(|_| has("strace")) else { return };
     allow_deletion(store);
+    // To set a store up takes more replies in a row than a `Way` passes.
+    store.run(&["run", "--store-timeout", "60", "first", "--", "true"]).is(0, "", "");
     let (for_runs, for_deletions) = (Way::to(store, Duration::ZERO), Way::to(store, DELAY));
     let (for_runs, for_deletions) = (&*for_runs.url, &*for_deletions.url);
     let run = |binary: &str, key: &str| {
