@@ -183,7 +183,7 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
         "kill" | "steal" | "break" | "force-unlock" => "'dlock unlock KEY' takes a key away from its holder",
         "rm" | "remove" | "delete" | "clear" => {
             "'dlock unlock KEY' frees a held key, and 'dlock forget KEY' removes the last success, schedule and \
-             history of a free key"
+             history of a free key; 'dlock prune' deletes old keys"
         }
         "clean" | "cleanup" | "gc" | "purge" | "expire" => "'dlock prune PATTERN --unused-for DUR' deletes old keys",
         "rerun" | "retry" => {

@@ -93,6 +93,7 @@ fn nothing_is_deleted_without_a_confirmation_or_after_a_mistake() {
     store.run(&["prune", "--unused-for", "1d", "--yes"]).says(64, &["PATTERN"]);
     store.run(&["prune", "*", "--unused-for", "-1d", "--yes"]).says(64, &["negative"]);
     store.run(&["prune", "*", "--unused-for", "3000", "--yes"]).says(0, &["in seconds", "'3000d'"]);
+    store.run(&["prune", "*", "--unused-for", "3m", "--yes"]).says(0, &["in minutes", "'90d'"]);
     prune(&store, "*", &["--dry-run", "--yes"]).is(0, "old\nwould delete 1 key, and spare 0\n", "");
     prune(&store, "other*", &["--yes", "-q"]).is(0, "", "");
     let mut terminal = Terminal::start(&store, &mut store.dlock(&prune_args("*", &[])));
@@ -136,4 +137,11 @@ fn the_file_of_another_program_stays_and_keeps_no_key_from_being_deleted(store: 
     let done = prune(store, "*", &["--yes"]);
     assert!(done.stdout.starts_with("deleted 1 key") && done.status.success(), "{done:#?}");
     assert!(store.key_file("Cargo").exists());
+}
+
+#[test(quick(file))]
+fn a_command_that_lists_twice_warns_once_of_a_foreign_file(store: &Store) {
+    use_key(store, "k");
+    std::fs::write(store.path("locks").join("%zz.lock"), "text").expect("a file");
+    assert_eq!(store.run(&["pause", "*", "--for", "1h"]).stderr.matches("%zz.lock").count(), 1);
 }

@@ -25,10 +25,17 @@ pub(super) fn finding(store: &dyn Store) -> Result<Option<Finding>, StoreError> 
         let records = batch.iter().flat_map(|(_, record)| record).flatten();
         old += records.filter(|record| rule.reason_to_spare(record, store.now()).is_none()).count();
     }
+    let advice = match store.check_deletion(false) {
+        Ok(_) => {
+            "see \"dlock prune '*' --unused-for 30d --dry-run\", and let a job run 'dlock prune' each week; keys with a build \
+             number need --build-numbers"
+        }
+        Err(_) => "'dlock prune' cannot delete them in this store; a key expires 30 days after 'dlock forget'",
+    };
     Ok(Some(Finding::note(
         FindingId::OldKeys,
         "the store has more than 10,000 keys that no run has asked for in 30 days",
         "each of them takes space, slows down all lists, and has a row in 'dlock jobs' and series in 'dlock metrics'",
-        "see \"dlock prune '*' --unused-for 30d --dry-run\", and let a job run 'dlock prune' each week",
+        advice,
     )))
 }

@@ -55,10 +55,7 @@ struct Pruning<'a> {
 pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let patterns = paused_keys::patterns(&prune.keys)?;
     let unused_for = config::parse_duration("--unused-for", &prune.unused_for)?;
-    let number = prune.unused_for.trim();
-    if !unused_for.is_zero() && number.bytes().all(|byte| byte.is_ascii_digit()) {
-        log_warn!(AmbiguousDuration, "--unused-for '{number}' is in seconds; add a unit, such as '{number}d'");
-    }
+    warn_of_unit(prune.unused_for.trim());
     let must_ask = !prune.yes && !prune.dry_run;
     if must_ask && !io::stdin().is_terminal() {
         let advice = "use '--yes' to delete without confirmation, or '--dry-run' to see what would be deleted";
@@ -81,6 +78,15 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
     };
     pruning.report(prune, &deleted)?;
     pruning.error.map_or(Ok(ExitStatus::OK), |error| Err(error.into()))
+}
+
+/// Warns of a value of `--unused-for` that was probably meant in days or in months.
+fn warn_of_unit(text: &str) {
+    if let Ok(1..) = text.parse::<u64>() {
+        log_warn!(AmbiguousDuration, "--unused-for '{text}' is in seconds; add a unit, such as '{text}d'");
+    } else if let Some(Ok(months @ 1..=12)) = text.strip_suffix('m').map(str::parse::<u64>) {
+        log_warn!(AmbiguousDuration, "--unused-for '{text}' is in minutes; for months, use days: '{}d'", months * 30);
+    }
 }
 
 impl Pruning<'_> {
