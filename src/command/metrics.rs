@@ -201,7 +201,7 @@ pub(super) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<Ex
     let to_row = |record: Record| {
         (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
     };
-    let rows = filter.fold(Reader::new(settings, &*store), Reach::All, to_row)?.complete()?;
+    let rows = filter.fold(Reader::new(settings, &*store).of_all_parts(), Reach::All, to_row)?.records;
     let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
     for (index, family) in families(has_jobs).enumerate() {
         let samples = rows.iter().filter_map(|row| Some(family.sample(&row.key, row.values.get(index)?.as_ref()?)));

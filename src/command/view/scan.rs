@@ -7,7 +7,7 @@ use crate::config::settings::Settings;
 use crate::holder;
 use crate::model::Key;
 use crate::os::progress::Progress;
-use crate::store::{Inspected, Reach, Store, StoreError};
+use crate::store::{Inspected, Page, Reach, Store, StoreError};
 
 /// The most records in a batch.
 const BATCH_SIZE: usize = 1000;
@@ -17,17 +17,23 @@ const BATCH_SIZE: usize = 1000;
 pub(in crate::command) struct Reader<'a> {
     pub(in crate::command) store: &'a dyn Store,
     timeout: Option<Duration>,
+    needs_all_parts: bool,
 }
 
 impl<'a> Reader<'a> {
     /// Returns a reader that retries each request for `--store-timeout`.
     pub(in crate::command) fn new(settings: &Settings, store: &'a dyn Store) -> Self {
-        Self { store, timeout: Some(settings.store_timeout.value) }
+        Self { store, timeout: Some(settings.store_timeout.value), needs_all_parts: false }
     }
 
     /// Returns a reader for a caller that has its own way to retry.
     pub(in crate::command) fn without_retry(store: &'a dyn Store) -> Self {
-        Self { store, timeout: None }
+        Self { store, timeout: None, needs_all_parts: false }
+    }
+
+    /// Returns a reader whose requests fail, and are retried, if any part of the store does not answer.
+    pub(in crate::command) fn of_all_parts(self) -> Self {
+        Self { needs_all_parts: true, ..self }
     }
 
     pub(super) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
@@ -51,12 +57,23 @@ impl<'a> Reader<'a> {
         let records = self.retry(|| {
             let records = self.store.inspect_all(keys)?;
             let is_unseen = |record: &Inspected| record.as_ref().is_err_and(StoreError::is_temporary);
-            match records.last() {
+            match records.iter().rfind(|record| is_unseen(record)) {
+                Some(Err(error)) if self.needs_all_parts => Err(error.clone()),
                 Some(Err(error)) if records.iter().all(is_unseen) && fails() => Err(error.clone()),
                 _ => Ok(records),
             }
         })?;
         Ok(keys.iter().cloned().zip(records).collect())
+    }
+
+    fn list_page(self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+        self.retry(|| {
+            let page = self.store.list_page(reach, from)?;
+            match page.unseen.last() {
+                Some(error) if self.needs_all_parts => Err(error.clone()),
+                _ => Ok(page),
+            }
+        })
     }
 }
 
@@ -94,7 +111,7 @@ impl<'a> Scan<'a> {
     pub(in crate::command) fn next_batch(&mut self) -> Result<Option<Vec<(Key, Inspected)>>, StoreError> {
         let mut batch = match &mut self.stage {
             Stage::Listing { asked, from, keys } => {
-                let mut page = self.reader.retry(|| self.reader.store.list_page(*asked, from.as_deref()))?;
+                let mut page = self.reader.list_page(*asked, from.as_deref())?;
                 self.progress.advance(page.keys.len() + page.records.len() + page.skipped, None);
                 self.reach = page.reach;
                 self.unseen = page.unseen.pop().or(self.unseen.take());

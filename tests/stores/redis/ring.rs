@@ -136,6 +136,7 @@ fn a_failed_node_affects_only_its_own_keys() {
     assert!(page.stdout.contains("A part of the store did not answer") && page.stdout.ends_with("</html>\n"));
     assert!(!page.stdout.contains("No job needs attention") && !page.stdout.contains(&nodes.name(1)));
     store.run(&["--store-timeout", "300ms", "setup"]).says(69, &[&dead]);
+    store.run(&["--store-timeout", "300ms", "metrics"]).says(69, &[&dead, "gave up after 300ms"]);
     // After a restart with its data, the node works as before.
     nodes.0[1].start_again();
     try_run(&store, &keys[1]).says(75, &["is held"]);
