@@ -118,10 +118,15 @@ impl Record {
     }
 
     /// Gives a lease a new fencing token if it has had its present one for the time `age`. Its holder must not know that one.
+    ///
+    /// A lease with an owner keeps its token, because another process of that owner may use it already.
     pub(crate) fn replace_token_after(&mut self, age: Duration, lease: LeaseId, now: Timestamp) {
         let is_old =
             |holder: &Holder| holder.lease == lease && !holder.is_cooling() && now.since(holder.granted_at) >= age;
         let Some(index) = self.holders.iter().position(is_old) else { return };
+        if self.holders[index].terms().owner.is_some() {
+            return;
+        }
         let (old, new) = (self.holders[index].fence, self.next_fence(now, None));
         (self.holders[index].fence, self.holders[index].granted_at) = (new, now);
         self.events.iter_mut().filter(|event| event.fence == old).for_each(|event| event.fence = new);

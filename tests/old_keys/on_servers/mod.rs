@@ -82,12 +82,17 @@ type Judges = [Box<dyn FnMut(&mut [u8]) -> Verdict + Send>; 2];
 
 /// Returns the same store behind a relay, which asks `judges` for each connection.
 fn relayed(store: &Store, judges: impl Fn() -> Judges + Send + Sync + 'static) -> (Store, Relay) {
-    let host =
-        store.url().split(['/', '@', '?']).find_map(|part| part.strip_suffix(&format!(":{PORT}"))).expect("a host");
-    let relay = Relay::before(host, PORT, Connections::default(), move |Pair { client, server }| {
+    behind_relay(store, move |Pair { client, server }| {
         let [requests, replies] = judges();
         pump((&client, &server), requests);
         pump((&server, &client), replies);
-    });
+    })
+}
+
+/// Returns the same store behind a relay, which passes each connection to `forward`.
+fn behind_relay(store: &Store, forward: impl Fn(Pair) + Send + Sync + 'static) -> (Store, Relay) {
+    let host =
+        store.url().split(['/', '@', '?']).find_map(|part| part.strip_suffix(&format!(":{PORT}"))).expect("a host");
+    let relay = Relay::before(host, PORT, Connections::default(), forward);
     (Store::new().at_url(&store.url().replace(&format!("{host}:"), &format!("{}:", relay.host()))), relay)
 }
