@@ -93,7 +93,7 @@ fn nothing_is_deleted_without_a_confirmation_or_after_a_mistake() {
     store.run(&["prune", "--unused-for", "1d", "--yes"]).says(64, &["PATTERN"]);
     store.run(&["prune", "*", "--unused-for", "-1d", "--yes"]).says(64, &["negative"]);
     store.run(&["prune", "*", "--unused-for", "3000", "--yes"]).says(0, &["in seconds", "'3000d'"]);
-    store.run(&["prune", "*", "--unused-for", "3m", "--yes"]).says(0, &["in minutes", "'90d'"]);
+    store.run(&["prune", "*", "--unused-for", "3m", "--yes", "-q"]).says(0, &["in minutes", "'90d'"]);
     prune(&store, "*", &["--dry-run", "--yes"]).is(0, "old\nwould delete 1 key, and spare 0\n", "");
     prune(&store, "other*", &["--yes", "-q"]).is(0, "", "");
     let mut terminal = Terminal::start(&store, &mut store.dlock(&prune_args("*", &[])));

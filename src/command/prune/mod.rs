@@ -17,7 +17,7 @@ use super::view::scan::Reader;
 use super::view::{messages, paused_keys};
 use crate::cli::args;
 use crate::clock;
-use crate::codes::{MessageCode, log_warn};
+use crate::codes::{MessageCode, warn_even_if_quiet};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -82,11 +82,14 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
 
 /// Warns of a value of `--unused-for` that was probably meant in days or in months.
 fn warn_of_unit(text: &str) {
-    if let Ok(1..) = text.parse::<u64>() {
-        log_warn!(AmbiguousDuration, "--unused-for '{text}' is in seconds; add a unit, such as '{text}d'");
+    let slip = if let Ok(1..) = text.parse::<u64>() {
+        format!("seconds; add a unit, such as '{text}d'")
     } else if let Some(Ok(months @ 1..=12)) = text.strip_suffix('m').map(str::parse::<u64>) {
-        log_warn!(AmbiguousDuration, "--unused-for '{text}' is in minutes; for months, use days: '{}d'", months * 30);
-    }
+        format!("minutes; for months, use days: '{}d'", months * 30)
+    } else {
+        return;
+    };
+    warn_even_if_quiet(MessageCode::AmbiguousDuration, &format!("--unused-for '{text}' is in {slip}"));
 }
 
 impl Pruning<'_> {
