@@ -194,11 +194,11 @@ impl Report {
         // The diagnosis of a directory already reads its files.
         if !self.findings.iter().any(|finding| finding.id == FindingId::UnusableKeyFiles) {
             self.findings.extend(unreadable_records(&*store));
-        }
-        match old_keys::finding(&*store) {
-            Ok(finding) => self.findings.extend(finding),
-            // The diagnosis of the store already reports missing permissions.
-            Err(error) => log::debug!("{error}"),
+            match old_keys::finding(&*store) {
+                Ok(finding) => self.findings.extend(finding),
+                // The diagnosis of the store already reports missing permissions.
+                Err(error) => log::debug!("{error}"),
+            }
         }
         self.try_lock(settings, &*store, ttl)
     }
