@@ -8,3 +8,5 @@ s/env!\("CARGO_PKG_VERSION"\)/"0.6.0"/
 s/asked\("3s"\)(.*)"a renewal times out after 222.2ms"/asked("2s")\1"only safe with up to 400.0ms"/
 # A short limit without a unit gets a warning.
 /"--max-run", "(0|3\.600)"/! s/("--max-run", "[0-9.]+)"/\1s"/
+# The message of a full store has advice.
+s/(cannot write '\{\}': no space left on device)\\n/\1; 'dlock prune' deletes old keys\\n/

@@ -225,6 +225,7 @@ fn every_json_output_has_a_schema() {
             "jobs.json",
             "log.json",
             "overdue.json",
+            "prune.json",
             "report.json",
             "status.json"
         ]

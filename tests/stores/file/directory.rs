@@ -352,7 +352,10 @@ fn a_full_file_system_refuses_new_keys_and_serves_existing_ones() {
     let Some(done) = with_mounts(&store, script) else { return };
     done.is(0, "a 0\nb 0\n4\nc 71\na 0\na 0\nc 71\nc 0\n4\n", "");
     let said = fs::read_to_string(store.path("said")).expect("what dlock said");
-    let line = format!("dlock: cannot write '{}': no space left on device\n", store.path("full/c.lock").display());
+    let line = format!(
+        "dlock: cannot write '{}': no space left on device; 'dlock prune' deletes old keys\n",
+        store.path("full/c.lock").display()
+    );
     assert_eq!(said, line.repeat(2));
 }
 
