@@ -67,6 +67,8 @@ struct Query<'a> {
     reader: Reader<'a>,
     names: &'a [Key],
     span: Option<Duration>,
+    /// The store's time before the first record was read, if it is known.
+    began_at: Timestamp,
     grace: Duration,
     /// Whether a job counts even if it did not run. That is what a timeline has to show.
     shows_idle_jobs: bool,
@@ -85,17 +87,18 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     let store = super::open(settings, OpenMode::Look)?;
     let reader = Reader::new(settings, &*store);
     let shows_idle_jobs = history.timeline || history.daily;
-    let query = Query { reader, names: &names, span, grace, shows_idle_jobs, is_single: Cell::new(false) };
+    let mut began_at = store.now();
+    if began_at == Timestamp::default() && history.timeline {
+        // A store may tell its time only together with a record.
+        began_at = super::retry(settings, &*store, || store.ask_clock())?;
+    }
+    let query = Query { reader, names: &names, span, began_at, grace, shows_idle_jobs, is_single: Cell::new(false) };
     let terminal = Terminal::of(Stream::Stdout);
     let gaps = if history.json {
         query.print_json(history.daily)?
     } else if history.daily {
         query.print_days(terminal)?
     } else if history.timeline {
-        // A store may tell its time only together with a record.
-        if store.now() == Timestamp::default() {
-            super::retry(settings, &*store, || store.ask_clock())?;
-        }
         query.print_timeline(terminal)?
     } else {
         query.print_list(terminal)?
@@ -114,11 +117,15 @@ impl Query<'_> {
             }
             let is_named = self.names.contains(&record.key);
             self.is_single.set(is_named && self.names.len() == 1);
-            let now = self.reader.store.now();
+            let now = self.now();
             let past = Past::of(JobState::of(&record, now).with_grace(self.grace), self.start(now));
             let is_shown = !past.is_empty() || is_named || self.shows_idle_jobs && record.schedule.is_some();
             if is_shown { keep(&past) } else { None }
         })
+    }
+
+    fn now(&self) -> Timestamp {
+        self.reader.store.now().max(self.began_at)
     }
 
     fn start(&self, now: Timestamp) -> Timestamp {
@@ -156,7 +163,7 @@ impl Query<'_> {
 
     fn print_timeline(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
         let ReadResult { records: rows, gaps } = self.read(|past| Some(timeline::Row::of(past)))?;
-        let now = self.reader.store.now();
+        let now = self.now();
         if rows.is_empty() {
             self.report_nothing();
         } else {
