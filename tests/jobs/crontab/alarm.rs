@@ -121,9 +121,10 @@ fn the_host_of_the_failure_sends_the_alarm_once_for_each_time_and_at_most_once_a
     let loops = loops.each_ref();
     let failures =
         |count| wait_for("a failure", || loops.iter().map(|it| it.count("'k' has failed")).sum::<usize>() == count);
-    pass(&hosts, &["03:00"], &loops);
+    // The first alarm comes a minute late, so that its hour does not end while the run for 04:00 starts.
+    pass(&hosts, &["03:01"], &loops);
     assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:00:00+00:00|", "\noops\n"]);
-    pass(&hosts, &["03:01", "03:10"], &loops);
+    pass(&hosts, &["03:02", "03:10"], &loops);
     failures(2);
     pass(&hosts, &["03:11", "03:59"], &loops);
     assert_eq!(alarms(store).len(), 1);
