@@ -3,7 +3,7 @@
 //! A success or an attempt covers all times up to its own. It also counts for the next time of the new schedule, if the change
 //! has only moved its time there.
 
-use std::ops::Range;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::{Calendar, Zone};
@@ -42,9 +42,13 @@ pub(super) fn covers(run: Occurrence, time: Timestamp, starts: Option<&Starts>) 
 
 /// Returns when a job is due after a successful `run`, if the `schedule` was stored in the `span` of that run.
 ///
-/// Returns `None` if the next time of the run itself holds.
-pub(super) fn next_after_change(run: Occurrence, span: Range<Timestamp>, schedule: &Schedule) -> Option<Timestamp> {
-    if schedule.at <= span.start || schedule.at >= span.end.min(run.next) {
+/// Returns `None` if the next time of the run itself holds. Both ends of the span count, because a store's clock may be coarse.
+pub(super) fn next_after_change(
+    run: Occurrence,
+    span: RangeInclusive<Timestamp>,
+    schedule: &Schedule,
+) -> Option<Timestamp> {
+    if !span.contains(&schedule.at) || schedule.at >= run.next {
         return None;
     }
     // If this host lacks the zone, the calendar is an hour off after a change of the clocks.
@@ -97,6 +101,7 @@ impl Calendar {
 mod tests {
     use serde_json::json;
 
+    use super::next_after_change;
     use crate::job::{Calendar, Expression, Zone};
     use crate::model::Timestamp;
 
@@ -134,6 +139,21 @@ mod tests {
         ] {
             let run = calendar(old).occurrence_at(at(time)).expect("it occurs");
             assert_eq!((run.time, calendar(new).counts_for(run)), (at(time), at(counted)), "'{old}' to '{new}'");
+        }
+    }
+
+    #[test]
+    fn a_change_in_the_first_or_the_last_moment_of_a_run_is_a_change_during_that_run() {
+        let run = calendar("*/5 * * * *").occurrence_at(at("04T00:45")).expect("it occurs");
+        let (start, end) = (at("04T00:45:01"), at("04T00:47"));
+        for (expression, next) in [("*/15 * * * *", "04T01:00"), ("*/5 * * * *", "04T00:50")] {
+            for moment in [start, end] {
+                let stored = json!({
+                    "expression": expression, "zone": "UTC", "utc_offset": 0, "due": run.time, "at": moment, "host": "b",
+                });
+                let schedule = serde_json::from_value(stored).expect("this is a schedule");
+                assert_eq!(next_after_change(run, start..=end, &schedule).unwrap_or(run.next), at(next));
+            }
         }
     }
 

@@ -114,7 +114,7 @@ impl<'a> JobState<'a> {
             // A host with another time or zone has stored its schedule while the run went on.
             let is_shifted = end.at > schedule.at && covers(done, schedule.due, self.starts());
             if done.time >= schedule.due || is_shifted || !is_valid {
-                return Some(next_after_change(done, end.began()..end.at, schedule).unwrap_or(done.next));
+                return Some(next_after_change(done, end.began()..=end.at, schedule).unwrap_or(done.next));
             }
         }
         (is_valid || schedule.due <= self.now).then_some(schedule.due)
