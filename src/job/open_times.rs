@@ -24,6 +24,8 @@ pub(super) struct OpenTimes {
 impl OpenTimes {
     /// Returns the times of a job that has been `due` since before its `earlier` schedule was replaced, or after that.
     pub(super) fn new(job: JobState, calendar: Calendar, due: Timestamp, earlier: Option<&EarlierSchedule>) -> Self {
+        // After two changes in a row, this is the time of the second one. It holds also if the first schedule is done.
+        let changed_at = earlier.map(|earlier| earlier.until).filter(|until| !job.is_far_ahead(*until));
         let earlier = earlier.filter(|earlier| earlier.has_open_time(due));
         let last_old = earlier.map_or_else(|| Occurrence { time: due, next: after(job, due) }, |earlier| earlier.last);
         let moved_to = calendar.counts_for(last_old);
@@ -35,7 +37,7 @@ impl OpenTimes {
             last_old: last_old.time,
             moved_to,
             calendar,
-            new_since: moved_to.moved(1).max(earlier.map(|earlier| earlier.until).unwrap_or_default()),
+            new_since: moved_to.moved(1).max(changed_at.unwrap_or_default()),
         }
     }
 
@@ -70,4 +72,37 @@ fn after(job: JobState, due: Timestamp) -> Timestamp {
     let known = job.open_starts().and_then(Starts::neighbours).map(|neighbours| neighbours.occurrence);
     let mut times = known.into_iter().flat_map(|occurrence| [occurrence.time, occurrence.next]);
     times.find(|time| *time > due).unwrap_or(Timestamp::from_micros(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::OpenTimes;
+    use crate::job::JobState;
+    use crate::model::{Key, Record, Timestamp};
+
+    /// Returns a minute in the first hour of 2027.
+    fn at(minute: u64) -> Timestamp {
+        Timestamp::from_micros((1_798_761_600 + minute * 60) * 1_000_000)
+    }
+
+    #[test]
+    fn new_times_count_from_the_last_of_two_changes_unless_a_wrong_clock_has_dated_it() {
+        for (until, times) in [(14, &[10, 14, 15][..]), (59, &[10, 11, 12, 13, 14, 15])] {
+            let earlier = json!({
+                "expression": "*/15 * * * *", "zone": "UTC", "utc_offset": 0, "first": at(0), "until": at(until),
+                "last": { "time": at(0), "next": at(15) },
+            });
+            let stored = json!({
+                "expression": "* * * * *", "zone": "UTC", "utc_offset": 0, "due": at(10), "at": at(14), "host": "b",
+                "earlier": earlier,
+            });
+            let mut record = Record::new(Key::parse("job").expect("a key"));
+            record.set_schedule(&serde_json::from_value(stored).expect("this is a schedule"));
+            let open = OpenTimes::stored(JobState::of(&record, at(15))).expect("it has a schedule");
+            let expected: Vec<_> = times.iter().copied().map(at).collect();
+            assert_eq!(open.times_in(at(0)..at(16)).collect::<Vec<_>>(), expected);
+        }
+    }
 }
