@@ -109,31 +109,46 @@ impl KeyFilter {
             names.sort_unstable();
             names.dedup();
         }
-        let ReadResult { records, mut gaps } = self.read_keys(reader, &names)?;
+        let mut gaps = Gaps::default();
+        let mut named = self.collect(self.inspect(reader, &names)?, &mut gaps)?;
         let patterns: Vec<&str> = match self {
             Self::Named(_) | Self::Awaited(_) => Vec::new(),
-            Self::NamedOrMatching { names, .. } => {
-                patterns_among(names, &records).into_iter().map(Key::as_str).collect()
-            }
+            Self::NamedOrMatching { names, .. } => patterns_among(names, &named).into_iter().map(Key::as_str).collect(),
             Self::Matching(patterns) => patterns.iter().map(String::as_str).collect(),
             Self::Every { .. } => vec!["*"],
         };
-        records.into_iter().for_each(&mut *visit);
         if !patterns.iter().any(|pattern| pattern.contains('*')) {
+            self.add_pauses(&mut named, || reader.inspect_pauses())?;
+            named.into_iter().for_each(visit);
             return Ok(gaps);
         }
         let is_wanted = |key: &Key| {
             self.includes(key) && !names.contains(key) && patterns.iter().any(|pattern| matches(pattern, key))
         };
-        let mut scan = Scan::new(reader, reach, &is_wanted);
-        while let Some(batch) = scan.next_batch()? {
-            self.collect(reader, batch, &mut gaps)?.into_iter().for_each(&mut *visit);
+        // The pauses of the names come with the list, which saves a request.
+        let is_for_names = |key: &Key| *key == Key::pauses() && self.shows_listed_pauses();
+        let is_needed = |key: &Key| is_wanted(key) || is_for_names(key);
+        let (mut scan, mut pauses) = (Scan::new(reader, reach, &is_needed), Ok(None));
+        while let Some(mut batch) = scan.next_batch()? {
+            batch.extract_if(.., |(key, _)| is_for_names(key)).for_each(|(_, record)| pauses = record);
+            let mut records = self.collect(batch, &mut gaps)?;
+            self.add_pauses(&mut records, || reader.inspect_pauses())?;
+            records.into_iter().for_each(&mut *visit);
         }
+        self.add_pauses(&mut named, || pauses)?;
+        named.into_iter().for_each(visit);
         Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.reach < Reach::Jobs, ..gaps })
     }
 
     /// Reads the records of these keys.
     pub(in crate::command) fn read_keys(&self, reader: Reader, keys: &[Key]) -> Result<ReadResult, StoreError> {
+        let mut gaps = Gaps::default();
+        let mut records = self.collect(self.inspect(reader, keys)?, &mut gaps)?;
+        self.add_pauses(&mut records, || reader.inspect_pauses())?;
+        Ok(ReadResult { records, gaps })
+    }
+
+    fn inspect(&self, reader: Reader, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
         let mut read = match (self, keys) {
             (_, []) => Vec::new(),
             (Self::Awaited(_), [key]) => vec![(key.clone(), Ok(reader.retry(|| reader.store.inspect_head(key))?))],
@@ -143,13 +158,11 @@ impl KeyFilter {
         if matches!(self, Self::Matching(_)) {
             read.retain(|(_, record)| !matches!(record, Ok(None)));
         }
-        let mut gaps = Gaps::default();
-        let records = self.collect(reader, read, &mut gaps)?;
-        Ok(ReadResult { records, gaps })
+        Ok(read)
     }
 
     /// Returns the records among the results of reads, and adds the errors to `gaps`.
-    fn collect(&self, reader: Reader, read: Vec<(Key, Inspected)>, gaps: &mut Gaps) -> Result<Vec<Record>, StoreError> {
+    fn collect(&self, read: Vec<(Key, Inspected)>, gaps: &mut Gaps) -> Result<Vec<Record>, StoreError> {
         let mut records = Vec::new();
         for (key, inspected) in read {
             match (self, inspected) {
@@ -167,18 +180,21 @@ impl KeyFilter {
                 }
             }
         }
-        self.add_pauses(reader, &mut records)?;
         Ok(records)
     }
 
+    /// Returns whether a record gets the pauses that are only in the list of pauses.
+    const fn shows_listed_pauses(&self) -> bool {
+        !matches!(self, Self::Matching(_) | Self::Every { .. })
+    }
+
     /// Adds the pauses of keys that the user has named, and that no run has used yet. They are only in the list.
-    fn add_pauses(&self, reader: Reader, records: &mut [Record]) -> Result<(), StoreError> {
+    fn add_pauses(&self, records: &mut [Record], read_list: impl FnOnce() -> Inspected) -> Result<(), StoreError> {
         let mut new: Vec<&mut Record> = records.iter_mut().filter(|record| record.may_miss_pauses()).collect();
-        if new.is_empty() || matches!(self, Self::Matching(_) | Self::Every { .. }) {
+        if new.is_empty() || !self.shows_listed_pauses() {
             return Ok(());
         }
-        let list = reader.retry(|| reader.store.inspect(&Key::pauses()))?;
-        for pause in list.iter().flat_map(Record::pauses) {
+        for pause in read_list()?.iter().flat_map(Record::pauses) {
             let pattern = pause.pause.as_deref().unwrap_or_default();
             let lacks = |record: &Record| record.hold(pause.lease).is_none() && !record.was_resumed(pause.lease);
             for record in new.iter_mut().filter(|record| matches(pattern, &record.key) && lacks(record)) {

@@ -48,6 +48,11 @@ impl<'a> Reader<'a> {
         self.inspect_or_fail_if(keys, || true)
     }
 
+    /// Reads the list of pauses.
+    pub(super) fn inspect_pauses(self) -> Inspected {
+        self.retry(|| self.store.inspect(&Key::pauses()))
+    }
+
     /// Reads the records of some keys of a list. It is only an error if no part of the store answers.
     pub(super) fn inspect_some(self, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
         self.inspect_or_fail_if(keys, || self.store.ask_clock().is_err())

@@ -91,8 +91,8 @@ fn all_keys_take_one_list() {
         for verb in [&["status", "--all"][..], &["status", "--all", "1*"], &["overdue"], &["metrics"]] {
             let proxy = crate::support::http_proxy::Proxy::before(store, |_| crate::support::http_proxy::Fate::Forward);
             store.run(&[verb, &["-S", &proxy.url]].concat());
-            // A name is first read as a key, which would need no list. A name that is no key may still be paused.
-            assert_eq!(proxy.requests().len(), 1 + 2 * usize::from(verb.contains(&"1*")), "{verb:?}");
+            // A name that is no key may still be paused.
+            assert_eq!(proxy.requests().len(), 1 + usize::from(verb.contains(&"1*")), "{verb:?}");
         }
     });
 }
