@@ -154,7 +154,8 @@ pub(crate) fn retry_on<T>(
         .map_err(|error| gave_up_on(error, timeout))
 }
 
-fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {
+/// Notes in a temporary `error` that dlock gave up after `timeout`.
+pub(crate) fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {
     if error.is_temporary() { timed_out(&error, timeout) } else { error }
 }
 

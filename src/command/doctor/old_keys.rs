@@ -25,7 +25,7 @@ pub(super) fn finding(store: &dyn Store) -> Result<Option<Finding>, StoreError> 
         let records = batch.iter().flat_map(|(_, record)| record).flatten();
         old += records.filter(|record| rule.reason_to_spare(record, store.now()).is_none()).count();
     }
-    let advice = match store.check_deletion(false) {
+    let advice = match store.check_deletion(None) {
         Ok(_) => {
             "see \"dlock prune '*' --unused-for 30d --dry-run\", and let a job run 'dlock prune' each week; keys with a build \
              number need --build-numbers"

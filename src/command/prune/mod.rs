@@ -21,7 +21,7 @@ use crate::codes::{MessageCode, warn_even_if_quiet};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::pauses;
+use crate::holder::{gave_up_on, pauses};
 use crate::model::{Fence, Key, Record, Timestamp, matches};
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
@@ -62,7 +62,9 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
         return Err(ExitError::usage(format!("no terminal to confirm on; {advice}")));
     }
     let store = super::open(settings, OpenMode::Look)?;
-    let least_age = super::retry(settings, &*store, || store.check_deletion(!prune.dry_run))?;
+    let timeout = settings.store_timeout.value;
+    let checked = store.check_deletion((!prune.dry_run).then_some(timeout));
+    let least_age = checked.map_err(|error| gave_up_on(error, timeout))?;
     let rule = Rule { unused_for, deletes_build_numbers: prune.build_numbers };
     let mut pruning = Pruning { settings, store: &*store, rule, spared: Spared::default(), error: None };
     let old = pruning.find(&patterns)?;

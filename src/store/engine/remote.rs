@@ -58,8 +58,8 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     /// See [`Store::list_page`](crate::store::Store::list_page).
     fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, Failure<Self>>;
 
-    /// Tries whether the server obeys the condition of a deletion, if some do not.
-    fn probe_deletion(&self) -> Result<(), StoreError> {
+    /// Tries whether the server obeys the condition of a deletion, if some do not. Repeats each request for `timeout`.
+    fn probe_deletion(&self, _timeout: Duration) -> Result<(), StoreError> {
         Ok(())
     }
 
@@ -210,9 +210,9 @@ impl<B: Operations> RecordBackend for B {
     }
 
     /// Two clients may both have misread a coarse clock.
-    fn check_deletion(&self, may_write: bool) -> Result<Duration, StoreError> {
-        if may_write {
-            self.probe_deletion()?;
+    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+        if let Some(timeout) = probe_timeout {
+            self.probe_deletion(timeout)?;
         }
         Ok(QUIET_TIME + Remote::clock_grain(self) * 2)
     }

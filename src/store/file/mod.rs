@@ -245,7 +245,7 @@ impl RecordBackend for FileBackend {
         Ok(answer)
     }
 
-    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
         Ok(Duration::ZERO)
     }
 

@@ -34,6 +34,7 @@ use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
+use super::retry::retry;
 use super::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
@@ -132,11 +133,13 @@ impl Remote for NatsBackend {
         page.map_err(RequestError::unchanged)
     }
 
-    fn probe_deletion(&self) -> Result<(), StoreError> {
-        let until = self.until();
-        let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until));
-        let checked = info.and_then(|info| info.map_or(Ok(()), |info| self.check_purge(&info)));
-        checked.map_err(|failure| self.error(failure))
+    fn probe_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
+        let check = || {
+            let until = self.until();
+            let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until))?;
+            info.map_or(Ok(()), |info| self.check_purge(&info))
+        };
+        retry(timeout, || Duration::ZERO, || check().map_err(|failure| self.error(failure)))
     }
 
     /// Returns the server's time, whether or not the bucket exists.

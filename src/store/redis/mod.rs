@@ -376,7 +376,7 @@ impl Store for RedisStore {
         reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
     }
 
-    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
         Ok(Duration::ZERO)
     }
 

@@ -2,19 +2,23 @@
 //!
 //! Only a read decides what a step has done, so each step can be repeated after a lost reply.
 
+use std::time::Duration;
+
 use super::S3Backend;
 use super::conditions::WRONG_ETAG;
 use super::error::{Reported, RequestError};
 use super::request::Condition;
 use crate::store::StoreError;
 use crate::store::engine::{Remote as _, Server as _};
-use crate::store::retry::{REQUEST_TIMEOUT, retry};
+use crate::store::retry::retry;
 use crate::store::{Connections as _, ErrorKind};
 
 /// An object on which the server is tried.
 struct Trial<'a> {
     backend: &'a S3Backend,
     name: String,
+    /// For how long each step is repeated.
+    timeout: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -24,16 +28,19 @@ enum Step<'a> {
 }
 
 /// Fails if a deletion could remove a key that is held, or if a client could write back a deleted record.
-pub(super) fn probe(backend: &S3Backend) -> Result<(), StoreError> {
+pub(super) fn probe(backend: &S3Backend, timeout: Duration) -> Result<(), StoreError> {
     let nonce = getrandom::u64().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
     let [missing, trial] =
-        [!nonce, nonce].map(|nonce| Trial { backend, name: format!("checks/deletion-{nonce:016x}.json") });
+        [!nonce, nonce].map(|nonce| Trial { backend, name: format!("checks/deletion-{nonce:016x}.json"), timeout });
     // A user who may not delete finds that out before there is an object to leave behind. With versioning, some servers
     // take very long to answer for a missing object.
     missing
         .try_once(Step::Delete(WRONG_ETAG))
         .or_else(|error| if error.is_temporary() { Ok(None) } else { Err(error) })?;
-    let fault = trial.find_fault();
+    let fault = match trial.find_fault() {
+        Err(error) if error.is_temporary() => return Err(error),
+        fault => fault,
+    };
     let left = trial.take(Step::Delete(WRONG_ETAG));
     let removed = left.and_then(|etag| etag.map_or(Ok(true), |etag| trial.remove(&etag)));
     match fault? {
@@ -71,11 +78,11 @@ impl Trial<'_> {
     /// Sends a request. Returns the `ETag` of the object after it, or `None` if it is missing.
     fn take(&self, step: Step) -> Result<Option<String>, StoreError> {
         // Some servers take only one write a second for an object.
-        retry(REQUEST_TIMEOUT, || self.backend.retry_after(), || self.try_once(step))
+        retry(self.timeout, || self.backend.retry_after(), || self.try_once(step))
     }
 
     fn try_once(&self, step: Step) -> Result<Option<String>, StoreError> {
-        let Self { backend, name } = self;
+        let Self { backend, name, .. } = self;
         let until = backend.until();
         let etag = backend.with_connection(until, |connection| {
             let sent = match step {

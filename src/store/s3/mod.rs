@@ -123,8 +123,8 @@ impl Remote for S3Backend {
         Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
     }
 
-    fn probe_deletion(&self) -> Result<(), StoreError> {
-        deletion::probe(self)
+    fn probe_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
+        deletion::probe(self, timeout)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{MODEL, aged, bucket_of, stream_info};
 use crate::old_keys::{await_unused, prune, prune_args, use_key};
+use crate::support::http_proxy::{Fate, Proxy};
 use crate::support::nfs::names;
 use crate::support::relay::lock;
 use crate::support::s3::front::{Front, answer};
@@ -181,4 +182,14 @@ fn a_server_that_is_slow_to_delete_a_missing_object_is_not_refused(store: &Store
     });
     let url = store.url().replace(&store.s3().endpoint, &front.endpoint());
     prune(store, "*", &["--yes", "-q", "-S", &url]).is(0, "", "");
+}
+
+#[test(all(seaweedfs))]
+fn each_step_of_the_probe_has_its_own_time_for_a_reply_that_never_comes(store: &Store) {
+    let mut requests = 0;
+    let proxy = Proxy::before(store, move |_| {
+        requests += 1;
+        if [6, 16, 26].contains(&requests) { Fate::Delay(Duration::from_secs(6)) } else { Fate::Forward }
+    });
+    prune(store, "*", &["--yes", "-q", "-S", &proxy.url]).is(0, "", "");
 }

@@ -330,7 +330,7 @@ impl Store for Quorum {
         self.forget_on_all(key, state)
     }
 
-    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
         let why = "a quorum cannot delete a key on all nodes at once; it drops a free key after 30 days, and one with a \
                    schedule or a build number 30 days after 'dlock forget'";
         Err(StoreError::new(ErrorKind::Unfit, format_args!("{}: {why}", self.describe())))

@@ -312,7 +312,7 @@ impl Store for Ring {
         self.node_of(key).forget(key, state)
     }
 
-    fn check_deletion(&self, _: bool) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
         Ok(Duration::ZERO)
     }
 
