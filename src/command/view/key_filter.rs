@@ -110,16 +110,18 @@ impl KeyFilter {
             names.dedup();
         }
         let mut gaps = Gaps::default();
-        let mut named = self.collect(self.inspect(reader, &names)?, &mut gaps)?;
+        let mut of_names = self.collect(self.inspect(reader, &names)?, &mut gaps)?;
         let patterns: Vec<&str> = match self {
             Self::Named(_) | Self::Awaited(_) => Vec::new(),
-            Self::NamedOrMatching { names, .. } => patterns_among(names, &named).into_iter().map(Key::as_str).collect(),
+            Self::NamedOrMatching { names, .. } => {
+                patterns_among(names, &of_names).into_iter().map(Key::as_str).collect()
+            }
             Self::Matching(patterns) => patterns.iter().map(String::as_str).collect(),
             Self::Every { .. } => vec!["*"],
         };
         if !patterns.iter().any(|pattern| pattern.contains('*')) {
-            self.add_pauses(&mut named, || reader.inspect_pauses())?;
-            named.into_iter().for_each(visit);
+            self.add_pauses(&mut of_names, || reader.inspect_pauses())?;
+            of_names.into_iter().for_each(visit);
             return Ok(gaps);
         }
         let is_wanted = |key: &Key| {
@@ -135,8 +137,8 @@ impl KeyFilter {
             self.add_pauses(&mut records, || reader.inspect_pauses())?;
             records.into_iter().for_each(&mut *visit);
         }
-        self.add_pauses(&mut named, || pauses)?;
-        named.into_iter().for_each(visit);
+        self.add_pauses(&mut of_names, || pauses)?;
+        of_names.into_iter().for_each(visit);
         Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.reach < Reach::Jobs, ..gaps })
     }
 
