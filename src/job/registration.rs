@@ -1,6 +1,5 @@
 //! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
 
-use super::open_times::OpenTimes;
 use super::{Calendar, Check, JobState, OnBusy, Timetable};
 use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
 
@@ -20,13 +19,8 @@ pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present:
     let job = check.job();
     // A trial by hand does not show that the job was meant to run.
     let is_known = job.schedule().is_some_and(|stored| !stored.is_by_hand());
-    let mut known = job.due().filter(|due| is_known && *due <= present.max(job.now));
+    let known = job.due().filter(|due| is_known && *due <= present.max(job.now));
     let first = timetable.calendar.next_after(present)?;
-    // A success may excuse the known time. Only a later time of the stored schedule can then be due, not any time of the new one.
-    let oldest = due(job, &timetable.calendar, Times { known, first, present });
-    if Some(oldest) != known && oldest < first {
-        known = OpenTimes::stored(job).and_then(|open| open.times_in(oldest..present.moved(1)).next());
-    }
     let mut schedule = with_times(check, timetable, Times { known, first, present });
     // The earlier schedule may stem from a change before this one. The times of this schedule still count only from now on.
     let is_changed = job.schedule().is_some_and(|stored| !timetable.calendar.equals(stored));
@@ -105,7 +99,8 @@ fn due(job: JobState, calendar: &Calendar, Times { known, first, .. }: Times) ->
     {
         return failed;
     }
-    known.map_or(first, |known| known.min(first)).max(not_before)
+    // A job that has missed a time of the new schedule as well has no excuse. It stays due since the time that it really had.
+    if not_before < first { known.map_or(first, |known| known.min(first)) } else { not_before }
 }
 
 /// Returns the time at which the job was due according to the record, unless that is still to come.

@@ -132,3 +132,12 @@ fn a_rarer_schedule_gets_its_first_time_if_that_is_half_an_old_interval_away() {
         }
     }
 }
+
+#[test]
+fn a_missed_time_is_not_replaced_by_a_time_that_the_new_schedule_had_before_the_change() {
+    let job = Job::new();
+    assert!(job.starts("01T18:00", "0_18_1,3_*_*", 0));
+    job.at("14T23:00", "run -nq -E 0 --start-within 3h k --schedule 7_6_7,8_*_* -c true");
+    let overdue = job.at("14T23:30", "overdue k --json").stdout;
+    assert!(overdue.contains("2025-03-03T18:00") && !overdue.contains("2025-03-07"), "{overdue}");
+}
