@@ -204,7 +204,13 @@ impl Server {
 
     /// Opens a connection for the test itself.
     pub(crate) fn connection(&self) -> Connection {
-        self.try_connect().expect("the server accepts connections")
+        // With `maxclients`, the server may still count a connection that has just been closed.
+        let mut connection = None;
+        wait_for("the server to accept a connection", || {
+            connection = self.try_connect().ok();
+            connection.is_some()
+        });
+        connection.expect("the wait has ended")
     }
 
     fn try_connect(&self) -> RedisResult<Connection> {
