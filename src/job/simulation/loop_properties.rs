@@ -231,13 +231,6 @@ fn falsely_overdue(past: Past) -> Option<Timestamp> {
     past.log.overdue.iter().map(|(moment, _)| *moment).find(|alarm| {
         let is_success = |attempt: &&Attempt| attempt.is_success && attempt.held.end <= *alarm;
         let success = past.attempts_until(*alarm).iter().rfind(is_success);
-        // Whether such an attempt should have started is the matter of `surprise`.
-        if let Some(last) =
-            past.attempts_until(*alarm).last().filter(|last| !last.is_success && last.held.end <= *alarm)
-            && !success.is_some_and(|success| past.counts_for(success, past.times(past.stint(last.stint)), last.time))
-        {
-            return false;
-        }
         let mut until = *alarm;
         !past.contacts_until(*alarm).any(|contact| {
             // The store has the schedule of a contact until the next contact, also if all loops are down.
