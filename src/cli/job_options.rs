@@ -31,6 +31,24 @@ const FITTING: [&str; 18] = [
     "wait-for-background",
 ];
 
+/// An option that a user has given to a job.
+pub(crate) struct GivenOption {
+    /// The long name, without its dashes.
+    pub(crate) name: &'static str,
+    /// This is `None` if the option takes no value.
+    pub(crate) value: Option<String>,
+}
+
+impl GivenOption {
+    /// Returns the option as one word, such as `--ttl=5s`.
+    pub(crate) fn word(&self) -> String {
+        match &self.value {
+            Some(value) => format!("--{}={value}", self.name),
+            None => format!("--{}", self.name),
+        }
+    }
+}
+
 /// The parser for the options of jobs. To define them takes longer than to parse a line, so all jobs share one.
 pub(crate) struct JobParser(Command);
 
@@ -42,10 +60,10 @@ impl JobParser {
         Self(options.args_override_self(true).disable_help_flag(true))
     }
 
-    /// Returns the options in `words`, each as one word such as `--ttl=5s`. Of a repeated option, the last value counts.
+    /// Returns the options in `words`. Of a repeated option, the last value counts.
     ///
     /// Only the keys of `--also` add up.
-    pub(crate) fn normalize(&mut self, words: &[String]) -> Result<Vec<String>, String> {
+    pub(crate) fn options(&mut self, words: &[String]) -> Result<Vec<GivenOption>, String> {
         if words.iter().any(|word| word == "--") {
             return Err("the options have '--'; the command belongs into the line with the schedule".into());
         }
@@ -55,12 +73,12 @@ impl JobParser {
         let mut options = Vec::new();
         for option in self.0.get_arguments().filter(is_given) {
             let Some(name) = option.get_long() else { continue };
-            if !FITTING.contains(&name) {
+            let Some(name) = FITTING.into_iter().find(|fitting| *fitting == name) else {
                 return Err(format!("'--{name}' does not fit a job of a crontab; {}", remedy(name)));
-            }
+            };
             let values = matches.get_raw(option.get_id().as_str()).into_iter().flatten().map(|it| it.to_string_lossy());
             if !option.get_action().takes_values() {
-                options.push(format!("--{name}"));
+                options.push(GivenOption { name, value: None });
                 continue;
             }
             for value in values {
@@ -68,7 +86,7 @@ impl JobParser {
                 if takes_duration(option) && value.trim().parse::<f64>().is_ok_and(|number| number != 0.0) {
                     return Err(format!("--{name} '{value}' needs a unit; write '{value}h', '{value}m' or '{value}s'"));
                 }
-                options.push(format!("--{name}={value}"));
+                options.push(GivenOption { name, value: Some(value.into()) });
             }
         }
         Ok(options)

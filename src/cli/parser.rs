@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Id};
 
 use super::args::{Cli, Global, LogFormat, Run, Subcommand};
-pub(crate) use super::job_options::JobParser;
+pub(crate) use super::job_options::{GivenOption, JobParser};
 use super::{flock, help, shorthands, suggestions};
 use crate::exit::ExitError;
 

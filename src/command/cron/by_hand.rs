@@ -6,6 +6,7 @@ use std::io;
 use nix::unistd::dup2_stdin;
 
 use super::file::CrontabFile;
+use super::job_options::Purpose;
 use super::job_process::Order;
 use super::jobs::{Job, Jobs};
 use crate::cli::parser::JobParser;
@@ -24,7 +25,7 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
         Err(status) => return Ok(status),
     };
     let job = find(&jobs, name, file)?;
-    let (mut args, mut own) = JobParser::new().parse(&job.arguments(&["--catch-up"])).map_err(ExitError::usage)?;
+    let (mut args, mut own) = JobParser::new().parse(&job.arguments(Purpose::ByHand)).map_err(ExitError::usage)?;
     shorthands::expand(&mut args, &mut own);
     let variables = jobs.variables_of(job);
     args.terms.note = args.terms.note.or_else(|| Some(variables.get("DLOCK_NOTE")?.to_str()?.into()));

@@ -5,9 +5,10 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
+use super::job_options::{JobOptions, Purpose};
 use super::slips::{self, Slips};
 use crate::cli::args;
-use crate::cli::parser::JobParser;
+use crate::cli::parser::{GivenOption, JobParser};
 use crate::command::run::Search;
 use crate::command::view::job_state;
 use crate::config::settings::Settings;
@@ -45,8 +46,7 @@ pub(super) struct Job {
     also: Vec<Key>,
     /// The number of its line.
     pub(super) number: usize,
-    /// The options of its runs, with the schedule.
-    options: Vec<String>,
+    options: JobOptions,
     /// The shell, `-c` and the text.
     pub(super) command: [OsString; 3],
     /// The file of `--report`.
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
         if name == OPTIONS {
             self.defaults.clear();
             let words = crontab::split_words(value.as_bytes()).map_err(|why| error(why.into()))?;
-            self.defaults = self.parser.normalize(&words).map_err(error)?;
+            self.defaults = self.parser.options(&words).map_err(error)?.iter().map(GivenOption::word).collect();
         }
         if name == CRON_TZ {
             let zone = config::zone_of_crontab(&value.to_string_lossy());
@@ -215,9 +215,9 @@ impl<'a> Reader<'a> {
         if let Some(first) = self.names.insert(key.clone(), entry.line - 1) {
             return Err(error(format!("the name '{key}' is in line {first}, too; give each job a name of its own")));
         }
-        let mut options = self.options(entry, own).map_err(error)?;
-        let alarm = self.alarm(entry, &mut options).map_err(words).map_err(error)?;
-        let (run, _) = self.parser.parse(&arguments(&key, &options, &[], &command)).map_err(error)?;
+        let options = self.options(entry, own).map_err(error)?;
+        let alarm = self.alarm(entry, &options).map_err(words).map_err(error)?;
+        let (run, _) = self.parser.parse(&options.arguments(&key, &command, Purpose::Check)).map_err(error)?;
 
         let mut settings = self.settings.clone();
         let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
@@ -244,40 +244,22 @@ impl<'a> Reader<'a> {
         Ok(Some(Job { key, also: resolved.also, number: entry.line, options, command, report, zone, line, alarm }))
     }
 
-    /// Returns the alarm of a job. Takes `--grace` out of its `options`, because a run has no such option.
-    fn alarm(&mut self, entry: &Entry, options: &mut Vec<String>) -> Result<Option<Alarm>, ExitError> {
-        let option = options.extract_if(.., |option| option.starts_with("--grace=")).last();
-        let grace = job_state::grace(option.as_deref().and_then(|option| option.strip_prefix("--grace=")))?;
+    /// Returns the alarm of a job, or `None` if it has no alarm command.
+    fn alarm(&mut self, entry: &Entry, options: &JobOptions) -> Result<Option<Alarm>, ExitError> {
+        let grace = job_state::grace(options.grace.as_deref())?;
         let Some(command) = self.variables.get(ALARM) else {
-            option.inspect(|_| self.slips.note_idle_grace(entry));
+            if options.grace.is_some() {
+                self.slips.note_idle_grace(entry);
+            }
             return Ok(None);
         };
         Ok((!command.is_empty()).then(|| Alarm { command: command.into(), grace }))
     }
 
-    /// Returns the options of a job: its `own`, those of `DLOCK_OPTIONS`, and those that make it behave much as under cron.
-    fn options(&mut self, entry: &Entry, own: &[String]) -> Result<Vec<String>, String> {
+    /// Returns the options of a job: its `own`, and those of `DLOCK_OPTIONS`.
+    fn options(&mut self, entry: &Entry, own: &[String]) -> Result<JobOptions, String> {
         let words: Vec<String> = self.defaults.iter().chain(own).map(|word| self.with_host(word)).collect();
-        let mut options = self.parser.normalize(&words)?;
-        let value_of = |options: &[String], name: &str| {
-            options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('=').map(String::from))
-        };
-        let has_retries = value_of(&options, "--attempts").is_some_and(|count| count.parse() != Ok(1_u32));
-        for (name, default) in [
-            ("--attempts", Some("1")),
-            ("--start-within", (!has_retries).then_some("10m")),
-            ("--retry-after", Some("1m")),
-            ("--store-timeout", self.global.store_timeout.as_deref()),
-        ] {
-            if let Some(value) = default.filter(|_| value_of(&options, name).is_none()) {
-                options.push(format!("{name}={value}"));
-            }
-        }
-        if let Some(timeout) = value_of(&options, "--store-timeout") {
-            config::positive_duration("--store-timeout", &timeout)?;
-        }
-        options.insert(0, format!("--schedule={}", entry.schedule));
-        Ok(options)
+        JobOptions::new(&entry.schedule, self.parser.options(&words)?, self.global)
     }
 
     fn with_host(&self, word: &str) -> String {
@@ -295,9 +277,9 @@ impl Jobs {
 }
 
 impl Job {
-    /// Returns the arguments of a run with these `further` options, beginning with `run`.
-    pub(super) fn arguments(&self, further: &[&str]) -> Vec<OsString> {
-        arguments(&self.key, &self.options, further, &self.command)
+    /// Returns the arguments of a run, beginning with `run`.
+    pub(super) fn arguments(&self, purpose: Purpose) -> Vec<OsString> {
+        self.options.arguments(&self.key, &self.command, purpose)
     }
 
     /// Returns whether the job needs a key of another job.
@@ -306,20 +288,10 @@ impl Job {
         self.key != other.key && (has_key(&self.key) || self.also.iter().any(has_key))
     }
 
-    pub(super) fn replaces(&self) -> bool {
-        self.options.iter().any(|option| option == "--replace")
-    }
-
     pub(super) fn timetable(&self) -> &Timetable {
         match &self.line.rule {
             Rule::Scheduled(timetable) => timetable,
             Rule::Within(_) => unreachable!("each job of a crontab has a schedule"),
         }
     }
-}
-
-fn arguments(key: &Key, options: &[String], further: &[&str], command: &[OsString]) -> Vec<OsString> {
-    let own =
-        ["run", key.as_str()].into_iter().chain(options.iter().map(String::as_str)).chain(further.iter().copied());
-    own.chain(["--"]).map(OsString::from).chain(command.iter().cloned()).collect()
 }

@@ -14,6 +14,7 @@ mod dry_run;
 mod ending;
 mod file;
 mod fork;
+mod job_options;
 mod job_output;
 mod job_process;
 mod jobs;

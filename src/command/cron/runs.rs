@@ -9,17 +9,15 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use super::job_options::Purpose;
 use super::job_process::{Halt, MARKER, News, Order, STOP_SIGNAL};
 use super::jobs::{Job, Jobs};
 use super::slips;
-use crate::cli::args::{self, LogFormat};
+use crate::cli::args;
 use crate::job::Finding;
 use crate::model::Key;
 use crate::os::channel;
 use crate::sys;
-
-/// How long a run with `--replace` waits for the holders that it has asked to end. The next minute has a new run.
-const WAIT_TO_REPLACE: &str = "--wait=45s";
 
 /// The processes whose jobs have not ended.
 #[derive(Default)]
@@ -46,15 +44,9 @@ impl Runs {
         let (channel, other_end) = channel::pair()?;
         let order = Order { look, has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
         channel::send(&channel, &order, &[])?;
-        let further = [
-            Some("--cron"),
-            job.replaces().then_some(WAIT_TO_REPLACE),
-            global.verbose.then_some("--verbose"),
-            (global.log_format == Some(LogFormat::Json)).then_some("--log-format=json"),
-        ];
         // An upgrade may have replaced the file of the program. This path still has the version that knows the messages.
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("dlock").args(job.arguments(&further.into_iter().flatten().collect::<Vec<_>>()));
+        command.arg0("dlock").args(job.arguments(Purpose::Loop(global)));
         set_variables(&mut command, jobs.settings.for_dlock());
         command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| slips::OF_JOB.contains(name)));
         // The loop waits for all its children in one place, because it may be process 1.
