@@ -42,6 +42,8 @@ pub(super) struct Jobs {
 /// A job of a crontab.
 pub(super) struct Job {
     pub(super) key: Key,
+    /// Whether its name has `%H`, so that each host has a job of its own.
+    pub(super) is_per_host: bool,
     /// The keys of `--also`.
     also: Vec<Key>,
     /// The number of its line.
@@ -241,7 +243,18 @@ impl<'a> Reader<'a> {
             emptied_file: None,
         };
         let zone = settings.time_zone.map(|zone| zone.value);
-        Ok(Some(Job { key, also: resolved.also, number: entry.line, options, command, report, zone, line, alarm }))
+        Ok(Some(Job {
+            key,
+            is_per_host: name.contains("%H"),
+            also: resolved.also,
+            number: entry.line,
+            options,
+            command,
+            report,
+            zone,
+            line,
+            alarm,
+        }))
     }
 
     /// Returns the alarm of a job, or `None` if it has no alarm command.
