@@ -14,10 +14,15 @@ use crate::store::{self, Store};
 
 /// Locks a resource and runs a command, unless its fencing token is stale.
 pub(super) fn guard(guard: args::Guard, global: &args::Global) -> Result<ExitStatus, ExitError> {
-    perform(GuardPlan::from_args(guard, global)?).or_else(Stop::into_result)
+    let mut report = RunReport::default();
+    let result = perform(GuardPlan::from_args(guard, global)?, &mut report);
+    report.conclude(result)
 }
 
-fn perform(GuardPlan { run: options, fence, directory, settings }: GuardPlan) -> Result<ExitStatus, Stop> {
+fn perform(
+    GuardPlan { run: options, fence, directory, settings }: GuardPlan,
+    report: &mut RunReport,
+) -> Result<ExitStatus, Stop> {
     let key = &options.request.key.clone();
     let plan = Plan::plain(options, settings)?;
     let supervision = Supervision::start(&plan)?;
@@ -27,8 +32,7 @@ fn perform(GuardPlan { run: options, fence, directory, settings }: GuardPlan) ->
     if fence < highest {
         return Err(report_stale(key, fence, highest, &*guards));
     }
-    let mut report = RunReport::default();
-    let mut run = Run::new(plan, supervision, Arc::clone(&guards) as _, &mut report);
+    let mut run = Run::new(plan, supervision, Arc::clone(&guards) as _, report);
     run.step(Run::acquire)?;
     // The token is checked while the resource is locked, so no newer one is accepted before the command ends.
     run.step(|run| match guards.pass(key, run.leases[key].level(), fence)? {

@@ -46,7 +46,6 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
             jobs.overrides.names_store() && global.store.is_none() && global.store_file.is_none();
         let result = run::perform(plan, report);
         if let Err(Stop::Skip(skip)) = &result {
-            report.set_skipped(skip);
             // The user waits for the job, so `-q` does not hide why it does not run.
             if !log::log_enabled!(Level::Warn) {
                 output::print_always(Level::Warn, MessageCode::Busy, &skip.message);
@@ -59,7 +58,7 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
         if let Some(how) = result.as_ref().ok().and_then(|status| report.failure(*status)) {
             log_warn!(JobFailed, "'{}' has failed: {how}", job.key);
         }
-        result.or_else(Stop::into_result)
+        report.conclude(result)
     })
 }
 

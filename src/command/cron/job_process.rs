@@ -146,10 +146,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     let mut finding = None;
     let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
         let result = process.attempt(args, global, order, report);
-        if let Err(Stop::Skip(skip)) = &result {
-            report.set_skipped(skip);
-        }
-        let result = result.or_else(Stop::into_result);
+        let result = report.conclude(result);
         trouble = result.as_ref().err().map(Trouble::of);
         failure = result.as_ref().ok().and_then(|status| report.failure(*status));
         let has_failed = process.started.is_some() && failure.is_some();

@@ -56,11 +56,9 @@ pub(super) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, 
             (Err(Stop::Error(error)), Some(window)) => Err(window.excuse(error)),
             (result, _) => result,
         };
-        if let Err(Stop::Skip(skip)) = &result {
-            report.set_skipped(skip);
-        }
+        let result = report.conclude(result);
         advice::explain_skip(manner, report, has_store);
-        result.or_else(Stop::into_result)
+        result
     })
 }
 
@@ -111,17 +109,6 @@ pub(super) enum Stop {
     /// dlock has reported the reason, and exits with this status.
     Status(ExitStatus),
     Error(ExitError),
-}
-
-impl Stop {
-    /// Returns the result of the subcommand.
-    pub(super) fn into_result(self) -> Result<ExitStatus, ExitError> {
-        match self {
-            Self::Skip(skip) => Ok(ExitStatus::Code(skip.exit_code)),
-            Self::Status(status) => Ok(status),
-            Self::Error(error) => Err(error),
-        }
-    }
 }
 
 impl From<Skip> for Stop {

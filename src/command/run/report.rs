@@ -13,7 +13,6 @@ use super::Stop;
 use super::report_file::Destination;
 use crate::clock::BootInstant;
 use crate::codes::log_error;
-use crate::command::lease::skip::Skip;
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::config::{self, RunOptions};
 use crate::event::Status;
@@ -158,10 +157,17 @@ impl RunReport {
         Stop::Status(ExitStatus::Signal(signal as i32))
     }
 
-    /// Records that the command was skipped, and the message that the user saw.
-    pub(in crate::command) fn set_skipped(&mut self, skip: &Skip) {
-        self.set_outcome(Outcome::Busy, skip.message.clone());
-        self.reason = Some(skip.reason.clone());
+    /// Turns the `result` of a run into that of its subcommand. Records the reason and the message of a skipped run.
+    pub(in crate::command) fn conclude(&mut self, result: Result<ExitStatus, Stop>) -> Result<ExitStatus, ExitError> {
+        match result {
+            Ok(status) | Err(Stop::Status(status)) => Ok(status),
+            Err(Stop::Error(error)) => Err(error),
+            Err(Stop::Skip(skip)) => {
+                self.set_outcome(Outcome::Busy, skip.message);
+                self.reason = Some(skip.reason);
+                Ok(ExitStatus::Code(skip.exit_code))
+            }
+        }
     }
 
     /// Records the scheduled time that the run is for.
