@@ -25,7 +25,7 @@ use super::relay::Relay;
 use super::{Environment, Policy, Program, process_tree};
 use crate::clock::BootInstant;
 use crate::codes::log_error;
-use crate::event::{ChildEvent, Fault, Status};
+use crate::event::{ChildEvent, Status, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
 use crate::process::GUARDIAN_NAME;
 use crate::sys::{self, SignalState, WaitStatus};
@@ -83,7 +83,7 @@ pub(super) fn watch(
 ) {
     let (signals, timer) = match set_up() {
         Ok(parts) => parts,
-        Err(errno) => return refuse_start(socket, &Fault::new("the guardian cannot start", errno)),
+        Err(errno) => return refuse_start(socket, &SyscallError::new("the guardian cannot start", errno)),
     };
     let mut guardian = GuardianLoop {
         dlock: getppid(),
@@ -129,10 +129,10 @@ fn set_up() -> nix::Result<(GroupSignals, Timer)> {
 }
 
 /// Tells dlock why no command is started. dlock reads that when it has the key, and then ends the guardian.
-fn refuse_start(socket: &OwnedFd, fault: &Fault) {
-    match send(socket, &Report::NotStarted(fault.clone()), &[]) {
+fn refuse_start(socket: &OwnedFd, failure: &SyscallError) {
+    match send(socket, &Report::NotStarted(failure.clone()), &[]) {
         Ok(()) => await_close(socket),
-        Err(_) => log_error!(SystemError, "{fault}; the command was not started"),
+        Err(_) => log_error!(SystemError, "{failure}; the command was not started"),
     }
 }
 
@@ -196,20 +196,20 @@ impl GuardianLoop<'_> {
         }
     }
 
-    /// Stops the command or refuses its start, and tells the user which `step` has failed. Only the first fault counts.
+    /// Stops the command or refuses its start, and tells the user which `step` has failed. Only the first failure counts.
     fn fail(&mut self, step: &str, error: impl Into<io::Error>) -> Result<(), Done> {
         if mem::replace(&mut self.has_failed, true) {
             return Ok(());
         }
-        let fault = Fault::new(step, error);
+        let failure = SyscallError::new(step, error);
         if self.phase == Phase::Idle {
             self.signs_of_life.clear();
-            refuse_start(self.socket, &fault);
+            refuse_start(self.socket, &failure);
             return Err(Done);
         }
         self.stop(self.policy.kill_after);
-        if send(self.socket, &Report::Stopping(fault.clone()), &[]).is_err() {
-            log_error!(SystemError, "{fault}; stopping the command");
+        if send(self.socket, &Report::Stopping(failure.clone()), &[]).is_err() {
+            log_error!(SystemError, "{failure}; stopping the command");
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::event::{ChildEvent, Fault};
+use crate::event::{ChildEvent, SyscallError};
 
 /// A message from dlock to the guardian.
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,9 +53,9 @@ pub(super) enum Report {
     /// The state of the command has changed.
     Event(ChildEvent),
     /// The guardian cannot guard the command any more, and stops it.
-    Stopping(Fault),
+    Stopping(SyscallError),
     /// The guardian cannot guard the command, and does not start it.
-    NotStarted(Fault),
+    NotStarted(SyscallError),
     /// The signal with this number has killed background work, which was not being stopped.
     BackgroundKilled(i32),
     /// The guardian has killed a process whose time to end was over.

@@ -38,7 +38,7 @@ use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 #[doc(hidden)]
 pub use crate::compat::aliases::child::*;
-use crate::event::{ChildEvent, Event, Fault, Status};
+use crate::event::{ChildEvent, Event, Status, SyscallError};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
 use crate::os::channel;
@@ -102,9 +102,9 @@ enum News {
     /// The time has passed.
     Time,
     /// A system call of dlock or of the guardian has failed.
-    Fault(Fault),
+    SyscallFailed(SyscallError),
     /// The guardian does not start the command.
-    NotStarted(Fault),
+    NotStarted(SyscallError),
     /// The signal with this number has killed background work.
     BackgroundKilled(i32),
     /// The guardian has killed a process whose time to end was over.
@@ -215,8 +215,8 @@ impl Guardian {
                 continue;
             };
             let mut send = |message| {
-                if let Err(fault) = self.send(&message) {
-                    actions.extend(self.decide(&mut state, News::Fault(fault)));
+                if let Err(failure) = self.send(&message) {
+                    actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
                 }
             };
             match action {
@@ -248,7 +248,7 @@ impl Guardian {
                         warn_of_kill(self.policy.kill_after);
                     }
                     let State { stop_reason: verdict, status, failed, .. } = state;
-                    // After a fault or the death of the guardian, dlock may have missed the report of the start.
+                    // After a failure or the death of the guardian, dlock may have missed the report of the start.
                     let started = command.is_some()
                         || orphaned && failed.is_none()
                         || self.has_failed() && !is_refused && failed.is_none();
@@ -294,7 +294,7 @@ impl Guardian {
             Ok(Woken::Event(event)) => News::Event(event),
             Ok(Woken::Ready(_)) => self.report(),
             Ok(Woken::Due) => News::Time,
-            Err(fault) => News::Fault(fault),
+            Err(failure) => News::SyscallFailed(failure),
         }
     }
 
@@ -302,25 +302,27 @@ impl Guardian {
     fn report(&self) -> News {
         match channel::receive(&self.socket) {
             Ok(Some((Report::Event(event), _))) => News::Event(Event::Child(event)),
-            Ok(Some((Report::Stopping(fault), _))) => News::Fault(fault),
-            Ok(Some((Report::NotStarted(fault), _))) => News::NotStarted(fault),
+            Ok(Some((Report::Stopping(failure), _))) => News::SyscallFailed(failure),
+            Ok(Some((Report::NotStarted(failure), _))) => News::NotStarted(failure),
             Ok(Some((Report::BackgroundKilled(number), _))) => News::BackgroundKilled(number),
             Ok(Some((Report::KilledOverdue, _))) => News::KilledOverdue,
-            Err(error) if !self.has_failed() => News::Fault(Fault::new("cannot read a message of the guardian", error)),
+            Err(error) if !self.has_failed() => {
+                News::SyscallFailed(SyscallError::new("cannot read a message of the guardian", error))
+            }
             // The guardian has ended. Or dlock cannot hear it, and takes over.
             Ok(None) | Err(_) => News::Event(Event::Child(ChildEvent::Orphaned)),
         }
     }
 
-    /// Returns the actions that the news requires. Only the first fault is announced.
+    /// Returns the actions that the news requires. Only the first failure is announced.
     fn decide(&self, state: &mut State, news: News) -> Vec<Action> {
         let now = BootInstant::now();
         let mut fail =
             |why| if self.has_failed.swap(true, Ordering::Relaxed) { Vec::new() } else { state.fail(now, why) };
         match news {
-            News::Fault(fault) => fail(format!("{fault}; stopping the command")),
-            News::NotStarted(fault) => {
-                let mut actions = fail(format!("{fault}; the command was not started"));
+            News::SyscallFailed(failure) => fail(format!("{failure}; stopping the command")),
+            News::NotStarted(failure) => {
+                let mut actions = fail(format!("{failure}; the command was not started"));
                 actions.push(Action::Finish);
                 actions
             }
@@ -347,9 +349,9 @@ impl Guardian {
 
     /// Sends a message to the guardian.
     ///
-    /// A guardian that is dead or reads no messages is no fault. In the first case its end of the socket closes. In the
+    /// A guardian that is dead or reads no messages is no failure. In the first case its end of the socket closes. In the
     /// second case its earlier deadline still applies, and a stop times out.
-    fn send(&self, message: &GuardianMessage) -> Result<(), Fault> {
+    fn send(&self, message: &GuardianMessage) -> Result<(), SyscallError> {
         let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
         match (error.kind(), message) {
             (ErrorKind::WouldBlock, GuardianMessage::Pass(number)) => {
@@ -357,7 +359,7 @@ impl Guardian {
                 Ok(())
             }
             _ if channel::is_unheard(&error) => Ok(()),
-            _ => Err(Fault::new("cannot send a message to the guardian", error)),
+            _ => Err(SyscallError::new("cannot send a message to the guardian", error)),
         }
     }
 

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::event::{Fault, Status};
+use crate::event::{Status, SyscallError};
 use crate::process::{self, Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 use crate::timer::TICK;
@@ -77,9 +77,9 @@ pub(super) fn kill_all(
     let mut killed_before = Vec::new();
     let mut refused = Some(refused);
     let mut has_warned = false;
-    let mut retry_after = |fault: &Fault| {
+    let mut retry_after = |failure: &SyscallError| {
         if !mem::replace(&mut has_warned, true) {
-            log_warn!(SystemError, "{fault}; trying again");
+            log_warn!(SystemError, "{failure}; trying again");
         }
         thread::sleep(TICK);
     };
@@ -98,7 +98,7 @@ pub(super) fn kill_all(
         let mut children_left = match children() {
             Ok(children) => children,
             Err(error) => {
-                retry_after(&Fault::new("cannot list the processes of the command", error));
+                retry_after(&SyscallError::new("cannot list the processes of the command", error));
                 // Collect those that have ended. Without children, the next search needs no `/proc`.
                 if excluded.is_empty()
                     && let Ok(Some((pid, WaitStatus::Ended(status)))) = sys::wait(None, flags)
@@ -135,7 +135,7 @@ pub(super) fn kill_all(
             match sys::wait(Some(pid), wait_flags) {
                 Ok(Some((pid, WaitStatus::Ended(status)))) => ended(pid, status),
                 Ok(_) | Err(Errno::EINTR | Errno::ECHILD) => {}
-                Err(errno) => retry_after(&Fault::new("cannot wait for the processes of the command", errno)),
+                Err(errno) => retry_after(&SyscallError::new("cannot wait for the processes of the command", errno)),
             }
         }
     }

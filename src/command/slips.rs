@@ -36,7 +36,7 @@ pub(super) fn show_once(
         return Ok(ControlFlow::Continue(()));
     }
     let key = key.clone();
-    match wait::look(store, limit, events, move |store| raise_marks(&slips, &key, store))? {
+    match wait::read(store, limit, events, move |store| raise_marks(&slips, &key, store))? {
         Answer::Found(new) => new.iter().for_each(print),
         Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
         // The time is over, so the next run warns.

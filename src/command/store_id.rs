@@ -129,7 +129,7 @@ pub(super) fn open_to_wait(
     if settings.store.value.has_plugin() {
         // The time of the plug-in says nothing about the store, so the limit does not learn it.
         if let Answer::Signal(signal) =
-            wait::look(&store, &mut { *limit }, events, |store| store.connections().log_in())?
+            wait::read(&store, &mut { *limit }, events, |store| store.connections().log_in())?
         {
             store.close();
             return Ok(ControlFlow::Break(signal));
@@ -137,7 +137,7 @@ pub(super) fn open_to_wait(
     }
     if let Some(wanted) = &settings.store_id {
         let beside = key.cloned();
-        match wait::look(&store, limit, events, move |store| Found::read(store, beside.as_ref()))? {
+        match wait::read(&store, limit, events, move |store| Found::read(store, beside.as_ref()))? {
             Answer::Found(found) => found.check(&*store, wanted)?,
             Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
             _ => check(settings, &*store, key)?,

@@ -60,16 +60,16 @@ pub enum Status {
 
 /// A failed system call that dlock needs to guard a command: the step, and the cause.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Fault(String);
+pub(crate) struct SyscallError(String);
 
-impl Fault {
-    /// Creates a fault from the words for a step, such as "cannot set a timer", and its error.
+impl SyscallError {
+    /// Creates an error from the words for a step, such as "cannot set a timer", and its cause.
     pub(crate) fn new(step: &str, error: impl Into<io::Error>) -> Self {
         Self(format!("{step}: {}", sys::words(&error.into())))
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for SyscallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

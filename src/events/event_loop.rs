@@ -13,7 +13,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::event::{Event, Fault};
+use crate::event::{Event, SyscallError};
 use crate::signal::{self, PendingSignal, SignalReader};
 use crate::timer::{TICK, Timer};
 
@@ -115,12 +115,12 @@ impl EventLoop {
     /// If the kernel refuses the timer or `poll`, this warns once and checks at short intervals instead.
     pub fn wait(&mut self, others: &[(BorrowedFd, PollFlags)], until: Option<BootInstant>) -> Woken {
         loop {
-            let fault = match self.try_wait(others, until) {
+            let failure = match self.try_wait(others, until) {
                 Ok(woken) => return woken,
-                Err(fault) => fault,
+                Err(failure) => failure,
             };
             if !std::mem::replace(&mut self.has_warned, true) {
-                log_warn!(SystemError, "{fault}; checking every {} ms instead", TICK.as_millis());
+                log_warn!(SystemError, "{failure}; checking every {} ms instead", TICK.as_millis());
             }
             if let Some(event) = self.tick() {
                 return Woken::Event(event);
@@ -134,12 +134,12 @@ impl EventLoop {
         }
     }
 
-    /// Does the same as [`EventLoop::wait`], but returns the fault if the kernel refuses the timer or `poll`.
+    /// Does the same as [`EventLoop::wait`], but returns the failure if the kernel refuses the timer or `poll`.
     pub(crate) fn try_wait(
         &mut self,
         others: &[(BorrowedFd, PollFlags)],
         until: Option<BootInstant>,
-    ) -> Result<Woken, Fault> {
+    ) -> Result<Woken, SyscallError> {
         loop {
             let next = self.run_postponed();
             match self.wait_until(others, until.into_iter().chain(next).min())? {
@@ -170,9 +170,13 @@ impl EventLoop {
         self.postponed.iter().map(|(at, _)| *at).min()
     }
 
-    fn wait_until(&mut self, others: &[(BorrowedFd, PollFlags)], until: Option<BootInstant>) -> Result<Woken, Fault> {
+    fn wait_until(
+        &mut self,
+        others: &[(BorrowedFd, PollFlags)],
+        until: Option<BootInstant>,
+    ) -> Result<Woken, SyscallError> {
         if until.is_some() {
-            self.timer.set(until).map_err(|errno| Fault::new("cannot set a timer", errno))?;
+            self.timer.set(until).map_err(|errno| SyscallError::new("cannot set a timer", errno))?;
         }
         let mut has_polled = false;
         loop {
@@ -184,7 +188,7 @@ impl EventLoop {
                 return Ok(Woken::Due);
             }
             let ready = self.poll(others, until.is_some(), PollTimeout::NONE);
-            let ready = ready.map_err(|errno| Fault::new("cannot wait for events", errno))?;
+            let ready = ready.map_err(|errno| SyscallError::new("cannot wait for events", errno))?;
             // What the bell announces is in the queue, and the number does not matter.
             let _ = self.sender.bell.read();
             self.queue_signals();

@@ -41,13 +41,13 @@ pub(super) struct Orphans {
     process: WatchedProcess,
     /// A descriptor of the process, for its exit status.
     handle: Option<OwnedFd>,
-    last_look: Option<Look>,
+    last_sample: Option<ProcessSample>,
     /// Children that began before this time are no orphans of this kind.
     since: BootInstant,
 }
 
 /// A process as the keeper has seen it.
-struct Look {
+struct ProcessSample {
     at: BootInstant,
     is_shell: bool,
     program: String,
@@ -57,7 +57,7 @@ struct Look {
     children: Vec<WatchedProcess>,
 }
 
-impl Look {
+impl ProcessSample {
     /// Returns `None` if the process is hidden or ends.
     fn at(process: WatchedProcess, at: BootInstant) -> Option<Self> {
         Some(Self {
@@ -75,32 +75,32 @@ impl Look {
 
 impl Orphans {
     pub(super) fn of(process: WatchedProcess) -> Self {
-        Self { process, handle: process.open(), last_look: None, since: BootInstant::now() }
+        Self { process, handle: process.open(), last_sample: None, since: BootInstant::now() }
     }
 
     /// Looks at the process. `is_complete` is whether the caller has seen what it waits for, after the time `began`.
     pub(super) fn look(&mut self, began: BootInstant, is_complete: bool) {
-        let Some(look) = Look::at(self.process, began) else { return };
+        let Some(sample) = ProcessSample::at(self.process, began) else { return };
         // A shell does not poll, so the children for which it does not wait are background work. The exception is a trap that
         // runs `dlock release` beside a command. Until that child has loaded dlock, it looks like a copy of the shell.
         let own_program = WatchedProcess::find(Pid::this()).and_then(program_file);
         let may_release = |child: &WatchedProcess| is_fork(*child, self.process) || program_file(*child) == own_program;
-        if look.is_shell && is_complete && !look.children.last().is_some_and(may_release) {
+        if sample.is_shell && is_complete && !sample.children.last().is_some_and(may_release) {
             self.since = began;
         }
-        self.last_look = Some(look);
+        self.last_sample = Some(sample);
     }
 
     /// Returns how the process has ended.
     pub(super) fn ending(&self) -> Ending {
         let status = self.process.wait_status(self.handle.as_ref());
-        let (Some(status), Some(look)) = (status, &self.last_look) else { return Ending::Unknown };
+        let (Some(status), Some(sample)) = (status, &self.last_sample) else { return Ending::Unknown };
         match libc::WEXITSTATUS(status) {
             _ if libc::WIFSIGNALED(status) => Ending::Signal,
             // zsh answers SIGHUP with this code at once.
-            1 if look.program == "zsh" => Ending::Exit,
-            _ if look.is_shell && tells_of_signal(status) => Ending::ExitAfterSignal,
-            _ if look.is_shell => Ending::EndOfScript,
+            1 if sample.program == "zsh" => Ending::Exit,
+            _ if sample.is_shell && tells_of_signal(status) => Ending::ExitAfterSignal,
+            _ if sample.is_shell => Ending::EndOfScript,
             _ if tells_of_signal(status) => Ending::Signal,
             _ => Ending::Exit,
         }
@@ -108,21 +108,21 @@ impl Orphans {
 
     /// Returns the orphans of the process, which has ended. Daemons with a session of their own are left out.
     pub(super) fn find(&self) -> Vec<WatchedProcess> {
-        let Some(look) = &self.last_look else { return Vec::new() };
-        let is_in_group = |process: &WatchedProcess| getpgid(Some(process.pid())) == Ok(look.group);
+        let Some(sample) = &self.last_sample else { return Vec::new() };
+        let is_in_group = |process: &WatchedProcess| getpgid(Some(process.pid())) == Ok(sample.group);
         // The orphans have got the same parent as the keeper. If that is in the group, it has children of its own there,
         // which may be waiting for the key.
         let new_parent = WatchedProcess::find(getppid()).filter(|parent| !is_in_group(parent));
         // timeout(1) makes a group of its own.
         let is_timeout = |process: &WatchedProcess| program_file(*process).is_some_and(|name| name == "timeout");
         let unseen = new_parent.into_iter().flat_map(WatchedProcess::children).filter(|orphan| {
-            orphan.is_younger_than(look.at)
+            orphan.is_younger_than(sample.at)
                 && (is_in_group(orphan) || is_timeout(orphan))
-                && !look.children.contains(orphan)
+                && !sample.children.contains(orphan)
         });
-        let mut orphans: Vec<_> = look.children.iter().copied().chain(unseen).collect();
+        let mut orphans: Vec<_> = sample.children.iter().copied().chain(unseen).collect();
         orphans.retain(|orphan| orphan.is_younger_than(self.since) && !self.is_daemon(*orphan));
-        if !look.is_shell {
+        if !sample.is_shell {
             return orphans;
         }
         let pipeline = last_pipeline(&orphans);
@@ -131,19 +131,19 @@ impl Orphans {
 
     /// Returns whether several commands are a pipeline that was started with `&`. bash leaves it the stdin of the script.
     pub(super) fn is_background_pipeline(&self, pipeline: &[WatchedProcess]) -> bool {
-        let shows_jobs = self.last_look.as_ref().is_some_and(|look| !look.ignores_terminal);
+        let shows_jobs = self.last_sample.as_ref().is_some_and(|sample| !sample.ignores_terminal);
         let mut processes = pipeline.iter().flat_map(|command| command.children().chain([*command]));
         shows_jobs && pipeline.len() > 1 && processes.all(|process| ignores_terminal(process) || process.has_ended())
     }
 
     /// Returns whether a descendant has left the session of the process.
     pub(super) fn is_daemon(&self, descendant: WatchedProcess) -> bool {
-        self.last_look.as_ref().is_some_and(|look| getsid(Some(descendant.pid())) != Ok(look.session))
+        self.last_sample.as_ref().is_some_and(|sample| getsid(Some(descendant.pid())) != Ok(sample.session))
     }
 
     /// Returns whether a child of a shell has begun since the last complete look, and is known to be no job of `&`.
     pub(super) fn is_new_command(&self, child: WatchedProcess) -> bool {
-        let shows_jobs = self.last_look.as_ref().is_some_and(|look| look.is_shell && !look.ignores_terminal);
+        let shows_jobs = self.last_sample.as_ref().is_some_and(|sample| sample.is_shell && !sample.ignores_terminal);
         shows_jobs
             && child.is_younger_than(self.since)
             && !ignores_terminal(child)
@@ -158,6 +158,6 @@ impl Orphans {
 
     /// Returns whether a child was started with `&`. A job shows that only from its first sleep on.
     pub(super) fn is_background_job(&self, orphan: WatchedProcess) -> bool {
-        has_marks_of_job(orphan) && self.last_look.as_ref().is_some_and(|look| !look.ignores_terminal)
+        has_marks_of_job(orphan) && self.last_sample.as_ref().is_some_and(|sample| !sample.ignores_terminal)
     }
 }

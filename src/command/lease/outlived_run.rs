@@ -45,7 +45,7 @@ impl Fate {
             return Ok(ControlFlow::Continue(Self::Held));
         }
         let key = key.clone();
-        Ok(match wait::look(store, limit, events, move |store| Self::read(store, &key, lease))? {
+        Ok(match wait::read(store, limit, events, move |store| Self::read(store, &key, lease))? {
             Answer::Found(fate) => ControlFlow::Continue(fate),
             Answer::Signal(signal) => ControlFlow::Break(signal),
             _ => ControlFlow::Continue(Self::Held),

@@ -74,7 +74,7 @@ pub(in crate::command) fn restrict(
         }
         Ok(Reach::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
     };
-    match wait::look(store, limit, events, reach)? {
+    match wait::read(store, limit, events, reach)? {
         Answer::Found(Reach::Holders(since)) => options.details.terms.spares_since = since,
         Answer::Found(Reach::Nothing) => withdraw(options),
         Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),

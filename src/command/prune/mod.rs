@@ -28,13 +28,13 @@ use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
 
 /// What changes in the record of an old key if a run asks for it, or if a user pauses or resumes it.
 #[derive(PartialEq, Eq)]
-struct Trace {
+struct LastActivity {
     fence: Fence,
     last_use: Timestamp,
     last_intervention: Option<Timestamp>,
 }
 
-impl Trace {
+impl LastActivity {
     fn of(record: &Record) -> Self {
         let last_intervention = record.interventions.last().map(|event| event.at);
         Self { fence: record.fence, last_use: record.last_use(), last_intervention }
@@ -74,7 +74,7 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
     let deleted = if prune.dry_run {
         old.into_iter().map(|(key, _)| key).collect()
     } else {
-        let last_use = old.iter().map(|(_, trace)| trace.last_use).max();
+        let last_use = old.iter().map(|(_, activity)| activity.last_use).max();
         clock::sleep(last_use.map(|at| at.after(least_age).since(store.now())).unwrap_or_default().min(least_age));
         pruning.delete(old)
     };
@@ -96,11 +96,11 @@ fn warn_of_unit(text: &str) {
 
 impl Pruning<'_> {
     /// Returns the old keys, and counts the others.
-    fn find(&mut self, patterns: &[String]) -> Result<Vec<(Key, Trace)>, StoreError> {
+    fn find(&mut self, patterns: &[String]) -> Result<Vec<(Key, LastActivity)>, StoreError> {
         let Self { settings, store, rule, .. } = *self;
         let keep_if_old = |record: Record| match rule.reason_to_spare(&record, store.now()) {
             _ if record.key == Key::pauses() => None,
-            None => Some((record.key.clone(), Trace::of(&record))),
+            None => Some((record.key.clone(), LastActivity::of(&record))),
             Some(reason) => {
                 self.spared.add(reason);
                 None
@@ -113,8 +113,8 @@ impl Pruning<'_> {
         }
         // The list comes after the records, so it has each pause that one of them was taken out of.
         let pauses = super::retry(settings, store, || pauses::list(store))?;
-        for (_, trace) in old.extract_if(.., |(key, _)| pauses.iter().any(|pause| matches(&pause.pattern, key))) {
-            self.spared.add(if trace.last_intervention.is_some() { Reason::Resumed } else { Reason::Paused });
+        for (_, activity) in old.extract_if(.., |(key, _)| pauses.iter().any(|pause| matches(&pause.pattern, key))) {
+            self.spared.add(if activity.last_intervention.is_some() { Reason::Resumed } else { Reason::Paused });
         }
         self.error = gaps.missing();
         if old.is_empty() && self.spared.is_empty() && self.error.is_none() {
@@ -133,15 +133,16 @@ impl Pruning<'_> {
     }
 
     /// Deletes the keys that are still unused, and returns them.
-    fn delete(&mut self, old: Vec<(Key, Trace)>) -> Vec<Key> {
+    fn delete(&mut self, old: Vec<(Key, LastActivity)>) -> Vec<Key> {
         let Self { settings, store, rule, .. } = *self;
         let refusal: OnceLock<StoreError> = OnceLock::new();
-        let delete = |key: &Key, trace: &Trace| {
+        let delete = |key: &Key, activity: &LastActivity| {
             if let Some(refusal) = refusal.get() {
                 return Err(refusal.clone());
             }
-            let is_unused =
-                |record: &Record| Trace::of(record) == *trace && rule.reason_to_spare(record, store.now()).is_none();
+            let is_unused = |record: &Record| {
+                LastActivity::of(record) == *activity && rule.reason_to_spare(record, store.now()).is_none()
+            };
             store.delete_if(key, &is_unused).map_err(|error| match error.kind() {
                 // The server would refuse all other keys, too.
                 ErrorKind::Refused => refusal.get_or_init(|| error).clone(),

@@ -63,7 +63,7 @@ impl Run<'_> {
         let read = move |store: &dyn Store| store.inspect_head(&key);
         let Supervision { limit, events, .. } = &mut self.supervision;
         let store = &*self.store;
-        let record = match wait::look(&self.store, limit, events, read.clone())? {
+        let record = match wait::read(&self.store, limit, events, read.clone())? {
             Answer::Found(record) => record,
             Answer::Signal(signal) => return Err(self.report.end_by(signal)),
             _ if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store))?,

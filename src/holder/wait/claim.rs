@@ -44,7 +44,7 @@ enum Phase {
     /// Request the key.
     Queue,
     /// Read whether the client can join this lease of its owner.
-    Look(LeaseId),
+    Inspect(LeaseId),
     /// Add a level to the lease of this holder.
     Enter(Box<Holder>),
     /// Release that level.
@@ -138,7 +138,7 @@ impl Claim {
                 self.requester.take_back(until.left());
                 // The next read may find a better reason than a busy key.
                 let is_first_miss = !mem::replace(&mut self.has_missed, true);
-                self.phase = Phase::Look(holder.lease);
+                self.phase = Phase::Inspect(holder.lease);
                 return Ok(if is_first_miss { Attempt::Again } else { self.wait_for(*holder) });
             }
             (Decision::Refused(refusal), _) => Answer::Refused(self.requester.key.clone(), refusal),
@@ -146,7 +146,7 @@ impl Claim {
             (Decision::Obstructed(Obstacle::Owned(holder)), _)
                 if self.joining == Joining::Enter && holder.levels.len() > 1 =>
             {
-                self.phase = Phase::Look(holder.lease);
+                self.phase = Phase::Inspect(holder.lease);
                 return Ok(Attempt::Again);
             }
             (Decision::Obstructed(Obstacle::Owned(holder)), _) => return self.join(holder),
@@ -162,7 +162,7 @@ impl Claim {
     }
 
     /// Reads the record, and goes on with the lease of the owner if that still has it.
-    fn look(&mut self, lease: LeaseId) -> Result<Attempt, StoreError> {
+    fn inspect(&mut self, lease: LeaseId) -> Result<Attempt, StoreError> {
         let key = &self.requester.key;
         let record = self.store().inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
         let owner = self.terms.owner.as_deref().unwrap_or_default();
@@ -202,7 +202,7 @@ impl Claim {
 
     /// Waits until the client can join the lease of its owner, or until that has ended.
     fn wait_for(&mut self, holder: Holder) -> Attempt {
-        self.phase = Phase::Look(holder.lease);
+        self.phase = Phase::Inspect(holder.lease);
         self.has_missed = false;
         Attempt::Taken(self.taken(vec![holder], 0))
     }
@@ -232,7 +232,7 @@ impl Goal for Claim {
 
     fn level(&self) -> Option<(&Key, LevelId)> {
         match self.phase {
-            Phase::Look(_) => None,
+            Phase::Inspect(_) => None,
             _ => Some((&self.requester.key, self.requester.request.level)),
         }
     }
@@ -240,7 +240,7 @@ impl Goal for Claim {
     fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
         match &self.phase {
             Phase::Queue | Phase::Enter(_) => self.request(timeout),
-            Phase::Look(lease) => self.look(*lease),
+            Phase::Inspect(lease) => self.inspect(*lease),
             Phase::Leave(holder) => {
                 self.store().release(&self.requester.key, self.requester.request.level, None, timeout)?;
                 self.phase = Phase::TakeOver(holder.clone());

@@ -79,13 +79,13 @@ impl<F> Ended<F> {
             End::GaveUp | End::Answered => {
                 let began = BootInstant::now();
                 let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
-                let last_look = lock(&self.wait).last_look.take();
-                if last_look.is_none() && limit.needs_fresh_answer(taken_at, began) {
+                let last_read = lock(&self.wait).last_read.take();
+                if last_read.is_none() && limit.needs_fresh_answer(taken_at, began) {
                     check_alive(&store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
                 }
                 let Some((key, released)) = left else { return Ok(Answer::Busy(taken)) };
                 let is_slow = BootInstant::now().since(began) > QUICK_RELEASE;
-                let seen = match (released, last_look) {
+                let seen = match (released, last_read) {
                     (Err(error), _) if !error.is_temporary() => Err(error),
                     (_, Some(seen)) if is_slow => Ok(seen),
                     (released, _) => released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key))),

@@ -5,11 +5,11 @@
 
 mod claim;
 mod ended;
-mod last_look;
+mod last_read;
 mod limit;
-mod look;
 mod pool_claim;
 mod pool_watch;
+mod read;
 mod requester;
 mod state;
 
@@ -22,9 +22,9 @@ use nix::sys::signal::Signal;
 pub(crate) use self::claim::{Claim, Joining};
 pub(crate) use self::ended::Ended;
 pub(crate) use self::limit::WaitLimit;
-pub(crate) use self::look::look;
 pub(crate) use self::pool_claim::PoolClaim;
 pub(crate) use self::pool_watch::{Reopen, relief};
+pub(crate) use self::read::read;
 use self::state::News;
 pub(crate) use self::state::{End, State, Step};
 use super::{Lease, LeaseSet, WaitProgress};
@@ -137,8 +137,8 @@ pub(crate) struct Wait<F = Infallible> {
     has_asked: bool,
     taken: Vec<TakenKey>,
     taken_at: BootInstant,
-    /// What [`last_look`] has found.
-    last_look: Option<TakenKey>,
+    /// What [`last_read`] has found.
+    last_read: Option<TakenKey>,
     answer: Option<Answer<F>>,
     /// When `-v` has last shown the error that goes on.
     logged_at: Option<BootInstant>,
@@ -170,7 +170,7 @@ impl<F> Wait<F> {
             has_asked: false,
             taken: Vec::new(),
             taken_at: BootInstant::now(),
-            last_look: None,
+            last_read: None,
             answer: None,
             logged_at: None,
         };
@@ -270,7 +270,7 @@ fn await_end<F: Send + 'static>(
     start_progress: StartProgress,
 ) -> End {
     let mut progress: Option<Box<dyn WaitProgress>> = None;
-    let mut will_look = false;
+    let mut will_read = false;
     loop {
         let (mut wait, now) = (lock(shared), BootInstant::now());
         wait.state.tick(now);
@@ -293,7 +293,7 @@ fn await_end<F: Send + 'static>(
             continue;
         }
         drop(wait);
-        will_look = will_look || last_look::schedule(shared);
+        will_read = will_read || last_read::schedule(shared);
         let signal = match events.wait(&stdio.connected(), due) {
             Woken::Event(Event::Signal(signal)) => signal,
             Woken::Event(event) => {

@@ -19,13 +19,13 @@ const MAPPING_WEIGHT: usize = 2;
 
 /// Why a text cannot be used.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum YamlError {
     /// The line with this number is invalid. The parser's message may repeat a secret.
     Invalid(usize),
     TooLarge(TooLarge),
 }
 
-impl From<TooLarge> for Fault {
+impl From<TooLarge> for YamlError {
     fn from(error: TooLarge) -> Self {
         Self::TooLarge(error)
     }
@@ -49,7 +49,7 @@ struct Reader<'a> {
 
 impl Document {
     /// Parses a text.
-    pub(super) fn parse(text: &str) -> Result<Self, Fault> {
+    pub(super) fn parse(text: &str) -> Result<Self, YamlError> {
         // The parser keeps all tokens up to a closing bracket before it returns the first one.
         Budget::for_settings().spend_on_settings(text.bytes().filter(|byte| INDICATORS.contains(byte)).count(), 0)?;
         // The parser refuses tabs that indent JSON, or that follow a colon.
@@ -88,15 +88,15 @@ impl Document {
 }
 
 impl Reader<'_> {
-    fn next(&mut self) -> Result<(Event, usize), Fault> {
-        let (event, marker) = self.parser.next_token().map_err(|error| Fault::Invalid(error.marker().line()))?;
+    fn next(&mut self) -> Result<(Event, usize), YamlError> {
+        let (event, marker) = self.parser.next_token().map_err(|error| YamlError::Invalid(error.marker().line()))?;
         Ok((event, marker.line()))
     }
 
     /// Reads the value that begins with this event.
-    fn value(&mut self, (event, line): (Event, usize), pointer: &str) -> Result<Value, Fault> {
+    fn value(&mut self, (event, line): (Event, usize), pointer: &str) -> Result<Value, YamlError> {
         if pointer.matches('/').count() > MAX_DEPTH {
-            return Err(Fault::Invalid(line));
+            return Err(YamlError::Invalid(line));
         }
         let before = self.budget.used();
         let length = if let Event::Scalar(text, ..) = &event { text.len() } else { 0 };
@@ -105,7 +105,7 @@ impl Reader<'_> {
         self.lines.entry(pointer.into()).or_insert(line);
         let (value, anchor) = match event {
             Event::Alias(anchor) => {
-                let (value, size) = self.anchors.get(&anchor).ok_or(Fault::Invalid(line))?;
+                let (value, size) = self.anchors.get(&anchor).ok_or(YamlError::Invalid(line))?;
                 self.budget.spend(*size)?;
                 return Ok(value.clone());
             }
@@ -113,7 +113,7 @@ impl Reader<'_> {
             Event::Scalar(text, _, anchor, _) => (text.into(), anchor),
             Event::SequenceStart(anchor, _) => (self.sequence(pointer)?, anchor),
             Event::MappingStart(anchor, _) => (self.mapping(pointer)?, anchor),
-            _ => return Err(Fault::Invalid(line)),
+            _ => return Err(YamlError::Invalid(line)),
         };
         if anchor > 0 {
             let size = self.budget.used() - before;
@@ -123,7 +123,7 @@ impl Reader<'_> {
         Ok(value)
     }
 
-    fn sequence(&mut self, pointer: &str) -> Result<Value, Fault> {
+    fn sequence(&mut self, pointer: &str) -> Result<Value, YamlError> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
@@ -134,14 +134,14 @@ impl Reader<'_> {
     }
 
     /// Reads a mapping. For `kubectl` the last value of a key counts, also if that comes from a merge with `<<`.
-    fn mapping(&mut self, pointer: &str) -> Result<Value, Fault> {
+    fn mapping(&mut self, pointer: &str) -> Result<Value, YamlError> {
         self.budget.spend_on_settings(MAPPING_WEIGHT, 0)?;
         let mut map = Map::new();
         loop {
             let (name, line) = match self.next()? {
                 (Event::MappingEnd, _) => return Ok(map.into()),
                 (Event::Scalar(name, ..), line) => (name, line),
-                (_, line) => return Err(Fault::Invalid(line)),
+                (_, line) => return Err(YamlError::Invalid(line)),
             };
             let inner = format!("{pointer}/{name}");
             self.lines.insert(inner.clone(), line);
@@ -151,11 +151,11 @@ impl Reader<'_> {
                 // Of several mappings in one merge, the first one counts.
                 ("<<", Value::Array(all)) => {
                     for merged in all.into_iter().rev() {
-                        let Value::Object(merged) = merged else { return Err(Fault::Invalid(line)) };
+                        let Value::Object(merged) = merged else { return Err(YamlError::Invalid(line)) };
                         map.extend(merged);
                     }
                 }
-                ("<<", _) => return Err(Fault::Invalid(line)),
+                ("<<", _) => return Err(YamlError::Invalid(line)),
                 (_, value) => drop(map.insert(name, value)),
             }
         }

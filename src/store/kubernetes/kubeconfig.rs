@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
-use super::document::{Document, Fault};
+use super::document::{Document, YamlError};
 use super::plugin::Plugin;
 use super::source::Namespace;
 use crate::secret::Secret;
@@ -112,9 +112,9 @@ impl Files {
             }
             // It has no writer, but is often named to mean an empty file.
             let text = if path == Path::new("/dev/null") { String::new() } else { read_text(path)? };
-            let invalid = |fault| match fault {
-                Fault::Invalid(line) => format!("line {line} of '{}' is not valid YAML", path.display()),
-                Fault::TooLarge(why) => {
+            let invalid = |error| match error {
+                YamlError::Invalid(line) => format!("line {line} of '{}' is not valid YAML", path.display()),
+                YamlError::TooLarge(why) => {
                     format!("'{}' {why}; name a kubeconfig with fewer entries and aliases", path.display())
                 }
             };

@@ -18,7 +18,7 @@ pub(super) struct Entry {
 pub(super) type Section = BTreeMap<String, Entry>;
 
 /// Why a text cannot be used.
-pub(super) enum Fault {
+pub(super) enum IniError {
     /// A line is wrong. The problem does not repeat the line, which may have a secret.
     Syntax {
         line: usize,
@@ -28,16 +28,16 @@ pub(super) enum Fault {
 }
 
 /// Returns the sections in their order, each with the entries of `[DEFAULT]`.
-pub(super) fn parse(text: &str) -> Result<Vec<(String, Section)>, Fault> {
+pub(super) fn parse(text: &str) -> Result<Vec<(String, Section)>, IniError> {
     let mut sections: Vec<(String, Section)> = Vec::new();
     let mut indexes: HashMap<String, usize> = HashMap::new();
     let mut budget = Budget::for_settings();
-    let mut spend = |count, bytes| budget.spend_on_settings(count, bytes).map_err(Fault::TooLarge);
+    let mut spend = |count, bytes| budget.spend_on_settings(count, bytes).map_err(IniError::TooLarge);
     let mut current = None;
     // The last key and its indentation. A line that is indented further continues its value.
     let mut last: Option<(String, usize)> = None;
     for (line, whole) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
-        let error = |problem| Fault::Syntax { line, problem };
+        let error = |problem| IniError::Syntax { line, problem };
         let text = whole.trim();
         if text.is_empty() || text.starts_with(['#', ';']) {
             continue;

@@ -151,9 +151,9 @@ pub(super) fn read_sections(path: &Path) -> Result<Vec<(String, Section)>, Strin
     let unreadable = |why: &str| format!("cannot read '{}': {why}", path.display());
     let text =
         user_file::read(path, 16).map_err(|error| unreadable(&sys::words(&error)))?.text().map_err(unreadable)?;
-    let sections = ini::parse(&text).map_err(|fault| match fault {
-        ini::Fault::Syntax { line, problem } => format!("{}: {problem}", place(line)),
-        ini::Fault::TooLarge(why) => format!("'{}' {why}; name a file with fewer settings", path.display()),
+    let sections = ini::parse(&text).map_err(|error| match error {
+        ini::IniError::Syntax { line, problem } => format!("{}: {problem}", place(line)),
+        ini::IniError::TooLarge(why) => format!("'{}' {why}; name a file with fewer settings", path.display()),
     })?;
     let with_places = |section: ini::Section| {
         let settings = section.into_iter().map(|(key, it)| (key, Setting { value: it.text, from: place(it.line) }));

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A fault that occurs once.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fault {
+enum InjectedFault {
     MalformedRecord,
     MalformedReply,
     UnreadableQueue,
@@ -31,27 +31,27 @@ enum Fault {
 struct Scripted {
     client: Client<Connection, ()>,
     has_overflow: bool,
-    fault: Mutex<Option<Fault>>,
+    fault: Mutex<Option<InjectedFault>>,
     calls: Mutex<Vec<&'static str>>,
 }
 
 impl Scripted {
-    fn new(fault: Option<Fault>) -> Self {
+    fn new(fault: Option<InjectedFault>) -> Self {
         Self {
             client: Client::new("scripted:".into(), "scripted".into(), true, TIMEOUT),
-            has_overflow: fault == Some(Fault::UnreadableQueue),
+            has_overflow: fault == Some(InjectedFault::UnreadableQueue),
             fault: Mutex::new(fault),
             calls: Mutex::default(),
         }
     }
 
     /// Returns whether this fault occurs now.
-    fn has(&self, fault: Fault) -> bool {
+    fn has(&self, fault: InjectedFault) -> bool {
         lock(&self.fault).take_if(|next| *next == fault).is_some()
     }
 
     /// Returns an error of the server if this fault occurs now.
-    fn fail_on(&self, fault: Fault) -> Result<(), RequestError> {
+    fn fail_on(&self, fault: InjectedFault) -> Result<(), RequestError> {
         if self.has(fault) { Err(RequestError::Protocol) } else { Ok(()) }
     }
 
@@ -107,8 +107,8 @@ impl Server for Scripted {
 
     fn read(&self, _: &mut Connection, key: &Key, _: BootInstant) -> Read<Self> {
         lock(&self.calls).push("read");
-        self.fail_on(Fault::MalformedReply)?;
-        if self.has(Fault::MalformedRecord) {
+        self.fail_on(InjectedFault::MalformedReply)?;
+        if self.has(InjectedFault::MalformedRecord) {
             return Err(RequestError::Invalid("it is no record".into()));
         }
         let (mut record, now) = (Record::new(key.clone()), Timestamp::default());
@@ -149,8 +149,8 @@ impl Server for Scripted {
 
 impl Transactions for Scripted {
     fn admit_waiter(&self, _: &mut Connection, _: BootInstant) -> Result<Admission<Self>, RequestError> {
-        self.fail_on(Fault::FailedAdmission)?;
-        Ok(if self.has(Fault::EndedSession) { Admission::SessionEnded } else { Admission::Granted })
+        self.fail_on(InjectedFault::FailedAdmission)?;
+        Ok(if self.has(InjectedFault::EndedSession) { Admission::SessionEnded } else { Admission::Granted })
     }
 }
 
@@ -162,7 +162,7 @@ impl Waits for Scripted {
     }
 
     fn subscribe(&self, _: &mut Connection, _: &str, _: &Wait<'_>, _: BootInstant) -> Result<(), RequestError> {
-        self.fail_on(Fault::FailedSubscription)
+        self.fail_on(InjectedFault::FailedSubscription)
     }
 }
 
@@ -176,7 +176,7 @@ impl Overflow for Scripted {
         _: Option<&str>,
         _: BootInstant,
     ) -> Result<Vec<Entry>, RequestError> {
-        self.fail_on(Fault::UnreadableQueue).map(|()| Vec::new())
+        self.fail_on(InjectedFault::UnreadableQueue).map(|()| Vec::new())
     }
 }
 
@@ -194,13 +194,14 @@ fn request(number: u8) -> AcquireRequest {
 
 #[test]
 fn a_malformed_reply_fails_the_read_of_all_keys_and_names_its_server() {
-    let error = Scripted::new(Some(Fault::MalformedReply)).read_all(&[key("a"), key("b")]).expect_err("it fails");
+    let error =
+        Scripted::new(Some(InjectedFault::MalformedReply)).read_all(&[key("a"), key("b")]).expect_err("it fails");
     assert!(error.message().starts_with("memory at ") && !error.maybe_done, "{error:?}");
 }
 
 #[test]
 fn a_malformed_record_or_an_unreadable_queue_does_not_hide_other_keys() {
-    for fault in [Fault::MalformedRecord, Fault::UnreadableQueue] {
+    for fault in [InjectedFault::MalformedRecord, InjectedFault::UnreadableQueue] {
         let records = Scripted::new(Some(fault)).read_all(&[key("a"), key("b")]).expect("the server has answered");
         assert!(matches!(records[..], [Err(_), Ok(Some(_))]), "{records:?}");
     }
@@ -217,26 +218,26 @@ fn to_close_a_store_only_ends_the_waits_of_holders() {
 
 #[test]
 fn a_connection_is_closed_after_a_failed_subscription() {
-    let backend = Scripted::new(Some(Fault::FailedSubscription));
+    let backend = Scripted::new(Some(InjectedFault::FailedSubscription));
     backend.await_change(&key("k"), &WaitFor::Turn(lease(2)), Some(Duration::ZERO)).expect_err("it fails");
     assert!(!backend.has_idle_connection());
 }
 
 #[test]
 fn a_waiter_whose_session_has_ended_begins_again_before_it_writes() {
-    let backend = Scripted::new(Some(Fault::EndedSession));
+    let backend = Scripted::new(Some(InjectedFault::EndedSession));
     assert!(matches!(backend.request_key(), Ok(AcquireResult::Queued(_))));
     assert_eq!(*lock(&backend.calls), ["connect", "read", "connect", "read", "swap"]);
 }
 
 #[test]
 fn a_waiter_that_was_not_refused_keeps_its_connection() {
-    let backend = Scripted::new(Some(Fault::FailedAdmission));
+    let backend = Scripted::new(Some(InjectedFault::FailedAdmission));
     assert!(backend.request_key().is_err_and(|error| !error.maybe_done));
     assert!(backend.has_idle_connection());
 }
 
 #[test]
 fn a_failed_refill_without_a_transaction_may_have_left_an_entry() {
-    assert!(Scripted::new(Some(Fault::UnreadableQueue)).request_key().is_err_and(|error| error.maybe_done));
+    assert!(Scripted::new(Some(InjectedFault::UnreadableQueue)).request_key().is_err_and(|error| error.maybe_done));
 }

@@ -35,7 +35,7 @@ const READ_ATTEMPTS: u64 = 20;
 const PAGE_TIME: Duration = Duration::from_millis(250);
 
 /// The result of one attempt to read a key.
-enum Look {
+enum KeyRead {
     Found(Found),
     /// The directory had these names, but no head with its record. Another client has come between, or the key is damaged.
     Torn(Vec<String>),
@@ -105,9 +105,9 @@ fn read_named(share: &Share, name: &str, known: Option<Head>) -> Result<Found, S
     let path = share.path.join(name);
     let mut listings = BTreeSet::new();
     for attempt in 1..=READ_ATTEMPTS {
-        match look(&share.top, name, known).map_err(|errno| failure("read", &path, errno)) {
-            Ok(Look::Found(found)) => return Ok(found),
-            Ok(Look::Torn(names)) => drop(listings.insert(names)),
+        match read_once(&share.top, name, known).map_err(|errno| failure("read", &path, errno)) {
+            Ok(KeyRead::Found(found)) => return Ok(found),
+            Ok(KeyRead::Torn(names)) => drop(listings.insert(names)),
             Err(error) if error.kind() != ErrorKind::Untrusted => return Err(error),
             // The fault is only that of the key if the rest of the store works.
             Err(error) if attempt == READ_ATTEMPTS => return share.time().map(|_| Found::Unusable(error.words)),
@@ -126,14 +126,14 @@ fn read_named(share: &Share, name: &str, known: Option<Head>) -> Result<Found, S
     ))
 }
 
-fn look(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<Look> {
-    let nothing_if = |is_sure: bool| if is_sure { Look::Found(Found::Nothing) } else { Look::Torn(Vec::new()) };
+fn read_once(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<KeyRead> {
+    let nothing_if = |is_sure: bool| if is_sure { KeyRead::Found(Found::Nothing) } else { KeyRead::Torn(Vec::new()) };
     let Some(folder) = unless_gone(top.open(name))? else { return is_missing(top, name).map(nothing_if) };
     if let Some(stat) = unless_gone(fstat(&folder.fd))?
         && !top.rights.trusts(stat.st_uid, stat.st_gid)
     {
         let why = format!("'{name}' cannot be trusted with locks: it belongs to uid {}", stat.st_uid);
-        return Ok(Look::Found(Found::Unusable(why)));
+        return Ok(KeyRead::Found(Found::Unusable(why)));
     }
     let names = unless_gone(folder.list())?.unwrap_or_default();
     if names.is_empty() {
@@ -143,8 +143,8 @@ fn look(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<Look> {
     if deletion::has_begun(&names) {
         // Its client may have died.
         return match deletion::finish(top, name, &folder) {
-            Err(Errno::EISDIR) => Ok(Look::Found(Found::Unusable(deletion::subdirectory_problem(name)))),
-            finished => finished.map(|_| Look::Torn(Vec::new())),
+            Err(Errno::EISDIR) => Ok(KeyRead::Found(Found::Unusable(deletion::subdirectory_problem(name)))),
+            finished => finished.map(|_| KeyRead::Torn(Vec::new())),
         };
     }
     let found = match Head::among(&names) {
@@ -152,7 +152,7 @@ fn look(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<Look> {
         head if head == known => Some(Found::Known),
         Some(head) => unless_gone(folder.read(&head.name(RECORD)))?.map(|contents| Found::Record { head, contents }),
     };
-    Ok(found.map_or(Look::Torn(names), Look::Found))
+    Ok(found.map_or(KeyRead::Torn(names), KeyRead::Found))
 }
 
 /// Returns whether the server lacks a directory that this host has not found. Only an attempt to make it passes the cache.

@@ -29,7 +29,7 @@ pub(super) fn schedule<F: Send + 'static>(shared: &Arc<Mutex<Wait<F>>>) -> bool 
     // The slowest attempt has opened a connection, as this read has to.
     let due = end.before(took.min(MAX_LEAD));
     let (key, level, shared) = (key.clone(), *level, Arc::clone(shared));
-    let look = move || {
+    let read = move || {
         clock::sleep(due.left());
         let wait = lock(&shared);
         if wait.state.end(BootInstant::now()).is_some() {
@@ -42,11 +42,11 @@ pub(super) fn schedule<F: Send + 'static>(shared: &Arc<Mutex<Wait<F>>>) -> bool 
                 // The message counts the other waiters.
                 taken.waiting -=
                     taken.record.iter().flat_map(|record| &record.queue).filter(|it| it.lease == level).count();
-                lock(&shared).last_look = Some(taken);
+                lock(&shared).last_read = Some(taken);
             }
             Err(error) => log_info!(Retry, "{error}"),
         }
     };
     // Without the thread, only the names of the holders may be missing.
-    signal::spawn("last look", look).is_ok()
+    signal::spawn("last read", read).is_ok()
 }

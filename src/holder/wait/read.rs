@@ -10,22 +10,22 @@ use crate::model::{Key, LevelId};
 use crate::store::{Store, StoreError};
 
 /// Repeats `read` until the store answers it, as the first part of a wait with this `limit`.
-pub(crate) fn look<T: Send + 'static>(
+pub(crate) fn read<T: Send + 'static>(
     store: &Arc<dyn Store>,
     limit: &mut WaitLimit,
     events: &mut EventLoop,
     read: impl Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<Answer<T>, StoreError> {
-    let goal = Look { store: Arc::clone(store), read };
+    let goal = ReadGoal { store: Arc::clone(store), read };
     wait(goal, *limit, &mut LeaseSet::new(Arc::clone(store)), events, &|_, _| None)?.conclude(limit)
 }
 
-struct Look<R> {
+struct ReadGoal<R> {
     store: Arc<dyn Store>,
     read: R,
 }
 
-impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal for Look<R> {
+impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal for ReadGoal<R> {
     type Found = T;
 
     const STARTS_QUICKLY: bool = false;
