@@ -33,22 +33,22 @@ mod tests {
 
     use super::Secret;
 
-    struct Probe<T>(PhantomData<T>);
+    struct DisplayCheck<T>(PhantomData<T>);
 
     trait Otherwise {
         const IS_SHOWN: bool = false;
     }
 
-    impl<T> Otherwise for Probe<T> {}
+    impl<T> Otherwise for DisplayCheck<T> {}
 
     /// This constant takes precedence over that of the trait, where it exists.
-    impl<T: Display> Probe<T> {
+    impl<T: Display> DisplayCheck<T> {
         const IS_SHOWN: bool = true;
     }
 
     #[test]
     fn a_secret_cannot_be_formatted_as_text() {
-        const { assert!(Probe::<String>::IS_SHOWN && !Probe::<Secret>::IS_SHOWN) };
+        const { assert!(DisplayCheck::<String>::IS_SHOWN && !DisplayCheck::<Secret>::IS_SHOWN) };
         assert_eq!(format!("{:?}", Secret::new("x")), "(hidden)");
     }
 }

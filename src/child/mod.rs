@@ -156,7 +156,7 @@ impl Guardian {
         }
     }
 
-    /// Reaps orphans during the waits of `events`, if dlock is process 1. `kubectl exec` and probes leave some.
+    /// Reaps orphans during the waits of `events`, if dlock is process 1. `kubectl exec` and health checks leave some.
     pub(crate) fn reap_orphans(&self, events: &mut EventLoop) {
         if Pid::this().as_raw() != 1 {
             return;

@@ -1,8 +1,8 @@
 //! Decides when the attempts of a holder's request are sent, and when it gives up. It sends nothing itself.
 //!
 //! A client cannot tell a slow store from a dead connection. So an attempt stays open until the time of the request is
-//! over. When it is overdue, a probe begins beside it on a new connection, and a silent probe is replaced. So a request has
-//! one probe at most. The first answer counts.
+//! over. When it is overdue, a hedge begins beside it on a new connection, and a silent hedge is replaced. So a request has
+//! one hedge at most. The first answer counts.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 /// What a request does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It sends an attempt that stays open `until` then. A probe runs beside an open attempt.
+    /// It sends an attempt that stays open `until` then. A hedge runs beside an open attempt.
     Send {
         until: BootInstant,
-        is_probe: bool,
+        is_hedge: bool,
     },
     /// It waits for the result of an attempt, at most until this time.
     Wait(BootInstant),
@@ -72,14 +72,14 @@ impl Attempts {
         if now < due {
             return Step::Wait(due.min(end));
         }
-        let is_probe = self.has_open();
+        let is_hedge = self.has_open();
         // A lost race no longer shows that the store answers once a later attempt is overdue.
-        self.failures.take_if(|failures| is_probe && failures.kind == ErrorKind::Contended);
+        self.failures.take_if(|failures| is_hedge && failures.kind == ErrorKind::Contended);
         self.open += 1;
         let end = self.end(now).min(deadline);
-        let overdue = now.after(self.overdue_after(now.since(self.began), end.since(now), is_probe));
+        let overdue = now.after(self.overdue_after(now.since(self.began), end.since(now), is_hedge));
         self.due = Some(overdue);
-        Step::Send { until: if is_probe { overdue } else { end }, is_probe }
+        Step::Send { until: if is_hedge { overdue } else { end }, is_hedge }
     }
 
     /// Notes that an attempt has ended without an error of the store.
@@ -142,19 +142,19 @@ impl Attempts {
     }
 
     /// Returns after how long an attempt is overdue, if so much time is `spent` and `left`.
-    fn overdue_after(&self, spent: Duration, left: Duration, is_probe: bool) -> Duration {
+    fn overdue_after(&self, spent: Duration, left: Duration, is_hedge: bool) -> Duration {
         let RequestLimits { overdue, slow, is_urgent, failover_window, latency, .. } = self.limits;
-        if left < failover_window / 5 || is_probe && left <= failover_window {
+        if left < failover_window / 5 || is_hedge && left <= failover_window {
             return left;
         }
         let until_last = left.saturating_sub(self.limits.last_chance()).max(left / 2);
-        // A short probe must leave the time for a whole one.
-        let early_probe = spent.max(overdue);
-        if is_probe && is_urgent && early_probe < slow && early_probe + slow <= until_last {
-            return early_probe;
+        // A short hedge must leave the time for a whole one.
+        let early_hedge = spent.max(overdue);
+        if is_hedge && is_urgent && early_hedge < slow && early_hedge + slow <= until_last {
+            return early_hedge;
         }
-        // The attempt before the last probe takes the rest, rather than leaving a short time to yet another one.
-        let (patience, short) = if is_probe { (slow, slow / 2) } else { (overdue, failover_window) };
+        // The attempt before the last hedge takes the rest, rather than leaving a short time to yet another one.
+        let (patience, short) = if is_hedge { (slow, slow / 2) } else { (overdue, failover_window) };
         let overdue = if until_last < patience + short { until_last } else { patience };
         overdue.max(latency.min(left.saturating_sub(failover_window / 8)))
     }

@@ -19,13 +19,13 @@ const MIN_TTL: Duration = Duration::from_secs(3);
 pub(crate) struct RequestLimits {
     /// The time after which an attempt is overdue.
     pub(super) overdue: Duration,
-    /// The time that a slow store may need, and that a probe gets.
+    /// The time that a slow store may need, and that a hedge gets.
     pub(super) slow: Duration,
-    /// Whether early probes get less, because other runs wait for the request. Each gets as long as the request has lasted.
+    /// Whether early hedges get less, because other runs wait for the request. Each gets as long as the request has lasted.
     pub(super) is_urgent: bool,
     /// The time before the end from which a server that has just taken over has to answer.
     pub(super) failover_window: Duration,
-    /// How long a slow store usually takes. An earlier probe would only compete with the open attempt.
+    /// How long a slow store usually takes. An earlier hedge would only compete with the open attempt.
     pub(super) latency: Duration,
     /// How long after the end open attempts have to report their errors.
     pub(super) grace: Duration,

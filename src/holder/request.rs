@@ -77,8 +77,8 @@ impl Request<'_> {
         loop {
             let wake =
                 match attempts.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
-                    Step::Send { until, is_probe } => {
-                        if is_probe {
+                    Step::Send { until, is_hedge } => {
+                        if is_hedge {
                             self.log(&self.silence());
                             self.store.connections().doubt(true);
                         }

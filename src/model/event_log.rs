@@ -35,12 +35,12 @@ impl EventLog {
     /// Returns when an event took place: the last one for 0, and so on. Parses no other event.
     pub(crate) fn time_of_last(&self, index: usize) -> Option<Timestamp> {
         #[derive(Deserialize)]
-        struct Probe {
+        struct TimeOnly {
             at: Timestamp,
         }
         let Some(texts) = &self.texts else { return self.iter().nth_back(index).map(|event| event.at) };
         let text = texts.iter().nth_back(index)?;
-        serde_json::from_str(text.get()).ok().map(|probe: Probe| probe.at)
+        serde_json::from_str(text.get()).ok().map(|event: TimeOnly| event.at)
     }
 
     /// Returns the events, newest first. Parses only those that the caller takes.

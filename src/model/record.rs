@@ -204,13 +204,13 @@ impl Record {
     /// [`RecordError`] if the record has a newer layout, is invalid, or belongs to another key.
     pub fn decode(key: &Key, bytes: &[u8]) -> Result<Self, RecordError> {
         #[derive(Deserialize)]
-        struct Probe {
+        struct LayoutOnly {
             layout: u32,
         }
         let record: Result<Self, _> = serde_json::from_slice(bytes);
         let layout = match &record {
             Ok(record) => Some(record.layout),
-            Err(_) => serde_json::from_slice(bytes).ok().map(|probe: Probe| probe.layout),
+            Err(_) => serde_json::from_slice(bytes).ok().map(|record: LayoutOnly| record.layout),
         };
         match (layout, record) {
             (Some(layout), _) if layout > LAYOUT => Err(RecordError::Newer(layout)),

@@ -122,7 +122,7 @@ fn check_alive(
     doubt.map_or(Ok(()), |error| Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default())))
 }
 
-/// Reads a key within `timeout`. A probe follows soon, because a firewall may have forgotten the idle connections.
+/// Reads a key within `timeout`. A hedge follows soon, because a firewall may have forgotten the idle connections.
 fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
     let limits = RequestLimits { overdue: timeout / 4, slow: timeout, ..last_limits(timeout) };
     let (key, end) = (key.clone(), BootInstant::now().after(timeout));

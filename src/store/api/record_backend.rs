@@ -75,7 +75,7 @@ pub trait RecordBackend: Send + Sync {
     /// See [`Store::check_deletion`].
     #[doc(hidden)]
     #[expect(unused_variables, reason = "a backend of another crate may not know this")]
-    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
         Err(StoreError::cannot_delete(&self.describe()))
     }
 

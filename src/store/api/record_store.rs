@@ -187,8 +187,8 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.transact(key, None, None, |record, clock| record.forget(clock, state))
     }
 
-    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
-        self.0.check_deletion(probe_timeout)
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+        self.0.check_deletion(trial_timeout)
     }
 
     fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {

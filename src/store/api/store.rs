@@ -151,13 +151,13 @@ pub trait Store: Send + Sync {
         Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot forget keys", self.describe())))
     }
 
-    /// Checks that [`Store::delete_if`] is safe here. With a `probe_timeout`, it may try that on data of its own, and repeats
+    /// Checks that [`Store::delete_if`] is safe here. With a `trial_timeout`, it may try that on data of its own, and repeats
     /// each request for so long.
     ///
     /// Returns how long a key must have been unused, so that no later fencing token is lower than its last one.
     #[doc(hidden)]
     #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
         Err(StoreError::cannot_delete(&self.describe()))
     }
 

@@ -59,7 +59,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, Failure<Self>>;
 
     /// Tries whether the server obeys the condition of a deletion, if some do not. Repeats each request for `timeout`.
-    fn probe_deletion(&self, _timeout: Duration) -> Result<(), StoreError> {
+    fn verify_deletion(&self, _timeout: Duration) -> Result<(), StoreError> {
         Ok(())
     }
 
@@ -210,9 +210,9 @@ impl<B: Operations> RecordBackend for B {
     }
 
     /// Two clients may both have misread a coarse clock.
-    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
-        if let Some(timeout) = probe_timeout {
-            self.probe_deletion(timeout)?;
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+        if let Some(timeout) = trial_timeout {
+            self.verify_deletion(timeout)?;
         }
         Ok(QUIET_TIME + Remote::clock_grain(self) * 2)
     }

@@ -15,16 +15,16 @@ use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long a member may send nothing before it is asked whether it is alive.
-const PROBE_INTERVAL: Duration = Duration::from_secs(8);
+const PING_INTERVAL: Duration = Duration::from_secs(8);
 
 /// How long its answer may take.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An observer of the records in etcd.
 pub(super) struct EtcdObserver {
     stream: WatchConnection,
     /// A connection to the same member, to ask whether it is alive.
-    probe: Connection,
+    ping_connection: Connection,
     last_heard: BootInstant,
     address: Address,
 }
@@ -37,20 +37,20 @@ impl EtcdObserver {
             None => (address.keys_prefix(), Some(range_end(&address.keys_prefix()))),
         };
         let until = backend.until();
-        let (probe, now) =
+        let (ping_connection, now) =
             backend.with_connection(until, |connection, until| connection.request(&cheap_request(address), until))?;
-        let connection = backend.open(&probe.server, until)?;
+        let connection = backend.open(&ping_connection.server, until)?;
         let watch = api::watch(&from, end.as_deref(), now.header.revision + 1, false);
         let stream = connection.watch(&[watch], until)?;
-        Ok(Self { stream, probe, last_heard: BootInstant::now(), address: address.clone() })
+        Ok(Self { stream, ping_connection, last_heard: BootInstant::now(), address: address.clone() })
     }
 
     fn next_change(&mut self, timeout: Option<Duration>) -> Result<Changed, RequestError> {
         let until = timeout.map(|timeout| BootInstant::now().after(timeout));
         let mut keys = BTreeSet::new();
         loop {
-            let probe_at = self.last_heard.after(PROBE_INTERVAL);
-            let wake = if keys.is_empty() { until.unwrap_or(probe_at).min(probe_at) } else { BootInstant::now() };
+            let ping_at = self.last_heard.after(PING_INTERVAL);
+            let wake = if keys.is_empty() { until.unwrap_or(ping_at).min(ping_at) } else { BootInstant::now() };
             match self.stream.next(wake)? {
                 // The changes since then were compacted, so they are unknown.
                 Some(message) if message.canceled && message.compact_revision > 0 => return Ok(Changed::Any),
@@ -64,7 +64,8 @@ impl EtcdObserver {
                     return Ok(Changed::Keys(keys));
                 }
                 None => {
-                    self.probe.request(&cheap_request(&self.address), BootInstant::now().after(PROBE_TIMEOUT))?;
+                    self.ping_connection
+                        .request(&cheap_request(&self.address), BootInstant::now().after(PING_TIMEOUT))?;
                     self.last_heard = BootInstant::now();
                 }
             }

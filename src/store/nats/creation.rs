@@ -39,7 +39,7 @@ impl NatsBackend {
         }
         let Some(check) = self.creation_check(&connection.info) else { return Ok(true) };
         let exists = |info: &[u8]| matches!(schema::parse_info(info, &self.address), Ok(Some(_)));
-        let replies = connection.request_with(&[check], &[self.probe()], exists, until)?;
+        let replies = connection.request_with(&[check], &[self.tick_request()], exists, until)?;
         let Some(info) = schema::parse_info(&replies[0], &self.address)? else { return Ok(false) };
         connection.bucket_is_complete = info.state.last_seq > 0 || !replies[1].is_empty();
         Ok(connection.bucket_is_complete)

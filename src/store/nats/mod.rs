@@ -133,7 +133,7 @@ impl Remote for NatsBackend {
         page.map_err(RequestError::unchanged)
     }
 
-    fn probe_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
+    fn verify_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
         let check = || {
             let until = self.until();
             let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until))?;
@@ -144,9 +144,9 @@ impl Remote for NatsBackend {
 
     /// Returns the server's time, whether or not the bucket exists.
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        let probe = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
+        let any_key = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
         let time = self.with_connection(self.until(), |connection| {
-            let snapshot = self.read_snapshot(connection, &probe, true, self.end_of_read(self.until()))?;
+            let snapshot = self.read_snapshot(connection, &any_key, true, self.end_of_read(self.until()))?;
             snapshot.map_or_else(|| self.time_without_bucket(connection), |snapshot| Ok(snapshot.now))
         });
         time.map_err(RequestError::unchanged)

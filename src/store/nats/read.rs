@@ -65,14 +65,14 @@ impl NatsBackend {
         }
         let may_estimate = !needs_fresh_time && self.client.clock.estimate().is_some();
         // An old server does not report its time. The timestamp of a new message is later than the start of this operation.
-        let needs_probe = connection.info.is_old_and_single() && !may_estimate;
-        let probe = if needs_probe { vec![self.probe(), self.get(&bucket.clock())] } else { Vec::new() };
+        let needs_tick = connection.info.is_old_and_single() && !may_estimate;
+        let tick = if needs_tick { vec![self.tick_request(), self.get(&bucket.clock())] } else { Vec::new() };
         let parse_info = |reply: &[u8]| schema::parse_info(reply, &self.address);
         // Without a bucket, there may be no reply to a message. And only the current leader of a cluster can store one, so
         // the reads must follow that.
-        let can_probe = |info: &[u8]| matches!(parse_info(info), Ok(Some(info)) if !info.is_old_cluster());
-        let mut replies = connection.request_with(&requests().collect::<Vec<_>>(), &probe, can_probe, until)?;
-        let probed = replies.split_off(2 * keys.len() + 1);
+        let can_tick = |info: &[u8]| matches!(parse_info(info), Ok(Some(info)) if !info.is_old_cluster());
+        let mut replies = connection.request_with(&requests().collect::<Vec<_>>(), &tick, can_tick, until)?;
+        let tick_replies = replies.split_off(2 * keys.len() + 1);
         let Some(info) = parse_info(&replies[0])? else {
             connection.bucket_is_complete = false;
             return no_bucket();
@@ -82,18 +82,18 @@ impl NatsBackend {
         }
         // An estimate from before the request would be behind by the time that the reply took.
         let known = self.client.clock.estimate().filter(|(clock, _)| may_estimate && *clock == info.leader());
-        let probed = time_after_probe(&probed)?;
-        let time = if let Some(now) = info.time().or(probed) {
+        let tick_time = time_after_tick(&tick_replies)?;
+        let time = if let Some(now) = info.time().or(tick_time) {
             now
         } else if let Some((_, estimate)) = known {
             estimate
         } else {
-            let written = connection.request(&[self.probe()], until)?;
+            let written = connection.request(&[self.tick_request()], until)?;
             let with_clock = requests().chain([self.get(&bucket.clock())]);
             replies = connection.request(&with_clock.collect::<Vec<_>>(), until)?;
             let clock = replies.pop().into_iter();
-            let probed: Vec<Vec<u8>> = written.into_iter().chain(clock).collect();
-            time_after_probe(&probed)?.ok_or(RequestError::Server(ServerError::Unavailable))?
+            let tick_replies: Vec<Vec<u8>> = written.into_iter().chain(clock).collect();
+            time_after_tick(&tick_replies)?.ok_or(RequestError::Server(ServerError::Unavailable))?
         };
         let Some(info_after) = parse_info(&replies[0])? else { return no_bucket() };
         if info_after.leader() != info.leader() {
@@ -108,7 +108,7 @@ impl NatsBackend {
     }
 
     /// Returns a request to store a message whose timestamp tells the time of an old server.
-    pub(super) fn probe(&self) -> Request {
+    pub(super) fn tick_request(&self) -> Request {
         plain(self.address.bucket.publish_subject(&self.address.bucket.clock()), "")
     }
 
@@ -146,11 +146,11 @@ impl NatsBackend {
     }
 }
 
-/// Returns the timestamp of the clock's last message, from the replies to [`NatsBackend::probe`] and to a request for that
+/// Returns the timestamp of the clock's last message, from the replies to [`NatsBackend::tick_request`] and to a request for that
 /// message.
 ///
 /// Returns `None` if the message was read before the server had stored the new one.
-fn time_after_probe(replies: &[Vec<u8>]) -> Result<Option<Timestamp>, RequestError> {
+fn time_after_tick(replies: &[Vec<u8>]) -> Result<Option<Timestamp>, RequestError> {
     let [written, clock] = replies else { return Ok(None) };
     if written.is_empty() {
         return Ok(None);

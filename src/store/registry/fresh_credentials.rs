@@ -215,8 +215,8 @@ impl Store for RefreshingStore {
         self.request(|store| store.forget(key, state))
     }
 
-    fn check_deletion(&self, probe_timeout: Option<Duration>) -> Result<Duration, StoreError> {
-        self.request(|store| store.check_deletion(probe_timeout))
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+        self.request(|store| store.check_deletion(trial_timeout))
     }
 
     fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {

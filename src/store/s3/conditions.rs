@@ -16,11 +16,11 @@ use crate::store::net::http::Connection;
 /// How long a good result counts.
 const VALID: Duration = Duration::from_secs(86_400);
 
-/// How long one check may take.
-const PROBE_LIMIT: Duration = Duration::from_secs(5 * 60);
+/// How long one trial may take.
+const TRIAL_LIMIT: Duration = Duration::from_secs(5 * 60);
 
 /// The number of objects on which clients check, so that a crowd in a new place does not compete for one.
-const PROBES: u32 = 16;
+const TRIAL_OBJECTS: u32 = 16;
 
 /// An `ETag` that no object has.
 pub(super) const WRONG_ETAG: &str = "\"0123456789abcdef0123456789abcdef\"";
@@ -39,9 +39,9 @@ impl Checked {
     }
 }
 
-/// The progress of a check. A server that takes one write a second needs longer for it than one request for a key may take.
+/// The progress of a trial. A server that takes one write a second needs longer for it than one request for a key may take.
 #[derive(Default)]
-pub(super) struct Probe {
+pub(super) struct WriteTrial {
     object: Option<String>,
     /// The number of writes that the server has answered correctly.
     steps: usize,
@@ -76,7 +76,7 @@ impl S3Backend {
             }
             self.is_unchecked.store(true, Ordering::Relaxed);
         }
-        self.probe(connection, &mut lock(&self.probe), until)?;
+        self.verify_conditions(connection, &mut lock(&self.trial), until)?;
         // Other clients may have done the same meanwhile, and some servers take only one write a second.
         let (object, _) = self.get(connection, &name, until)?;
         let checked = match object.as_ref().and_then(Checked::of).filter(is_valid) {
@@ -106,29 +106,29 @@ impl S3Backend {
     }
 
     /// Creates an object if it is missing, and sends two writes that the server has to refuse.
-    pub(super) fn probe(
+    pub(super) fn verify_conditions(
         &self,
         connection: &mut Connection,
-        probe: &mut Probe,
+        trial: &mut WriteTrial,
         until: BootInstant,
     ) -> Result<(), RequestError> {
-        if probe.expires_at.is_none_or(|end| end.left().is_zero()) {
-            *probe = Probe { expires_at: Some(BootInstant::now().after(PROBE_LIMIT)), ..Probe::default() };
+        if trial.expires_at.is_none_or(|end| end.left().is_zero()) {
+            *trial = WriteTrial { expires_at: Some(BootInstant::now().after(TRIAL_LIMIT)), ..WriteTrial::default() };
         }
-        let random = || format!("checks/probe-{}.json", getrandom::u32().unwrap_or_default() % PROBES);
-        let name = probe.object.get_or_insert_with(random);
-        if probe.steps == 0 {
-            probe.steps = if self.put(connection, name, b"{}", Condition::Missing, until)?.is_some() { 1 } else { 2 };
+        let random = || format!("checks/probe-{}.json", getrandom::u32().unwrap_or_default() % TRIAL_OBJECTS);
+        let name = trial.object.get_or_insert_with(random);
+        if trial.steps == 0 {
+            trial.steps = if self.put(connection, name, b"{}", Condition::Missing, until)?.is_some() { 1 } else { 2 };
         }
         let conditions = [("If-None-Match", Condition::Missing), ("If-Match", Condition::Unchanged(WRONG_ETAG))];
-        for (header, condition) in conditions.into_iter().skip(probe.steps - 1) {
+        for (header, condition) in conditions.into_iter().skip(trial.steps - 1) {
             if self.put(connection, name, b"{}", condition, until)?.is_some() {
                 return Err(RequestError::Config(format!(
                     "the server ignores conditional writes ({header}), so two clients could hold the same key; use \
                      another server or store"
                 )));
             }
-            probe.steps += 1;
+            trial.steps += 1;
         }
         Ok(())
     }

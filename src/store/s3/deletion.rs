@@ -28,7 +28,7 @@ enum Step<'a> {
 }
 
 /// Fails if a deletion could remove a key that is held, or if a client could write back a deleted record.
-pub(super) fn probe(backend: &S3Backend, timeout: Duration) -> Result<(), StoreError> {
+pub(super) fn verify(backend: &S3Backend, timeout: Duration) -> Result<(), StoreError> {
     let nonce = getrandom::u64().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
     let [missing, trial] =
         [!nonce, nonce].map(|nonce| Trial { backend, name: format!("checks/deletion-{nonce:016x}.json"), timeout });

@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use super::S3Backend;
-use super::conditions::Probe;
+use super::conditions::WriteTrial;
 use super::error::RequestError;
 use super::request::Condition;
 use crate::clock::{self, BootInstant};
@@ -43,8 +43,10 @@ impl S3Backend {
         diagnosis.know("credentials", source.name);
         diagnosis.know("credentials_from", &source.from);
         self.list("checks")?;
-        let mut probe = Probe::default();
-        while let Err(failure) = self.with_connection(until, |connection| self.probe(connection, &mut probe, until)) {
+        let mut trial = WriteTrial::default();
+        while let Err(failure) =
+            self.with_connection(until, |connection| self.verify_conditions(connection, &mut trial, until))
+        {
             if !failure.is_throttling() || until.left() < THROTTLED * 2 {
                 return Err(failure);
             }

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use self::auth::Credentials;
-use self::conditions::Probe;
+use self::conditions::WriteTrial;
 use self::error::{Reported, RequestError};
 use self::transact::{KEYS, Version};
 pub use self::url::Address as S3Address;
@@ -53,7 +53,7 @@ pub struct S3Backend {
     context: reqsign_core::Context,
     /// Whether the server wants `If-Match` without quotes.
     wants_bare_etags: AtomicBool,
-    probe: Mutex<Probe>,
+    trial: Mutex<WriteTrial>,
     /// Whether the bucket is known to lack a good check of the conditions. A repeated attempt then needs fewer requests.
     is_unchecked: AtomicBool,
 }
@@ -75,7 +75,7 @@ impl S3Backend {
             security,
             context: runtime::for_signing(),
             wants_bare_etags: AtomicBool::new(false),
-            probe: Mutex::default(),
+            trial: Mutex::default(),
             is_unchecked: AtomicBool::new(false),
         }
     }
@@ -123,8 +123,8 @@ impl Remote for S3Backend {
         Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
     }
 
-    fn probe_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
-        deletion::probe(self, timeout)
+    fn verify_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
+        deletion::verify(self, timeout)
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

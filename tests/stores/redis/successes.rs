@@ -89,7 +89,7 @@ fn a_success_that_only_one_node_of_a_quorum_has_is_reported() {
 
 #[test(ci(redis), calm)]
 fn a_success_is_no_alarm_if_another_run_succeeds_before_its_answer() {
-    // The first reply never arrives. The second one is late enough for a repetition, and overtakes the probe.
+    // The first reply never arrives. The second one is late enough for a repetition, and overtakes the hedge.
     for faults in [&[Fault::Swallowed][..], &[Fault::Late(Duration::from_secs(4)), Fault::Swallowed]] {
         behind_a_proxy(|near, proxy, far| {
             let mut job = job(far, "12");

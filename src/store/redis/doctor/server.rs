@@ -139,8 +139,8 @@ impl RedisStore {
             &pool.cancel,
             until.left(),
         );
-        let probe = cmd("ZCARD").arg(self.index_name(slot)).take();
-        let seen = opened.and_then(|mut connection| connection.ask(&[probe], until.left()));
+        let count = cmd("ZCARD").arg(self.index_name(slot)).take();
+        let seen = opened.and_then(|mut connection| connection.ask(&[count], until.left()));
         let is_open = seen.is_ok_and(|replies| matches!(replies[..], [Value::Int(_)]));
         Ok(is_open.then(|| {
             Finding::warning(
