@@ -16,7 +16,7 @@ use crate::codes::{MessageCode, log_error};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::wait::{self, Answer, Attempt, Goal, TakenKey, WaitLimit};
+use crate::holder::wait::{self, Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
@@ -149,7 +149,7 @@ impl Goal for FreeKey {
         None
     }
 
-    fn attempt(&mut self, _: Duration) -> Result<Attempt<()>, StoreError> {
+    fn try_once(&mut self, _: Duration) -> Result<TryResult<()>, StoreError> {
         let started = BootInstant::now();
         let (mut records, now) = match self.announced.take() {
             Some(announced) => announced,
@@ -159,12 +159,12 @@ impl Goal for FreeKey {
         self.filter.retain_shown(&mut records);
         records.retain(|record| !record.is_free());
         if records.is_empty() {
-            return Ok(Attempt::Done(Answer::Found(())));
+            return Ok(TryResult::Done(Answer::Found(())));
         }
         // A pause of a key that no run has used is only in the list of pauses. Its end is no change of the key.
         self.has_unobserved_pause =
             records.iter().any(|record| record.may_miss_pauses() && record.pauses().next().is_some());
-        Ok(Attempt::Taken(records.iter().map(|record| TakenKey::of(record, now)).collect()))
+        Ok(TryResult::Taken(records.iter().map(|record| TakenKey::of(record, now)).collect()))
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {

@@ -14,10 +14,10 @@ const STOPPED_TTL: Duration = Duration::from_secs(30);
 /// The ttl that counts at least for a release. On a busy host, a shorter one would open needless connections.
 const MIN_TTL: Duration = Duration::from_secs(3);
 
-/// The time limits of one request. They count from its first attempt.
+/// The time limits of one request. They count from its first try.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestLimits {
-    /// The time after which an attempt is overdue.
+    /// The time after which a try is overdue.
     pub(super) overdue: Duration,
     /// The time that a slow store may need, and that a hedge gets.
     pub(super) slow: Duration,
@@ -25,9 +25,9 @@ pub(crate) struct RequestLimits {
     pub(super) is_urgent: bool,
     /// The time before the end from which a server that has just taken over has to answer.
     pub(super) failover_window: Duration,
-    /// How long a slow store usually takes. An earlier hedge would only compete with the open attempt.
+    /// How long a slow store usually takes. An earlier hedge would only compete with the open try.
     pub(super) latency: Duration,
-    /// How long after the end open attempts have to report their errors.
+    /// How long after the end open tries have to report their errors.
     pub(super) grace: Duration,
     /// The time for a store that does not answer.
     pub(super) silent: Duration,
@@ -46,7 +46,7 @@ pub(crate) struct RequestLimits {
 impl RequestLimits {
     /// Returns limits that give the store `time` after any error.
     ///
-    /// A store that answers within a fifth of `ttl` gets one attempt at a time. After 15 s, a dead connection is more likely.
+    /// A store that answers within a fifth of `ttl` gets one try at a time. After 15 s, a dead connection is more likely.
     fn uniform(ttl: Duration, time: Duration) -> Self {
         let slow = ttl / 100 * 23;
         Self {
@@ -107,7 +107,7 @@ impl RequestLimits {
         Self { down, contended: ttl.max(time), refused: Duration::ZERO, ..Self::uniform(ttl, time) }
     }
 
-    /// Returns how long before the end the last attempt begins. That is just within the failover window, so that a slow
+    /// Returns how long before the end the last try begins. That is just within the failover window, so that a slow
     /// server has time to answer.
     pub(super) fn last_chance(&self) -> Duration {
         self.failover_window / 16 * 15

@@ -1,6 +1,5 @@
 //! Acquires, renews and releases a lease.
 
-mod attempts;
 mod ending;
 mod heartbeat;
 mod lease_set;
@@ -11,6 +10,7 @@ pub mod pauses;
 mod release;
 pub(crate) mod renewals;
 mod request;
+mod tries;
 pub(crate) mod wait;
 
 use std::os::fd::OwnedFd;
@@ -173,7 +173,7 @@ pub fn backoff(max: Duration) {
 
 /// Returns the maximum delay after a store has refused this many requests in a row. It doubles each time.
 ///
-/// Each attempt costs the server work, and servers block hosts and users that try too often.
+/// Each try costs the server work, and servers block hosts and users that try too often.
 fn backoff_after_refusals(refusals: u32) -> Duration {
     MAX_BACKOFF.saturating_mul(2_u32.saturating_pow(refusals.saturating_sub(1)))
 }

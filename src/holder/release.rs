@@ -43,24 +43,24 @@ pub(crate) fn release_until(
     // After a signal, dlock has to write its report before it is forced to exit.
     let deadline = &|| BootInstant::now().after(forced_exit::time_left());
     let (own_key, exit) = (key.clone(), ending.cloned());
-    let attempt = move |store: &dyn Store, within| store.release(&own_key, level, exit.clone(), within);
+    let try_once = move |store: &dyn Store, within| store.release(&own_key, level, exit.clone(), within);
     let request = Request { store, limits, deadline, renews: None };
-    let Reply { answer, earlier, is_late, .. } = request.send(attempt.clone())?;
+    let Reply { answer, earlier, is_late, .. } = request.send(try_once.clone())?;
     let mut answers = Answers { last: answer, earlier };
     // A former master may have answered. A success can be repeated, so send it to the present one.
     if is_late && ending.is_some_and(CommandExit::must_be_recorded) {
         let repetition = Request { limits: limits.of_repetition(), ..request };
-        if let Ok(again) = repetition.send(attempt) {
+        if let Ok(again) = repetition.send(try_once) {
             answers.add_repetition(again.answer, &**store);
         }
     }
     answers.conclude(&**store, key, level, ending)
 }
 
-/// What the attempts of a release have found out.
+/// What the tries of a release have found out.
 struct Answers {
     last: Released,
-    /// Why the earlier attempts do not count. It tells whether one of them may have released the level.
+    /// Why the earlier tries do not count. It tells whether one of them may have released the level.
     earlier: Option<StoreError>,
 }
 
@@ -85,7 +85,7 @@ impl Answers {
     ) -> Result<Released, StoreError> {
         let (Released::NotYours, Some(outage)) = (self.last, self.earlier) else { return Ok(self.last) };
         let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
-        // An earlier attempt may have released the level.
+        // An earlier try may have released the level.
         if outage.maybe_done && (!must_be_recorded || is_in_history(store, key, level)) {
             return Ok(Released::Freed);
         }

@@ -1,4 +1,4 @@
-//! Renews a lease once, with as many attempts as its time allows, and decides when the next renewal is due.
+//! Renews a lease once, with as many tries as its time allows, and decides when the next renewal is due.
 //!
 //! This needs no event loop, so the simulation runs it, too.
 
@@ -34,7 +34,7 @@ pub(crate) struct Renewals {
     deadline: Deadline,
     /// How long the store took for the last two renewals, or for the grant. The latest comes last.
     durations: [Duration; 2],
-    /// How long the attempt took that was answered last.
+    /// How long the try took that was answered last.
     answered_after: Duration,
 }
 
@@ -63,7 +63,7 @@ impl Renewals {
     /// Returns when the next renewal is due.
     ///
     /// It is later on a slow store. So many holders ask an overloaded store less often, and those that began together spread
-    /// out. The delay leaves at least half of the time for attempts, and more than the store took.
+    /// out. The delay leaves at least half of the time for tries, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
         let [before, latest] = self.durations;
         // One slow answer is no sign of an overload. But the next answer may be as slow, so it needs that time.
@@ -75,7 +75,7 @@ impl Renewals {
 
     /// Renews the level. Returns its new deadline, or the loss at the time when the command must be stopped.
     ///
-    /// Once the lease `is_ending`, no further attempt is sent.
+    /// Once the lease `is_ending`, no further try is sent.
     pub(crate) fn renew(
         &mut self,
         store: &Arc<dyn Store>,
@@ -94,12 +94,12 @@ impl Renewals {
         }
         let deadline = &|| if is_ending() { began } else { stop_at };
         let (own_key, ttl) = (key.clone(), self.ttl);
-        let attempt = move |store: &dyn Store, within| {
+        let try_once = move |store: &dyn Store, within| {
             let (renewed, sent) = send_time::of(|| store.renew(&own_key, level, ttl, within));
             Ok((renewed?, Deadline::of_lease(sent, ttl)))
         };
         let limits = RequestLimits::of_renewal(ttl, self.answered_after);
-        match (Request { store, limits, deadline, renews: Some(key) }).send(attempt) {
+        match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
             Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];
                 self.answered_after = BootInstant::now().since(sent);

@@ -1,11 +1,11 @@
-//! Sends the attempts of a holder's request, as [`Attempts`] decides.
+//! Sends the tries of a holder's request, as [`Tries`] decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempts::{Attempts, MIN_TIMEOUT, Step};
 use super::gave_up_on;
 use super::limits::{RequestLimits, release_time};
+use super::tries::{MIN_TIMEOUT, Step, Tries};
 use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::Key;
@@ -18,7 +18,7 @@ pub(super) struct Request<'a> {
     pub(super) limits: RequestLimits,
     /// Returns when the request has to end, even if its limits leave more time.
     pub(super) deadline: &'a dyn Fn() -> BootInstant,
-    /// The key of a renewal, whose failed attempts are logged.
+    /// The key of a renewal, whose failed tries are logged.
     pub(super) renews: Option<&'a Key>,
 }
 
@@ -28,114 +28,113 @@ pub(crate) fn send_briefly<T: Send + 'static>(
     store: &Arc<dyn Store>,
     ttl: Duration,
     timeout: Duration,
-    attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+    try_once: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
 ) -> Result<T, StoreError> {
     let limits = RequestLimits::brief(ttl, timeout.max(release_time(ttl)), timeout);
     let deadline = &|| BootInstant::since_boot(Duration::MAX);
-    let reply = Request { store, limits, deadline, renews: None }.send(attempt);
+    let reply = Request { store, limits, deadline, renews: None }.send(try_once);
     reply.map(|reply| reply.answer).map_err(|error| gave_up_on(error, timeout))
 }
 
 /// The first answer to a request.
 pub(super) struct Reply<T> {
     pub(super) answer: T,
-    /// When its attempt was sent.
+    /// When its try was sent.
     pub(super) sent: BootInstant,
     /// Whether it took so long that the server may have been frozen, and replaced meanwhile.
     pub(super) is_late: bool,
-    /// Why the attempts before it had no answer. It tells whether one of them may have had an effect.
+    /// Why the tries before it had no answer. It tells whether one of them may have had an effect.
     pub(super) earlier: Option<StoreError>,
 }
 
-/// An attempt that has ended.
+/// A try that has ended.
 struct Ended<T> {
     sent: BootInstant,
     until: BootInstant,
     result: Result<T, StoreError>,
 }
 
-/// The errors of the attempts so far.
+/// The errors of the tries so far.
 #[derive(Default)]
 struct Errors {
-    /// The error of the newest attempt that has told something about the store, and when that was sent.
+    /// The error of the newest try that has told something about the store, and when that was sent.
     cause: Option<(BootInstant, StoreError)>,
     maybe_done: bool,
 }
 
 impl Request<'_> {
-    /// Sends attempts until one is answered or the time is over. `attempt` gets its timeout.
+    /// Sends tries until one is answered or the time is over. `try_once` gets its timeout.
     pub(super) fn send<T: Send + 'static>(
         &self,
-        attempt: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+        try_once: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Reply<T>, StoreError> {
-        let attempt = Arc::new(attempt);
+        let try_once = Arc::new(try_once);
         let began = BootInstant::now();
         let has_connections = self.store.capabilities().beats;
-        let mut attempts = Attempts::new(self.limits, began);
+        let mut tries = Tries::new(self.limits, began);
         let tasks = Tasks::new();
         let mut errors = Errors::default();
         loop {
-            let wake =
-                match attempts.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
-                    Step::Send { until, is_hedge } => {
-                        if is_hedge {
-                            self.log(&self.silence());
-                            self.store.connections().doubt(true);
-                        }
-                        let run = |until: BootInstant| {
-                            let (store, attempt, sent) =
-                                (Arc::clone(self.store), Arc::clone(&attempt), BootInstant::now());
-                            move || Ended { sent, until, result: attempt(&*store, until.left()) }
-                        };
-                        // Without a thread, the attempt ends when it is overdue.
-                        if !has_connections || tasks.start("request", run(until)).is_err() {
-                            tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
-                        }
-                        BootInstant::now()
+            let wake = match tries.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
+                Step::Send { until, is_hedge } => {
+                    if is_hedge {
+                        self.log(&self.silence());
+                        self.store.connections().doubt(true);
                     }
-                    Step::Wait(wake) => wake,
-                    Step::GiveUp => return Err(self.error(errors, &attempts).unwrap_or_else(|| self.silence())),
-                };
+                    let run = |until: BootInstant| {
+                        let (store, try_once, sent) =
+                            (Arc::clone(self.store), Arc::clone(&try_once), BootInstant::now());
+                        move || Ended { sent, until, result: try_once(&*store, until.left()) }
+                    };
+                    // Without a thread, the try ends when it is overdue.
+                    if !has_connections || tasks.start("request", run(until)).is_err() {
+                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
+                    }
+                    BootInstant::now()
+                }
+                Step::Wait(wake) => wake,
+                Step::GiveUp => return Err(self.error(errors, &tries).unwrap_or_else(|| self.silence())),
+            };
             let Some(Ended { sent, until, result }) = tasks.next(wake) else { continue };
             let error = match result {
                 Ok(answer) => {
-                    attempts.close();
-                    // A server that continues after a freeze may answer the newest attempt first.
-                    let waits_since = if attempts.has_open() { began } else { sent };
+                    tries.close();
+                    // A server that continues after a freeze may answer the newest try first.
+                    let waits_since = if tries.has_open() { began } else { sent };
                     let took = BootInstant::now().since(waits_since);
                     let is_late = has_connections && took > self.limits.overdue.max(self.limits.latency);
                     if is_late {
                         self.store.connections().doubt(false);
                     }
-                    return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &attempts) });
+                    return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &tries) });
                 }
                 Err(error) => error,
             };
             let is_timeout = error.kind() == ErrorKind::Unreachable && until.left() < MIN_TIMEOUT;
             if is_timeout {
-                attempts.close();
+                tries.close();
             } else {
                 self.log(&error);
                 let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
                 let kind = if self.store.connections().retry_after().is_zero() { kind } else { ErrorKind::Crowded };
-                attempts.note_error(BootInstant::now(), (self.deadline)(), kind);
+                tries.note_error(BootInstant::now(), (self.deadline)(), kind);
             }
-            // A timeout says nothing about a store that has given a reason before, or if the attempt had little time.
+            // A timeout says nothing about a store that has given a reason before, or if the try had little time.
             let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind() != ErrorKind::Unreachable);
             let is_vain = is_timeout && (has_reason || until.since(sent) <= self.limits.failover_window);
-            // A lost race may be one against another attempt.
+            // A lost race may be one against another try.
             let says_nothing = is_vain || error.kind() == ErrorKind::Contended;
             errors.add(sent, error, says_nothing);
         }
     }
 
-    /// Returns what the caller has to know of the attempts without an answer, or `None` if there are none.
-    fn error(&self, errors: Errors, attempts: &Attempts) -> Option<StoreError> {
-        let cause = errors.cause.map(|(_, error)| error).or_else(|| attempts.has_open().then(|| self.silence()))?;
-        Some(StoreError { maybe_done: errors.maybe_done || attempts.has_open(), ..cause })
+    /// Returns what the caller has to know of the tries without an answer, or `None` if there are none.
+    fn error(&self, errors: Errors, tries: &Tries) -> Option<StoreError> {
+        let cause = errors.cause.map(|(_, error)| error).or_else(|| tries.has_open().then(|| self.silence()))?;
+        Some(StoreError { maybe_done: errors.maybe_done || tries.has_open(), ..cause })
     }
 
-    /// Returns the error for an attempt that is still open.
+    /// Returns the error for a try that is still open.
     fn silence(&self) -> StoreError {
         let message = match self.store.connections().explain_silence() {
             Some(message) => message,
@@ -152,7 +151,7 @@ impl Request<'_> {
 }
 
 impl Errors {
-    /// Adds the error of an attempt. One that `says_nothing` is the cause only as long as there is no other.
+    /// Adds the error of a try. One that `says_nothing` is the cause only as long as there is no other.
     fn add(&mut self, sent: BootInstant, error: StoreError, says_nothing: bool) {
         self.maybe_done |= error.maybe_done && error.is_temporary();
         let rank = if says_nothing { BootInstant::since_boot(Duration::ZERO) } else { sent };

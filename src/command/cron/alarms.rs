@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm_process::{self, Delivery, Receipt, SendOptions};
 use super::alarm_text::Sender;
-use super::job_process::Attempt;
+use super::job_process::AttemptResult;
 use super::jobs::{Job, Jobs};
 use super::outage::{Backoff, Kind, Outages};
 use super::{fork, tell};
@@ -177,11 +177,11 @@ impl Alarms {
     }
 
     /// Notes the end of an attempt on this host.
-    pub(super) fn note_end(&mut self, job: &Job, attempt: Attempt) {
+    pub(super) fn note_end(&mut self, job: &Job, attempt: AttemptResult) {
         let Some(lookout) = self.lookouts.get_mut(&job.key) else { return };
         match attempt {
-            Attempt::Succeeded => lookout.succeeded(&job.timetable().calendar, host_time()),
-            Attempt::Failed { fence, output } => {
+            AttemptResult::Succeeded => lookout.succeeded(&job.timetable().calendar, host_time()),
+            AttemptResult::Failed { fence, output } => {
                 lookout.failed(fence, host_time());
                 self.outputs.insert(job.key.clone(), (fence, output));
             }

@@ -69,14 +69,14 @@ pub(super) enum News {
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
     Ended {
         /// This is `None` if the command has not started.
-        attempt: Option<Attempt>,
+        attempt: Option<AttemptResult>,
         trouble: Option<Trouble>,
     },
 }
 
 /// How the command has ended.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Attempt {
+pub(super) enum AttemptResult {
     Succeeded,
     Failed {
         fence: Fence,
@@ -145,7 +145,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     let mut failure = None;
     let mut finding = None;
     let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
-        let result = process.attempt(args, global, order, report);
+        let result = process.perform(args, global, order, report);
         let result = report.conclude(result);
         trouble = result.as_ref().err().map(Trouble::of);
         failure = result.as_ref().ok().and_then(|status| report.failure(*status));
@@ -162,11 +162,11 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
         process.output.iter_mut().for_each(JobOutput::flush);
         let Some(how) = failure else {
             tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}"));
-            return Attempt::Succeeded;
+            return AttemptResult::Succeeded;
         };
         log_error!(JobFailed, "'{key}' has failed after {took}: {how}");
         let output = process.output.as_ref().map(|output| alarm_text::of_output(&output.tail())).unwrap_or_default();
-        Attempt::Failed { fence, output }
+        AttemptResult::Failed { fence, output }
     });
     process.tell_loop(finding);
     process.end(attempt, trouble);
@@ -186,7 +186,7 @@ impl JobProcess {
     }
 
     /// Takes the steps of a run.
-    fn attempt(
+    fn perform(
         &mut self,
         args: args::Run,
         global: &args::Global,
@@ -243,7 +243,7 @@ impl JobProcess {
     }
 
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
-    fn end(self, attempt: Option<Attempt>, trouble: Option<Trouble>) {
+    fn end(self, attempt: Option<AttemptResult>, trouble: Option<Trouble>) {
         if self.send(&News::Ended { attempt, trouble: trouble.clone() }).is_err() {
             trouble.inspect(|trouble| trouble.report(""));
         }

@@ -14,7 +14,7 @@ use super::alarm_text::Sender;
 use super::alarms::{Alarms, Report};
 use super::ending::Ending;
 use super::file::CrontabFile;
-use super::job_process::{Attempt, News};
+use super::job_process::{AttemptResult, News};
 use super::jobs::{Job, Jobs};
 use super::outage::{Backoff, LOGIN_DELAYS, Outages, Trouble};
 use super::probe::{Answer, Probe, Question, Situation};
@@ -286,7 +286,7 @@ impl Scheduler<'_> {
     }
 
     /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
-    fn end_attempt(&mut self, key: &Key, attempt: Attempt) {
+    fn end_attempt(&mut self, key: &Key, attempt: AttemptResult) {
         let Some(ended) = self.states.get(key).map(|state| &self.jobs.all[state.index]) else { return };
         self.alarms.note_end(ended, attempt);
         for state in self.states.values_mut().filter(|state| self.jobs.all[state.index].competes_with(ended)) {

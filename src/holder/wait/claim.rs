@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::requester::Requester;
-use super::{Answer, Attempt, Goal, TakenKey};
+use super::{Answer, Goal, TakenKey, TryResult};
 use crate::clock::{self, BootInstant};
 use crate::codes::{log_info, log_warn};
 use crate::holder::{Lease, new_lease_id};
@@ -39,7 +39,7 @@ pub(crate) enum Joining {
     Keep,
 }
 
-/// The next request. Each has an attempt of its own, so that the wait can end between two.
+/// The next request. Each has a try of its own, so that the wait can end between two.
 enum Phase {
     /// Request the key.
     Queue,
@@ -94,14 +94,14 @@ impl Claim {
     }
 
     /// Lets `request` be the next one.
-    fn turn_to(&mut self, phase: Phase, request: AcquireRequest) -> Attempt {
+    fn turn_to(&mut self, phase: Phase, request: AcquireRequest) -> TryResult {
         self.phase = phase;
         self.requester = Requester::new(Arc::clone(self.store()), self.requester.key.clone(), request);
-        Attempt::Again
+        TryResult::Again
     }
 
     /// Requests a lease of its own again, because that of the owner has ended.
-    fn start_again(&mut self) -> Result<Attempt, StoreError> {
+    fn start_again(&mut self) -> Result<TryResult, StoreError> {
         let lease = new_id()?;
         Ok(self.turn_to(Phase::Queue, AcquireRequest { lease, level: lease, ..self.wanted.clone() }))
     }
@@ -110,12 +110,12 @@ impl Claim {
         vec![TakenKey { key: self.requester.key.clone(), holders, waiting, now: self.store().now(), record: None }]
     }
 
-    fn obstructed(&self, obstacle: Obstacle) -> Attempt {
-        Attempt::Done(Answer::Obstructed(self.requester.key.clone(), obstacle))
+    fn obstructed(&self, obstacle: Obstacle) -> TryResult {
+        TryResult::Done(Answer::Obstructed(self.requester.key.clone(), obstacle))
     }
 
     /// Sends the request of the phase [`Phase::Queue`] or [`Phase::Enter`].
-    fn request(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+    fn request(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
         let until = BootInstant::now().after(timeout);
         let (decision, sent) = self.requester.acquire(timeout)?;
         let answer = match (decision, mem::replace(&mut self.phase, Phase::Queue)) {
@@ -125,10 +125,10 @@ impl Claim {
             }
             (Decision::Granted(..), Phase::Enter(holder)) => {
                 self.phase = Phase::Leave(holder);
-                return Ok(Attempt::Again);
+                return Ok(TryResult::Again);
             }
             (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
-            (Decision::Queued, _) => return Ok(Attempt::Taken(Vec::new())),
+            (Decision::Queued, _) => return Ok(TryResult::Taken(Vec::new())),
             (Decision::Busy(mut holders, waiting), _) => {
                 holders.retain(|holder| holder.pause.is_none() || !self.terms.ignore_pause);
                 Answer::Busy(self.taken(holders, waiting))
@@ -139,7 +139,7 @@ impl Claim {
                 // The next read may find a better reason than a busy key.
                 let is_first_miss = !mem::replace(&mut self.has_missed, true);
                 self.phase = Phase::Inspect(holder.lease);
-                return Ok(if is_first_miss { Attempt::Again } else { self.wait_for(*holder) });
+                return Ok(if is_first_miss { TryResult::Again } else { self.wait_for(*holder) });
             }
             (Decision::Refused(refusal), _) => Answer::Refused(self.requester.key.clone(), refusal),
             // The record shows whether a newer build has superseded this one, while another run is inside.
@@ -147,7 +147,7 @@ impl Claim {
                 if self.joining == Joining::Enter && holder.levels.len() > 1 =>
             {
                 self.phase = Phase::Inspect(holder.lease);
-                return Ok(Attempt::Again);
+                return Ok(TryResult::Again);
             }
             (Decision::Obstructed(Obstacle::Owned(holder)), _) => return self.join(holder),
             (Decision::Obstructed(obstacle), _) => {
@@ -158,18 +158,18 @@ impl Claim {
                 return Ok(self.obstructed(obstacle));
             }
         };
-        Ok(Attempt::Done(answer))
+        Ok(TryResult::Done(answer))
     }
 
     /// Reads the record, and goes on with the lease of the owner if that still has it.
-    fn inspect(&mut self, lease: LeaseId) -> Result<Attempt, StoreError> {
+    fn inspect(&mut self, lease: LeaseId) -> Result<TryResult, StoreError> {
         let key = &self.requester.key;
         let record = self.store().inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
         let owner = self.terms.owner.as_deref().unwrap_or_default();
         let Some(holder) = record.hold(lease).filter(|holder| holder.belongs_to(owner)) else {
             // A run relies on what the earlier steps of its owner have left, and another client may have had the key since.
             if self.joining == Joining::Enter {
-                return Ok(Attempt::Done(Answer::Refused(key.clone(), Refusal::Lost)));
+                return Ok(TryResult::Done(Answer::Refused(key.clone(), Refusal::Lost)));
             }
             return self.start_again();
         };
@@ -180,7 +180,7 @@ impl Claim {
     }
 
     /// Decides what to do about the lease of the owner.
-    fn join(&mut self, holder: Box<Holder>) -> Result<Attempt, StoreError> {
+    fn join(&mut self, holder: Box<Holder>) -> Result<TryResult, StoreError> {
         let entry = AcquireRequest { lease: holder.lease, level: new_id()?, max_reentry: 1, ..self.wanted.clone() };
         Ok(match self.joining {
             Joining::Never => self.obstructed(Obstacle::Owned(holder)),
@@ -201,21 +201,21 @@ impl Claim {
     }
 
     /// Waits until the client can join the lease of its owner, or until that has ended.
-    fn wait_for(&mut self, holder: Holder) -> Attempt {
+    fn wait_for(&mut self, holder: Holder) -> TryResult {
         self.phase = Phase::Inspect(holder.lease);
         self.has_missed = false;
-        Attempt::Taken(self.taken(vec![holder], 0))
+        TryResult::Taken(self.taken(vec![holder], 0))
     }
 
     /// Renews the lease of the owner, after a re-entry has shown that the terms of the request allow that.
-    fn take_over(&mut self, holder: &Holder, timeout: Duration) -> Result<Attempt, StoreError> {
+    fn take_over(&mut self, holder: &Holder, timeout: Duration) -> Result<TryResult, StoreError> {
         let (store, key) = (self.store(), &self.requester.key);
         let ttl = match self.joining {
             Joining::Renew { has_ttl: true } => self.wanted.ttl,
             _ => holder.terms().ttl().or(self.wanted.ttl),
         };
         match Lease::take_over(store, key, holder, ttl.unwrap_or_default(), timeout)? {
-            Some(lease) => Ok(Attempt::Done(Answer::Renewed(lease))),
+            Some(lease) => Ok(TryResult::Done(Answer::Renewed(lease))),
             None => self.start_again(),
         }
     }
@@ -237,14 +237,14 @@ impl Goal for Claim {
         }
     }
 
-    fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+    fn try_once(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
         match &self.phase {
             Phase::Queue | Phase::Enter(_) => self.request(timeout),
             Phase::Inspect(lease) => self.inspect(*lease),
             Phase::Leave(holder) => {
                 self.store().release(&self.requester.key, self.requester.request.level, None, timeout)?;
                 self.phase = Phase::TakeOver(holder.clone());
-                Ok(Attempt::Again)
+                Ok(TryResult::Again)
             }
             Phase::TakeOver(holder) => self.take_over(&holder.clone(), timeout),
         }

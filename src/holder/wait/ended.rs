@@ -126,9 +126,9 @@ fn check_alive(
 fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
     let limits = RequestLimits { overdue: timeout / 4, slow: timeout, ..last_limits(timeout) };
     let (key, end) = (key.clone(), BootInstant::now().after(timeout));
-    // A read takes no timeout, and each attempt may last until the end.
-    let attempt = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
-    Request { store, limits, deadline: &|| end, renews: None }.send(attempt).map(drop)
+    // A read takes no timeout, and each try may last until the end.
+    let try_once = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
+    Request { store, limits, deadline: &|| end, renews: None }.send(try_once).map(drop)
 }
 
 /// Reads these keys. Returns `None` unless the store answers that each of them has a holder.

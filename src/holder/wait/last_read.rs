@@ -26,7 +26,7 @@ pub(super) fn schedule<F: Send + 'static>(shared: &Arc<Mutex<Wait<F>>>) -> bool 
     else {
         return false;
     };
-    // The slowest attempt has opened a connection, as this read has to.
+    // The slowest try has opened a connection, as this read has to.
     let due = end.before(took.min(MAX_LEAD));
     let (key, level, shared) = (key.clone(), *level, Arc::clone(shared));
     let read = move || {

@@ -6,10 +6,10 @@ use crate::clock::BootInstant;
 use crate::holder::{RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts};
 use crate::os::time_limit;
 
-/// The timeout of the first attempt, during which dlock does not react to signals.
+/// The timeout of the first try, during which dlock does not react to signals.
 pub(super) const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// How long a pending attempt may still take after a signal. A grant counts for as long after the end of `-w`.
+/// How long a pending try may still take after a signal. A grant counts for as long after the end of `-w`.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
 
 /// How long dlock may take to leave the queue and to learn who holds the key, counted from the end of `-w`.
@@ -91,7 +91,7 @@ impl WaitLimit {
         has_time && end <= now && end.since(answered) > REQUEST_TIMEOUT
     }
 
-    /// Notes that the run gives up, and that its last attempt is over at the time `done`.
+    /// Notes that the run gives up, and that its last try is over at the time `done`.
     ///
     /// If the store `is_fast`, it needs more than a moment only after a lost request. That is worth another one, because a
     /// waiter that stays in the queue delays the others.

@@ -47,24 +47,24 @@ pub(crate) trait Goal: Send + 'static {
     /// The result of a client that only reads.
     type Found: Send;
 
-    /// Whether the first attempt keeps to its timeout. Most runs then need no thread.
+    /// Whether the first try keeps to its timeout. Most runs then need no thread.
     const STARTS_QUICKLY: bool;
 
-    /// Returns the store of the last attempt.
+    /// Returns the store of the last try.
     fn store(&self) -> &Arc<dyn Store>;
 
-    /// Returns the level that is in the queue, or that the next attempt requests.
+    /// Returns the level that is in the queue, or that the next try requests.
     fn level(&self) -> Option<(&Key, LevelId)>;
 
     /// Sends the next request. After an error it is sent again.
-    fn attempt(&mut self, timeout: Duration) -> Result<Attempt<Self::Found>, StoreError>;
+    fn try_once(&mut self, timeout: Duration) -> Result<TryResult<Self::Found>, StoreError>;
 
-    /// Sleeps after [`Attempt::Taken`], until another attempt may succeed.
+    /// Sleeps after [`TryResult::Taken`], until another try may succeed.
     fn watch(&mut self) -> Result<(), StoreError>;
 }
 
 /// The result of a request.
-pub(crate) enum Attempt<F = Infallible> {
+pub(crate) enum TryResult<F = Infallible> {
     Done(Answer<F>),
     /// Another request has to follow at once.
     Again,
@@ -145,9 +145,9 @@ pub(crate) struct Wait<F = Infallible> {
 }
 
 /// Performs a step. The result is `None` after a watch or a sleep.
-pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<Attempt<G::Found>>, StoreError> {
+pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<TryResult<G::Found>>, StoreError> {
     match step {
-        Step::Attempt(timeout) => return goal.attempt(timeout).map(Some),
+        Step::Try(timeout) => return goal.try_once(timeout).map(Some),
         Step::Watch(delay) => {
             clock::sleep(delay);
             goal.watch()?;
@@ -178,12 +178,12 @@ impl<F> Wait<F> {
     }
 
     /// Takes the result of a step, and returns the next one.
-    pub(crate) fn advance(&mut self, goal: &impl Goal, result: Result<Option<Attempt<F>>, StoreError>) -> Step {
+    pub(crate) fn advance(&mut self, goal: &impl Goal, result: Result<Option<TryResult<F>>, StoreError>) -> Step {
         let now = BootInstant::now();
         let error = result.as_ref().err().cloned();
         let news = match result {
             Ok(None) => News::Woken,
-            Ok(Some(attempt)) => self.note(attempt),
+            Ok(Some(result)) => self.note(result),
             Err(error) => {
                 self.has_asked |= error.maybe_done;
                 News::Failed(error)
@@ -204,17 +204,17 @@ impl<F> Wait<F> {
         step
     }
 
-    fn note(&mut self, attempt: Attempt<F>) -> News {
+    fn note(&mut self, result: TryResult<F>) -> News {
         self.has_asked = true;
         self.logged_at = None;
-        match attempt {
-            Attempt::Again => News::Again,
-            Attempt::Taken(keys) => {
+        match result {
+            TryResult::Again => News::Again,
+            TryResult::Taken(keys) => {
                 self.taken = keys;
                 self.taken_at = BootInstant::now();
                 News::Taken
             }
-            Attempt::Done(answer) => match self.answer.insert(answer) {
+            TryResult::Done(answer) => match self.answer.insert(answer) {
                 Answer::Granted(_) | Answer::Entered(..) => News::Granted,
                 _ => News::Refused,
             },
@@ -236,7 +236,7 @@ pub(crate) fn wait<G: Goal>(
     // The streams may lose their other ends during the first request.
     let stdio = StdioWatch::new();
     let (mut wait, mut step) = Wait::start(&goal, limit);
-    if G::STARTS_QUICKLY && matches!(step, Step::Attempt(_)) {
+    if G::STARTS_QUICKLY && matches!(step, Step::Try(_)) {
         let result = perform(&mut goal, step);
         step = wait.advance(&goal, result);
     }
@@ -247,9 +247,9 @@ pub(crate) fn wait<G: Goal>(
         let run = move || {
             while step != Step::Stop {
                 let result = time_limit::apply(end_of_step.take(), || perform(&mut goal, step));
-                let was_attempt = matches!(step, Step::Attempt(_));
+                let was_try = matches!(step, Step::Try(_));
                 step = lock(&wait).advance(&goal, result);
-                if was_attempt || !matches!(step, Step::Attempt(_)) {
+                if was_try || !matches!(step, Step::Try(_)) {
                     main.send(Event::Waited);
                 }
             }

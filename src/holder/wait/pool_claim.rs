@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::claim::{Claim, Joining, new_id};
 use super::pool_watch::{MAX_PAUSE, PoolWatch, Reopen};
-use super::{Answer, Attempt, Goal, TakenKey, WaitLimit};
+use super::{Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Key, LevelId, Record, Terms, WaitMode};
 use crate::store::{Store, StoreError};
@@ -70,18 +70,18 @@ impl PoolClaim {
     }
 
     /// Goes on with the next candidate.
-    fn claim_next(&mut self) -> Result<Attempt, StoreError> {
+    fn claim_next(&mut self) -> Result<TryResult, StoreError> {
         let Some(key) = self.candidates.pop_front() else { return Ok(self.taken()) };
         let (wanted, level) = (&self.requests[&key], new_id()?);
         let lease = if is_entry(wanted) { wanted.lease } else { level };
         let request = AcquireRequest { lease, level, patience: WaitMode::None, ..wanted.clone() };
         self.claim = Some((key.clone(), Claim::new(Arc::clone(self.store()), key, request, Joining::Enter)));
-        Ok(Attempt::Again)
+        Ok(TryResult::Again)
     }
 
-    fn taken(&mut self) -> Attempt {
+    fn taken(&mut self) -> TryResult {
         self.watch.rest(!self.candidates.is_empty());
-        Attempt::Taken(self.seen.clone())
+        TryResult::Taken(self.seen.clone())
     }
 }
 
@@ -109,16 +109,16 @@ impl Goal for PoolClaim {
         self.claim.as_ref()?.1.level()
     }
 
-    fn attempt(&mut self, timeout: Duration) -> Result<Attempt, StoreError> {
+    fn try_once(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
         let Some((key, claim)) = &mut self.claim else {
             let records = self.watch.read()?;
             self.seen = records.iter().map(|record| TakenKey::of(record, self.store().now())).collect();
             self.candidates = self.candidates(&records);
             return self.claim_next();
         };
-        let missed = match claim.attempt(timeout)? {
-            Attempt::Done(Answer::Busy(missed)) | Attempt::Taken(missed) => missed,
-            attempt => return Ok(attempt),
+        let missed = match claim.try_once(timeout)? {
+            TryResult::Done(Answer::Busy(missed)) | TryResult::Taken(missed) => missed,
+            result => return Ok(result),
         };
         *self.misses.entry(key.clone()).or_default() += 1;
         self.claim = None;

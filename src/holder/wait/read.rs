@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Answer, Attempt, Goal, WaitLimit, wait};
+use super::{Answer, Goal, TryResult, WaitLimit, wait};
 use crate::event_loop::EventLoop;
 use crate::holder::LeaseSet;
 use crate::model::{Key, LevelId};
@@ -38,8 +38,8 @@ impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal 
         None
     }
 
-    fn attempt(&mut self, _: Duration) -> Result<Attempt<T>, StoreError> {
-        Ok(Attempt::Done(Answer::Found((self.read)(&*self.store)?)))
+    fn try_once(&mut self, _: Duration) -> Result<TryResult<T>, StoreError> {
+        Ok(TryResult::Done(Answer::Found((self.read)(&*self.store)?)))
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {

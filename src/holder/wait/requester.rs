@@ -40,7 +40,7 @@ impl Requester {
             pauses::apply(store, key, None)?;
         }
         loop {
-            // This is kept until there is a definite answer. A store that retries reports only its last attempt, and a
+            // This is kept until there is a definite answer. A store that retries reports only its last try, and a
             // delayed request may still arrive while this process is queued.
             let called = BootInstant::now();
             let mut sent = *self.unanswered_since.get_or_insert(called);

@@ -10,14 +10,14 @@ use nix::sys::signal::Signal;
 use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
 use crate::clock::BootInstant;
 use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
-use crate::store::retry::{LONGEST_ATTEMPT, backoff_time};
+use crate::store::retry::{LONGEST_TRY, backoff_time};
 use crate::store::{ErrorKind, StoreError};
 
-/// The minimum timeout of an attempt. The error of a request that was cut short says nothing about the store.
+/// The minimum timeout of a try. The error of a request that was cut short says nothing about the store.
 const MIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The longest delay before the second attempt on a crowded store, and before later ones. It doubles each time, because each
-/// attempt costs the store about as much as a hand-over.
+/// The longest delay before the second try on a crowded store, and before later ones. It doubles each time, because each
+/// try costs the store about as much as a hand-over.
 const CROWD_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
 
 /// That delay grows by this many times as long as the refusal took.
@@ -36,7 +36,7 @@ const BUSY_FACTOR: u32 = 6;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Send the next request, with this timeout.
-    Attempt(Duration),
+    Try(Duration),
     /// Sleep for this time, and then until the key may be free.
     Watch(Duration),
     Sleep(Duration),
@@ -62,7 +62,7 @@ pub(super) enum News {
 /// Why a wait has ended.
 #[derive(Clone, Debug)]
 pub(crate) enum End {
-    /// The result is that of the last attempt.
+    /// The result is that of the last try.
     Answered,
     /// The caller does not wait any longer for the busy key.
     GaveUp,
@@ -93,7 +93,7 @@ pub(crate) struct State {
     /// The step that is under way.
     step: Step,
     step_began: BootInstant,
-    /// Whether an attempt may get the key. One that only reads can be abandoned.
+    /// Whether a try may get the key. One that only reads can be abandoned.
     may_write: bool,
     /// Whether a request for the key has got no answer, and may yet take effect. Only a further request can settle that.
     is_unsettled: bool,
@@ -103,7 +103,7 @@ pub(crate) struct State {
     outage: Option<Outage>,
     /// Since when the store refuses to notify this client, although it may take its requests.
     watch_refused_since: Option<BootInstant>,
-    /// The result, and until when a pending attempt may delay it.
+    /// The result, and until when a pending try may delay it.
     end: Option<(End, BootInstant)>,
 }
 
@@ -113,7 +113,7 @@ impl State {
         // A request before the wait may have been throttled. `-w` does not apply yet, so the sleep has to fit into it.
         let room = limit.timeouts.store.min(limit.until.map_or(Duration::MAX, |until| until.since(now) / 2));
         let step = if !may_write || retry_after.is_zero() || retry_after > room {
-            Step::Attempt(FIRST_TIMEOUT.min(limit.timeouts.store))
+            Step::Try(FIRST_TIMEOUT.min(limit.timeouts.store))
         } else {
             Step::Sleep(retry_after)
         };
@@ -134,7 +134,7 @@ impl State {
 
     /// Takes the result of the last step, and returns the next one.
     ///
-    /// `may_write` is whether the next attempt may get the key. The server wants no request for `retry_after`.
+    /// `may_write` is whether the next try may get the key. The server wants no request for `retry_after`.
     pub(super) fn next(&mut self, now: BootInstant, news: News, may_write: bool, retry_after: Duration) -> Step {
         self.tick(now);
         let last = mem::replace(&mut self.step, Step::Stop);
@@ -143,7 +143,7 @@ impl State {
         }
         let step = self.decide(now, last, news, retry_after);
         // A request that has to follow the last one gets as much time as a pending one.
-        let grace = if matches!((last, step), (Step::Attempt(_), Step::Attempt(_))) { GRACE } else { Duration::ZERO };
+        let grace = if matches!((last, step), (Step::Try(_), Step::Try(_))) { GRACE } else { Duration::ZERO };
         if self.deadline().is_some_and(|deadline| deadline.after(grace) <= now) {
             self.time_out(now);
         }
@@ -169,9 +169,9 @@ impl State {
     pub(crate) fn due(&self) -> Option<BootInstant> {
         match (&self.end, self.step) {
             (Some((_, latest)), _) => Some(*latest),
-            // If dlock left now, a lease that this attempt gets would block the key for its ttl.
-            (None, Step::Attempt(_)) if self.may_write => None,
-            (None, Step::Attempt(_)) => self.deadline().map(|deadline| deadline.after(GRACE)),
+            // If dlock left now, a lease that this try gets would block the key for its ttl.
+            (None, Step::Try(_)) if self.may_write => None,
+            (None, Step::Try(_)) => self.deadline().map(|deadline| deadline.after(GRACE)),
             (None, _) => self.deadline(),
         }
     }
@@ -210,7 +210,7 @@ impl State {
             return;
         }
         let latest = match self.step {
-            Step::Attempt(timeout) if self.may_write => self.step_began.after(timeout),
+            Step::Try(timeout) if self.may_write => self.step_began.after(timeout),
             _ => now,
         };
         let is_fast = self.was_taken && self.limit.slow_answer.is_none() && self.crowd.is_none() && !self.is_pending();
@@ -235,13 +235,13 @@ impl State {
 
     /// Returns whether a request was sent and not answered yet.
     pub(super) const fn is_pending(&self) -> bool {
-        matches!(self.step, Step::Attempt(_))
+        matches!(self.step, Step::Try(_))
     }
 
     /// Returns the step after the `last` one.
     fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
         let was_watching = matches!(last, Step::Watch(_));
-        if matches!(last, Step::Attempt(_)) && !matches!(news, News::Failed(_)) {
+        if matches!(last, Step::Try(_)) && !matches!(news, News::Failed(_)) {
             self.limit.note_latency(now.since(self.step_began));
         }
         match news {
@@ -253,20 +253,20 @@ impl State {
             News::Taken => self.taken(now),
             News::Again => {
                 self.note_answer();
-                self.attempt_after(now, retry_after)
+                self.next_try_after(now, retry_after)
             }
             News::Woken if was_watching => {
                 self.watch_refused_since = None;
-                self.attempt_after(now, retry_after)
+                self.next_try_after(now, retry_after)
             }
             News::Woken => self.retry(now),
             News::Failed(error) if !self.may_pass(&error) => self.stop(End::Failed(error), now),
             News::Failed(error) if was_watching => self.watch_failed(now, error, retry_after),
-            News::Failed(error) => self.attempt_failed(now, last, error, retry_after),
+            News::Failed(error) => self.after_failed_try(now, last, error, retry_after),
         }
     }
 
-    fn attempt_failed(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
+    fn after_failed_try(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
         let may_be_done = self.may_write && error.maybe_done;
         match error.kind() {
             // Another write was faster, so the store answers. That may have been an earlier one of this client.
@@ -277,7 +277,7 @@ impl State {
                 Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
             }
             _ if self.waits_for_room(&error, retry_after) => self.crowded(now, failed, error, retry_after),
-            // The end of `-w` has cut the attempt short.
+            // The end of `-w` has cut the try short.
             _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,
             _ => {
                 self.is_unsettled |= may_be_done;
@@ -327,28 +327,28 @@ impl State {
         Step::Watch(if had_failed { backoff_time(MAX_BACKOFF) } else { Duration::ZERO })
     }
 
-    /// Returns the next attempt of a wait that goes well. A request whose error did not matter may have got a `retry_after`.
-    fn attempt_after(&self, now: BootInstant, retry_after: Duration) -> Step {
+    /// Returns the next try of a wait that goes well. A request whose error did not matter may have got a `retry_after`.
+    fn next_try_after(&self, now: BootInstant, retry_after: Duration) -> Step {
         if retry_after.is_zero() {
-            self.attempt(now, false)
+            self.next_try(now, false)
         } else {
             Step::Sleep(retry_after.min(self.limit.timeouts.store))
         }
     }
 
-    /// Returns the next attempt after a sleep, or ends the wait if the store has no time left.
+    /// Returns the next try after a sleep, or ends the wait if the store has no time left.
     fn retry(&mut self, now: BootInstant) -> Step {
         let Some(outage) = self.outage.as_ref().filter(|outage| self.end_of(outage) <= now) else {
-            return self.attempt(now, true);
+            return self.next_try(now, true);
         };
         let tried = Duration::from_secs(self.end_of(outage).since(outage.since).as_secs());
         self.stop(End::Failed(timed_out(&outage.error, tried.max(self.limit.timeouts.store))), now)
     }
 
-    fn attempt(&self, now: BootInstant, is_retry: bool) -> Step {
+    fn next_try(&self, now: BootInstant, is_retry: bool) -> Step {
         let time = self.outage.as_ref().map_or(self.limit.timeouts.store, |outage| self.end_of(outage).since(now));
-        // A slow store needs a long attempt, and a lost request a further one.
-        let mut timeout = (time * 2 / 3).clamp(REQUEST_TIMEOUT, LONGEST_ATTEMPT).min(time);
+        // A slow store needs a long try, and a lost request a further one.
+        let mut timeout = (time * 2 / 3).clamp(REQUEST_TIMEOUT, LONGEST_TRY).min(time);
         if self.outage.is_none() && (self.was_taken || self.crowd.is_some()) {
             timeout = timeout.min(REQUEST_TIMEOUT);
         }
@@ -356,7 +356,7 @@ impl State {
         if let Some(deadline) = self.deadline().filter(|_| is_retry || !self.was_taken) {
             timeout = timeout.min(deadline.after(GRACE).since(now));
         }
-        Step::Attempt(timeout.max(MIN_TIMEOUT))
+        Step::Try(timeout.max(MIN_TIMEOUT))
     }
 
     /// Returns until when dlock tries a store that does not answer.
@@ -402,7 +402,7 @@ impl State {
         self.crowd = Some(Crowd { since, error, backoff });
         let took = now.since(self.step_began);
         let delay = if has_timed_out(failed, took) {
-            // The attempt has waited itself, for example in the queue of a pooler.
+            // The try has waited itself, for example in the queue of a pooler.
             backoff_time(backoff).saturating_sub(took)
         } else {
             // A store that is slow to refuse is overloaded. Clients that it has not answered yet need its time.
@@ -412,20 +412,20 @@ impl State {
         Step::Sleep(delay.min(MAX_BACKOFF.max(left / 2)).max(retry_after.min(left)))
     }
 
-    /// Tries a store again until its time is over. `failed` is the attempt.
+    /// Tries a store again until its time is over. `failed` is the try.
     fn unreachable(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
-        let is_short = matches!(failed, Step::Attempt(timeout) if timeout < REQUEST_TIMEOUT);
+        let is_short = matches!(failed, Step::Try(timeout) if timeout < REQUEST_TIMEOUT);
         let was_cut_short = is_short && has_timed_out(failed, now.since(self.step_began));
         let mut outage = match self.outage.take() {
-            // An attempt of a client that has waited before may have been too short for a slow store, and does not count.
+            // A try of a client that has waited before may have been too short for a slow store, and does not count.
             None if self.limit.has_waited => Outage { since: now, error, refusals: 0 },
-            // The first attempt is short, so another one follows in any case.
+            // The first try is short, so another one follows in any case.
             None if retry_after.is_zero() => {
                 self.outage = Some(Outage { since: self.step_began, error, refusals: 0 });
-                return self.attempt(now, true);
+                return self.next_try(now, true);
             }
             None => Outage { since: self.step_began, error, refusals: 0 },
-            // The last attempts may have too little time for a distant store. An earlier error then names the cause.
+            // The last tries may have too little time for a distant store. An earlier error then names the cause.
             Some(outage) if was_cut_short && [error.kind(), ErrorKind::Crowded].contains(&outage.error.kind()) => {
                 outage
             }
@@ -438,14 +438,14 @@ impl State {
         if left < MIN_TIMEOUT {
             return Step::Sleep(left);
         }
-        // The last attempt should be sent in time, without many others right before it.
+        // The last try should be sent in time, without many others right before it.
         Step::Sleep(backoff_time(backoff).max(retry_after).min(left.saturating_sub(MIN_TIMEOUT)))
     }
 }
 
-/// Returns whether an attempt that `took` this long has used up its time.
+/// Returns whether a try that `took` this long has used up its time.
 fn has_timed_out(step: Step, took: Duration) -> bool {
-    matches!(step, Step::Attempt(timeout) if took > timeout * 9 / 10)
+    matches!(step, Step::Try(timeout) if took > timeout * 9 / 10)
 }
 
 #[cfg(test)]
@@ -454,7 +454,7 @@ mod tests {
     use crate::holder::Timeouts;
 
     #[test]
-    fn an_attempt_without_an_answer_does_not_excuse_the_store_as_slow() {
+    fn a_try_without_an_answer_does_not_excuse_the_store_as_slow() {
         let at = |millis| BootInstant::since_boot(Duration::from_millis(millis));
         let timeouts = Timeouts { wait: Some(Duration::from_secs(10)), store: Duration::from_secs(10) };
         let (mut state, _) = State::start(WaitLimit::new(timeouts, at(0)), at(0), false, Duration::ZERO);

@@ -8,11 +8,11 @@ use crate::store::{ErrorKind, StoreError};
 
 /// The timeout of a single request.
 ///
-/// It is shorter than the usual total time, so that a lost reply leaves time for another attempt.
+/// It is shorter than the usual total time, so that a lost reply leaves time for another try.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most time that one request for a key gets, from its read to its write.
-pub(crate) const LONGEST_ATTEMPT: Duration = REQUEST_TIMEOUT.saturating_mul(2);
+pub(crate) const LONGEST_TRY: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
 /// The maximum delay before a request to a store that has failed. The minimum is half of it.
 pub const MAX_BACKOFF: Duration = Duration::from_millis(400);
@@ -24,7 +24,7 @@ pub(crate) fn backoff_time(max: Duration) -> Duration {
 
 /// Repeats `operation` until the store has failed for `timeout`. Returns the last error then.
 ///
-/// `retry_after` returns how long the server wants no request. If that is too long, there is one more attempt at the end.
+/// `retry_after` returns how long the server wants no request. If that is too long, there is one more try at the end.
 /// Lost races do not count, because the store answers then.
 pub(crate) fn retry<T>(
     timeout: Duration,

@@ -1,4 +1,4 @@
-//! The pauses between the attempts of a change.
+//! The pauses between the tries of a change.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Backoff {
     }
 }
 
-/// The pause before the next attempt.
+/// The pause before the next try.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) enum Delay {
     /// This time. A client with [`precedence`](super::precedence) does not back off.
@@ -46,7 +46,7 @@ impl Delay {
     /// The pause after a transaction has collided with another one.
     pub(in crate::store) const AFTER_COLLISION: Self = Self::Backoff(Backoff::ROW_LOCK);
 
-    /// Sleeps, but not after `until`. Returns whether another attempt may follow.
+    /// Sleeps, but not after `until`. Returns whether another try may follow.
     pub(super) fn sleep(self, losses: &mut u32, until: BootInstant) -> bool {
         let is_wanted = match self {
             Self::Exactly(pause) => {

@@ -11,13 +11,13 @@ use super::snapshot::Snapshot;
 use crate::clock::{self, BootInstant, jitter};
 use crate::model::{LevelId, Record, Timestamp};
 use crate::store::lock;
-use crate::store::retry::LONGEST_ATTEMPT;
+use crate::store::retry::LONGEST_TRY;
 
-/// The longest pause between two attempts to create a record again.
+/// The longest pause between two tries to create a record again.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// For how long a record stays after its last use.
-pub(super) const QUIET_TIME: Duration = LONGEST_ATTEMPT;
+pub(super) const QUIET_TIME: Duration = LONGEST_TRY;
 
 /// The levels that may have created a record, and have not got an answer yet.
 #[derive(Default)]

@@ -41,6 +41,6 @@ pub(super) use self::recent_writes::RecentWrites;
 pub(super) use self::remote::{Operations, PollingObserver, Remote};
 pub(super) use self::server::{Read, Server, Swapped};
 pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
-pub(super) use self::transact::{Admission, Attempt, Begun, Call, Transactions, repeat};
+pub(super) use self::transact::{Admission, Begun, Call, Transacted, Transactions, repeat};
 pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due};
 pub(super) use self::wait_plan::{WaitPlan, Yields};

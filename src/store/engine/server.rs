@@ -21,7 +21,7 @@ pub(in crate::store) enum Swapped<V> {
     /// The write has not taken effect, or the other client has undone it: on NATS, it may move a waiter to the record
     /// while that waiter leaves.
     Lost,
-    /// It has not taken effect, and the next attempt may follow at once. This does not count as a lost race.
+    /// It has not taken effect, and the next try may follow at once. This does not count as a lost race.
     Again,
 }
 
@@ -48,7 +48,7 @@ pub(in crate::store) trait Server: Remote {
     /// Writes a record on the condition that it still has the version in `write.before`.
     ///
     /// A backend with its own [`Transactions::commit`] only gets releases without a read here. It returns
-    /// [`Swapped::Again`] if the condition fails, since the next attempt locks the row.
+    /// [`Swapped::Again`] if the condition fails, since the next try locks the row.
     ///
     /// Only a reply of the server decides. Without one this returns an error, since the write may yet take effect.
     fn swap(

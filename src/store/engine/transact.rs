@@ -41,33 +41,33 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The result of one attempt.
-pub(in crate::store) enum Attempt<T> {
+/// The result of one try.
+pub(in crate::store) enum Transacted<T> {
     Done(T),
     /// Another client has written first.
     Lost(Delay),
-    /// The attempt had no effect for another reason.
+    /// The try had no effect for another reason.
     Failed(Delay),
 }
 
-/// Makes attempts until one takes effect, one returns an error, or the time of the call is over.
+/// Makes tries until one takes effect, one returns an error, or the time of the call is over.
 pub(in crate::store) fn repeat<'a, T, R: ClassifyError>(
     call: &mut Call<'a>,
-    mut attempt: impl FnMut(&mut Call<'a>) -> Result<Attempt<T>, RequestError<R>>,
+    mut try_once: impl FnMut(&mut Call<'a>) -> Result<Transacted<T>, RequestError<R>>,
 ) -> Result<T, RequestError<R>> {
     loop {
         let started = BootInstant::now();
-        let pause = match attempt(call)? {
-            Attempt::Done(result) => return Ok(result),
+        let pause = match try_once(call)? {
+            Transacted::Done(result) => return Ok(result),
             // A write that is cut short may arrive later, and defeat the next one of the same client.
-            Attempt::Lost(_) if call.until.left() < BootInstant::now().since(started) => {
+            Transacted::Lost(_) if call.until.left() < BootInstant::now().since(started) => {
                 return Err(RequestError::Contended.unchanged());
             }
-            Attempt::Lost(pause) => {
+            Transacted::Lost(pause) => {
                 call.lost_races += 1;
                 pause
             }
-            Attempt::Failed(pause) => pause,
+            Transacted::Failed(pause) => pause,
         };
         if !pause.sleep(&mut call.backoffs, call.until) {
             return Err(if call.lost_races > 0 { RequestError::Contended } else { RequestError::Timeout }.unchanged());
@@ -111,7 +111,7 @@ pub(in crate::store) trait Transactions: Server {
         self.read(connection, call.key, call.until)
     }
 
-    /// Reads the record for a change. `busy` is how often this has returned [`Begun::Busy`] in this attempt.
+    /// Reads the record for a change. `busy` is how often this has returned [`Begun::Busy`] in this try.
     fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, Failure<Self>> {
         let read = |connection: &mut _| self.read_to_change(connection, call);
         let (connection, snapshot) = self.take_connection(Self::WRITER, call.until, read)?;
@@ -141,14 +141,14 @@ pub(in crate::store) trait Transactions: Server {
         self.put_back(connection, Some(failure), write.call.until);
     }
 
-    /// Returns the pause before the next attempt after a failed one, or the error for the caller. `change` is the caller's change.
+    /// Returns the pause before the next try after a failed one, or the error for the caller. `change` is the caller's change.
     fn recover(
         &self,
         call: &mut Call<'_>,
         failure: Failure<Self>,
         change: &mut dyn FnMut(&mut Record, &dyn Clock),
     ) -> Result<Delay, Failure<Self>> {
-        // The server has answered before, so a timeout only means that the time was too short for another attempt.
+        // The server has answered before, so a timeout only means that the time was too short for another try.
         Err(if call.lost_races > 0 { failure.after_lost_writes() } else { failure })
     }
 
@@ -175,9 +175,9 @@ pub(super) fn change<S: Transactions + Overflow, T>(
     let mut has_created = false;
     let result = repeat(&mut call, |call| {
         let started = BootInstant::now();
-        let failure = match attempt(server, call, &mut change) {
+        let failure = match try_once(server, call, &mut change) {
             Err(failure) => failure,
-            attempted => return attempted,
+            result => return result,
         };
         if failure.is_timeout() {
             server.client().idle.doubt();
@@ -187,24 +187,24 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             server.client().note_retry_after(&failure);
             // If the record was read, the next read decides who may write. A holder repeats its requests itself.
             let is_urgent = !matches!(failure, RequestError::Unchanged(_)) && !server.client().rationing.was_holder();
-            // An attempt that is cut short would hide the cause.
+            // A try that is cut short would hide the cause.
             let has_time = call.until.left() > (rationing::RETRY + BootInstant::now().since(started)) * 2;
             // After `Retry-After` the caller decides, because only it knows how much time its lease has.
             if is_urgent && has_time && server.client().retry_after().is_zero() {
-                return Ok(Attempt::Failed(Delay::Exactly(rationing::RETRY)));
+                return Ok(Transacted::Failed(Delay::Exactly(rationing::RETRY)));
             }
             return Err(if is_passing { RequestError::Rationed(failure.into()) } else { failure });
         }
         if !failure.is_missing_store() || has_created {
             let recovery = server.recover(call, failure, &mut |record, clock| drop(change(record, clock)))?;
-            return Ok(Attempt::Failed(recovery));
+            return Ok(Transacted::Failed(recovery));
         }
         if !server.client().creates_store {
-            return Ok(Attempt::Done(without_store(server, call, &mut change)));
+            return Ok(Transacted::Done(without_store(server, call, &mut change)));
         }
         server.set_up(call.until)?;
         has_created = true;
-        Ok(Attempt::Failed(Delay::NONE))
+        Ok(Transacted::Failed(Delay::NONE))
     })?;
     server.finish(&call);
     Ok(result)
@@ -216,24 +216,24 @@ fn without_store<T>(server: &impl Remote, call: &Call<'_>, change: &mut impl FnM
 }
 
 /// Tries a change once.
-fn attempt<S: Transactions + Overflow, T>(
+fn try_once<S: Transactions + Overflow, T>(
     server: &S,
     call: &Call<'_>,
     change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-) -> Result<Attempt<T>, Failure<S>> {
-    if let Some(attempt) = release_unread(server, call, change)? {
-        return Ok(attempt);
+) -> Result<Transacted<T>, Failure<S>> {
+    if let Some(transacted) = release_unread(server, call, change)? {
+        return Ok(transacted);
     }
     let (started, until) = (BootInstant::now(), call.until);
     let mut busy = 0;
     let (mut connection, snapshot) = loop {
         match server.begin(call, busy).map_err(RequestError::unchanged)? {
             Begun::Read(connection, snapshot) => break (connection, snapshot),
-            Begun::NoStore => return Ok(Attempt::Done(without_store(server, call, change))),
+            Begun::NoStore => return Ok(Transacted::Done(without_store(server, call, change))),
             Begun::Busy(snapshot) => {
                 let joined = snapshot.map(|snapshot| join_without_lock(server, call, &snapshot, change)).transpose()?;
                 if let Some(result) = joined.flatten() {
-                    return Ok(Attempt::Done(result));
+                    return Ok(Transacted::Done(result));
                 }
                 busy += 1;
             }
@@ -242,7 +242,7 @@ fn attempt<S: Transactions + Overflow, T>(
     let refill = match server.refill(&mut connection, call, &snapshot) {
         Ok(refill) => refill,
         Err(failure) if S::HAS_ROW_LOCKS => return Err(server.give_up(connection, failure, until).unchanged()),
-        // Without a transaction, an earlier attempt may have stored the caller's entry.
+        // Without a transaction, an earlier try may have stored the caller's entry.
         Err(failure) => return Err(server.give_up(connection, failure, until)),
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
@@ -257,7 +257,7 @@ fn attempt<S: Transactions + Overflow, T>(
             }
             Ok(Admission::SessionEnded) => {
                 server.client().idle.clear();
-                return Ok(Attempt::Failed(Delay::NONE));
+                return Ok(Transacted::Failed(Delay::NONE));
             }
             Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
         }
@@ -276,7 +276,7 @@ fn attempt<S: Transactions + Overflow, T>(
         if let Some(pause) = pause {
             clock::sleep(pause.min(until.left()));
         }
-        return Ok(Attempt::Done(result));
+        return Ok(Transacted::Done(result));
     }
     // Tests of the lock rules compare the times in the record with those of the model.
     if S::HAS_COSTLY_WAITERS && !client.clock.is_fixed() {
@@ -290,7 +290,7 @@ fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
     Queueing { limits: server.queue_limits(), own_entry, reads_offer: S::READS_OFFER }
 }
 
-/// Returns the pause after a write was lost in an attempt that has `started` then.
+/// Returns the pause after a write was lost in a try that has `started` then.
 fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, started: BootInstant) -> Delay {
     let (call, took) = (write.call, BootInstant::now().since(started));
     let pause = precedence::pause(call.me, &write.before.current, took, call.lost_races + 1);
@@ -298,7 +298,7 @@ fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, 
     pause.filter(|_| !S::HAS_ROW_LOCKS).map_or(backoff, Delay::Exactly)
 }
 
-/// Ends an attempt that has `started` then: sends its write with `send`, and remembers what that has done for the caller.
+/// Ends a try that has `started` then: sends its write with `send`, and remembers what that has done for the caller.
 fn store<S: Transactions, T>(
     server: &S,
     mut connection: S::Connection,
@@ -306,9 +306,9 @@ fn store<S: Transactions, T>(
     send: impl FnOnce(&S, &mut S::Connection, &mut Write<'_, S::Version>) -> Result<Swapped<S::Version>, Failure<S>>,
     started: BootInstant,
     result: T,
-) -> Result<Attempt<T>, Failure<S>> {
+) -> Result<Transacted<T>, Failure<S>> {
     let (client, call) = (server.client(), write.call);
-    // Another attempt of the same request was faster. This write could only defeat the next request.
+    // Another try of the same request was faster. This write could only defeat the next request.
     if tasks::is_abandoned() {
         server.put_back(connection, None, call.until);
         return Err(RequestError::Contended.unchanged());
@@ -317,7 +317,7 @@ fn store<S: Transactions, T>(
         // Even if the reply is lost, the entry may be there.
         client.entries.note(call, &write.overflow);
     }
-    // Only a database shows a write before its replicas have it. Another attempt may read it while this one waits.
+    // Only a database shows a write before its replicas have it. Another try may read it while this one waits.
     let was_confirmed = S::HAS_ROW_LOCKS && lock(&client.unconfirmed).insert(call.key.clone());
     let began = BootInstant::now();
     let swapped = send(server, &mut connection, &mut write);
@@ -341,8 +341,8 @@ fn store<S: Transactions, T>(
     }
     let version = match swapped {
         Swapped::Written(version) => version,
-        Swapped::Lost => return Ok(Attempt::Lost(pause_after_loss(server, &write, started))),
-        Swapped::Again => return Ok(Attempt::Failed(Delay::NONE)),
+        Swapped::Lost => return Ok(Transacted::Lost(pause_after_loss(server, &write, started))),
+        Swapped::Again => return Ok(Transacted::Failed(Delay::NONE)),
     };
     client.note_served();
     client.rationing.note_write(&write);
@@ -350,7 +350,7 @@ fn store<S: Transactions, T>(
     if let Some((me, snapshot)) = call.me.zip(version.and_then(|version| write.into_snapshot(version))) {
         lock(&client.written).insert((call.key.clone(), me), Written { snapshot, at: BootInstant::now() });
     }
-    Ok(Attempt::Done(result))
+    Ok(Transacted::Done(result))
 }
 
 /// Releases a key in one round trip, on the condition that the record is still as the caller has written it.
@@ -360,7 +360,7 @@ fn release_unread<S: Transactions, T>(
     server: &S,
     call: &Call<'_>,
     change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-) -> Result<Option<Attempt<T>>, Failure<S>> {
+) -> Result<Option<Transacted<T>>, Failure<S>> {
     let (client, Some(me)) = (server.client(), call.me) else { return Ok(None) };
     let Some(Written { mut snapshot, at }) = lock(&client.written).remove(&(call.key.clone(), me)) else {
         return Ok(None);
@@ -373,8 +373,8 @@ fn release_unread<S: Transactions, T>(
     }
     // A server that has restarted without its data has closed the connection.
     let Some(connection) = client.idle.take(S::WRITER, 0) else { return Ok(None) };
-    let attempt = store(server, connection, write, S::swap, started, result)?;
-    Ok(Some(attempt).filter(|attempt| !matches!(attempt, Attempt::Failed(_))))
+    let transacted = store(server, connection, write, S::swap, started, result)?;
+    Ok(Some(transacted).filter(|transacted| !matches!(transacted, Transacted::Failed(_))))
 }
 
 /// Adds a newcomer to the overflow queue without locking the row of the key. Returns `None` if there is no such queue.

@@ -76,7 +76,7 @@ impl Refusal {
         self.code == code::NOT_FOUND && self.message.contains("lease")
     }
 
-    /// Returns whether a lease exists already. Ids are random, so an earlier attempt of the same client has created it.
+    /// Returns whether a lease exists already. Ids are random, so an earlier try of the same client has created it.
     pub(super) fn is_existing_lease(&self) -> bool {
         self.code == code::PRECONDITION && self.message.contains("lease already exists")
     }

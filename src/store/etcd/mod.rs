@@ -137,20 +137,20 @@ impl EtcdBackend {
         until: BootInstant,
         mut work: impl FnMut(&mut Connection) -> Result<T, RequestError>,
     ) -> Result<(Connection, T), RequestError> {
-        let mut attempt = |protocol| -> Result<(Connection, T), RequestError> {
+        let mut try_once = |protocol| -> Result<(Connection, T), RequestError> {
             let mut connection = self.open_for(member, protocol, until)?;
             let done = work(&mut connection)?;
             Ok((connection, done))
         };
         let protocol = self.protocol();
-        let mut done = attempt(protocol);
+        let mut done = try_once(protocol);
         // A member that is about to stop closes new connections, too.
         if protocol != Protocol::Gateway && done.as_ref().is_err_and(RequestError::is_close) {
-            done = attempt(protocol);
+            done = try_once(protocol);
         }
         let done = match done {
             Err(failure) if protocol != Protocol::Gateway && failure.is_about_grpc() => {
-                attempt(Protocol::Gateway).map_err(|gateway| failure.or_of_gateway(gateway))
+                try_once(Protocol::Gateway).map_err(|gateway| failure.or_of_gateway(gateway))
             }
             done => return done,
         };
@@ -183,10 +183,10 @@ impl EtcdBackend {
             }
         }
         let first = self.preferred.load(Ordering::Relaxed) % count;
-        for attempt in 0..count {
-            let number = (first + attempt) % count;
+        for tried in 0..count {
+            let number = (first + tried) % count;
             let server = &hosts[number];
-            let until = share_of_time(until, count - attempt);
+            let until = share_of_time(until, count - tried);
             match self.run_at(server, until, |connection| work(connection, until)) {
                 Ok(done) => {
                     self.preferred.store(number, Ordering::Relaxed);

@@ -46,7 +46,7 @@ const BATCH_SIZE: u32 = 8;
 const REFILL_INTERVAL: usize = 8;
 
 /// How often to try to move waiters while other clients change the record.
-const ATTEMPTS: usize = 5;
+const TRIES: usize = 5;
 
 /// How often the oldest waiter checks whether it has to move itself.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -183,7 +183,7 @@ impl EtcdBackend {
             let end = match entry.kvs.first() {
                 None => End::Moved,
                 Some(entry) => {
-                    // After a lost answer, the entry may have the lease of an earlier attempt.
+                    // After a lost answer, the entry may have the lease of an earlier try.
                     let own = OwnEntry { lease: entry.lease, ..own };
                     *lock(&self.overflow_entry) = Some(own);
                     self.wait_for_move(key, own, watch, until, limit)?
@@ -330,7 +330,7 @@ impl EtcdBackend {
     ) -> Result<bool, RequestError> {
         let prefix = self.address.overflow_prefix(key);
         let oldest = api::first(&prefix, &range_end(&prefix), BATCH_SIZE);
-        for _ in 0..ATTEMPTS {
+        for _ in 0..TRIES {
             let entries = connection.request(&oldest, until)?;
             if entries.kvs.is_empty() {
                 return Ok(false);

@@ -18,7 +18,7 @@ use super::{events, offer, overflow};
 use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
-use crate::store::engine::{Attempt, Backoff, Call, Delay, Remote as _, precedence, repeat};
+use crate::store::engine::{Backoff, Call, Delay, Remote as _, Transacted, precedence, repeat};
 
 /// The number of operations in a transaction. etcd's own limit is 128.
 const MAX_OPERATIONS: usize = 100;
@@ -40,7 +40,7 @@ enum OwnLevel {
     Waits,
 }
 
-/// Writes one change of a record, with as many attempts as it takes.
+/// Writes one change of a record, with as many tries as it takes.
 pub(super) struct RecordWriter<'a> {
     pub(super) backend: &'a EtcdBackend,
     pub(super) key: &'a Key,
@@ -96,7 +96,7 @@ impl EtcdBackend {
         let writer = RecordWriter { backend: self, key, me, until, spare_lease: None, may_arrive_late: false };
         let mut swaps = Swaps { writer, connection, snapshot, is_cached, reread: None, is_usable: true };
         call.backoffs = self.backoffs.load(Ordering::Relaxed);
-        let result = repeat(&mut call, |call| swaps.attempt(call, &mut change));
+        let result = repeat(&mut call, |call| swaps.try_once(call, &mut change));
         self.backoffs.store(if result.is_ok() { 0 } else { call.backoffs }, Ordering::Relaxed);
         let result = result.map_err(|failure| failure.at_server(&swaps.connection.server))?;
         if swaps.is_usable {
@@ -106,7 +106,7 @@ impl EtcdBackend {
     }
 }
 
-/// The attempts to write one change, on one connection.
+/// The tries to write one change, on one connection.
 struct Swaps<'a> {
     writer: RecordWriter<'a>,
     connection: Connection,
@@ -120,11 +120,11 @@ struct Swaps<'a> {
 }
 
 impl Swaps<'_> {
-    fn attempt<T>(
+    fn try_once<T>(
         &mut self,
         call: &Call<'_>,
         change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<Attempt<T>, RequestError> {
+    ) -> Result<Transacted<T>, RequestError> {
         let Self { writer, connection, snapshot, .. } = self;
         let Call { key, me, until, lost_races, .. } = *call;
         let backend = writer.backend;
@@ -137,19 +137,19 @@ impl Swaps<'_> {
             (*snapshot, self.is_cached) = (again.map_err(|failure| after_losses(failure).unchanged())?, false);
         }
         let (record, answer) = apply(snapshot, me, change);
-        let Some(mut record) = record else { return Ok(Attempt::Done(answer)) };
+        let Some(mut record) = record else { return Ok(Transacted::Done(answer)) };
         if let Some(me) = me {
             offer::accept(&snapshot.current, &mut record, me);
             if backend
                 .join_if_crowded(connection, me, snapshot, &record, lost_races > 0, until)
                 .map_err(RequestError::unchanged)?
             {
-                return Ok(Attempt::Done(answer));
+                return Ok(Transacted::Done(answer));
             }
         }
         if overflow::hides_overflow(&snapshot.current, &record) {
             match backend.refill(connection, key, me, until) {
-                Ok(true) => return Ok(Attempt::Lost(Delay::Exactly(Duration::ZERO))),
+                Ok(true) => return Ok(Transacted::Lost(Delay::Exactly(Duration::ZERO))),
                 // If the server refuses that, the oldest waiter moves itself later.
                 Err(failure) if failure.refusal().is_none() => return Err(after_losses(failure).unchanged()),
                 _ => {}
@@ -157,7 +157,7 @@ impl Swaps<'_> {
         }
         // A grant without an answer may still take effect unless its lease is revoked.
         if writer.revoke_unconfirmed(connection, &record).map_err(RequestError::unchanged)? {
-            return Ok(Attempt::Lost(pause(call, &snapshot.current, &record, Duration::ZERO)));
+            return Ok(Transacted::Lost(pause(call, &snapshot.current, &record, Duration::ZERO)));
         }
         events::count(&snapshot.current, &mut record);
         let sent = BootInstant::now();
@@ -180,18 +180,18 @@ impl Swaps<'_> {
                 log_info!(NotNotified, "'{key}': cannot move waiters up in the queue: {}", backend.error(failure));
                 self.is_usable = false;
             }
-            return Ok(Attempt::Done(answer));
+            return Ok(Transacted::Done(answer));
         };
         // A waiter without a liveness key is not in the queue, whatever the record says. To delete that key takes no swap.
         if !self.is_cached && writer.leave_queue(connection, snapshot, &record)? {
             writer.revoke_lease(connection, snapshot, &record);
-            return Ok(Attempt::Done(answer));
+            return Ok(Transacted::Done(answer));
         }
         // Without such a read, the write failed because its lease has ended.
         writer.spare_lease = writer.spare_lease.filter(|_| read.is_some());
         let pause = pause(call, &snapshot.current, &record, took);
         self.reread = read.filter(|_| matches!(pause, Delay::Exactly(Duration::ZERO)));
-        Ok(Attempt::Lost(pause))
+        Ok(Transacted::Lost(pause))
     }
 }
 
@@ -321,7 +321,7 @@ impl RecordWriter<'_> {
         let is_definite = swapped.as_ref().err().is_none_or(is_missing_lease);
         for granted in grants {
             match granted {
-                // A login made the client send the requests twice, and the first attempt has created the lease.
+                // A login made the client send the requests twice, and the first try has created the lease.
                 Err(failure) if failure.refusal().is_some_and(Refusal::is_existing_lease) => {}
                 Err(failure) => return Err(if is_definite { failure.unchanged() } else { failure }),
                 Ok(_) => {}

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// waiters ahead of it usually handle that end first.
 const READ_DELAY: Duration = Duration::from_millis(300);
 
-/// The shortest time between two attempts to watch.
+/// The shortest time between two tries to watch.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The start revision of a watch that begins with the current revision.

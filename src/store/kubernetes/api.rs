@@ -124,7 +124,7 @@ impl Api {
             "delete" => Method::DELETE,
             _ => Method::GET,
         };
-        let mut attempt = || {
+        let mut try_once = || {
             let credentials = self.login.credentials(until).map_err(RequestError::unchanged)?;
             if !Arc::ptr_eq(&credentials, &connection.credentials) {
                 *connection = self.connect(until)?;
@@ -146,8 +146,8 @@ impl Api {
             }
             Ok((response?, token))
         };
-        match attempt() {
-            Ok((response, _)) if response.status == 401 => attempt(),
+        match try_once() {
+            Ok((response, _)) if response.status == 401 => try_once(),
             answered => answered,
         }
     }

@@ -46,7 +46,7 @@ impl Hosts {
     ///
     /// Returns whether it belongs to a cluster.
     pub(super) fn leave_member(&self, server: Option<&Endpoint>) -> bool {
-        // Another attempt has found a member that answers.
+        // Another try has found a member that answers.
         if tasks::is_abandoned() {
             return false;
         }

@@ -118,7 +118,7 @@ impl Remote for NatsBackend {
                 servers.iter().position(|known| known.endpoint == *server).filter(|_| servers.len() > 1)
             {
                 self.first_server.store(failed + 1, Ordering::Relaxed);
-                // Each idle connection to that server would cost another failed attempt.
+                // Each idle connection to that server would cost another failed try.
                 self.client.idle.retain(|connection| connection.server != *server);
             }
         }

@@ -240,7 +240,7 @@ impl<S: ClassifyError> RequestError<S> {
 
     /// Returns the error of a change that other clients have forestalled at least once.
     ///
-    /// The server has answered before, so a timeout only means that the time was too short for another attempt.
+    /// The server has answered before, so a timeout only means that the time was too short for another try.
     pub(in crate::store) fn after_lost_writes(self) -> Self {
         match self {
             Self::AtServer(server, failure) => Self::AtServer(server, failure.after_lost_writes().into()),

@@ -56,7 +56,7 @@ impl<C: PooledConnection> ConnectionPool<C> {
 
     /// Returns a connection that has just answered to the pool.
     pub(in crate::store) fn keep(&self, connection: C) {
-        // Another attempt was faster, maybe because this connection leads to a former primary.
+        // Another try was faster, maybe because this connection leads to a former primary.
         if tasks::is_abandoned() {
             return;
         }
@@ -68,7 +68,7 @@ impl<C: PooledConnection> ConnectionPool<C> {
     ///
     /// One stays open until another has answered.
     pub(in crate::store) fn doubt(&self) {
-        // Another attempt has found a connection that works.
+        // Another try has found a connection that works.
         if tasks::is_abandoned() {
             return;
         }

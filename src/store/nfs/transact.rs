@@ -139,7 +139,7 @@ impl Transactions for NfsBackend {
         self.snapshot(connection, call.key, None, Duration::ZERO, call.until).map(Some)
     }
 
-    /// Returns a longer backoff than usual, because each attempt waits several times for the disk of the server.
+    /// Returns a longer backoff than usual, because each try waits several times for the disk of the server.
     fn backoff(&self, _: &Version) -> Backoff {
         Backoff { first: Duration::from_millis(20), ..Backoff::SWAP }
     }

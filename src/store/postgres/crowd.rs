@@ -56,7 +56,7 @@ impl PostgresBackend {
     /// does not get the row soon leaves if too few connections are left. Holders and waiters stay.
     pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>) -> Result<Begun<Self>, RequestError> {
         let Call { key, until, .. } = *call;
-        // After a refusal, each second attempt does not lock the row for nothing. The others notice a key that is free now.
+        // After a refusal, each second try does not lock the row for nothing. The others notice a key that is free now.
         if !call.replaces && self.was_refused.swap(false, Ordering::Relaxed) {
             self.leave_if_crowded(until)?;
         }

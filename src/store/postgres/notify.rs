@@ -44,7 +44,7 @@ const LONG_QUEUE: usize = 16;
 const BACKEND_PID: &str = "SELECT pg_backend_pid()";
 
 /// How often to try to get a session back from a pooler.
-const UNLISTEN_ATTEMPTS: usize = 20;
+const UNLISTEN_TRIES: usize = 20;
 
 /// How long to wait for the test message behind a pooler: at least this time, and at least this number of round trips.
 const TEST_TIMEOUT: (Duration, u32) = (Duration::from_millis(50), 5);
@@ -147,7 +147,7 @@ fn unlisten(
     until: BootInstant,
 ) -> Result<(), RequestError> {
     let statement = format!("UNLISTEN {channel}");
-    for _ in 0..UNLISTEN_ATTEMPTS {
+    for _ in 0..UNLISTEN_TRIES {
         let results = connection.execute(&[plain(&statement), plain(BACKEND_PID)], until)?;
         if session.is_none() || session == backend_pid(&results).as_deref() {
             break;

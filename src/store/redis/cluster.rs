@@ -24,8 +24,8 @@ const MAX_REDIRECTS: usize = 8;
 /// The pause before a request for a slot that is moving is repeated.
 const MIGRATION_PAUSE: Duration = Duration::from_millis(20);
 
-/// The minimum time left for which another attempt is worthwhile.
-pub(super) const MIN_ATTEMPT: Duration = Duration::from_millis(50);
+/// The minimum time left for which another try is worthwhile.
+pub(super) const MIN_TRY: Duration = Duration::from_millis(50);
 
 /// The known topology of a cluster.
 pub(super) struct ClusterMap {
@@ -215,7 +215,7 @@ impl ClusterMap {
                             failed = Some((node, failure));
                         }
                         owner_failed |= is_named;
-                        if options.until.left() < MIN_ATTEMPT {
+                        if options.until.left() < MIN_TRY {
                             break;
                         }
                         continue;
@@ -244,7 +244,7 @@ impl ClusterMap {
                     Some((to, true))
                 }
                 Some(Redirection::TryAgain) => {
-                    if options.until.left() < MIN_ATTEMPT {
+                    if options.until.left() < MIN_TRY {
                         return Err(server_error(reply).at_server(&node));
                     }
                     match &request.record_only {

@@ -3,7 +3,7 @@
 use redis::{Cmd, Value};
 
 use super::address::{Address, Endpoint, Servers};
-use super::cluster::{self, ClusterMap, MIN_ATTEMPT, Range, Redirection};
+use super::cluster::{self, ClusterMap, MIN_TRY, Range, Redirection};
 use super::error::RequestError;
 use super::fan_out::fan_out;
 use super::pool::{ConnectionPool, RequestOptions, is_refusal};
@@ -122,9 +122,9 @@ impl Router {
             Ok(asked) => asked,
             Err(failure) => {
                 self.update_route(0, server, None);
-                // If another node has taken over, it has all of these slots. Without time for another attempt, the
+                // If another node has taken over, it has all of these slots. Without time for another try, the
                 // error stays that of `server`.
-                let first = indexes.first().filter(|_| until.left() > MIN_ATTEMPT);
+                let first = indexes.first().filter(|_| until.left() > MIN_TRY);
                 if first.is_some_and(|first| self.ask_one(requests, *first, options).1.is_ok()) {
                     return indexes.into_iter().map(|index| self.ask_one(requests, index, options)).collect();
                 }

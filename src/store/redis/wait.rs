@@ -69,7 +69,7 @@ impl QueuePosition {
 
     /// Returns when to send the next sign of life.
     ///
-    /// That leaves time for a second attempt. Together with reading the record and the next sleep, it makes three
+    /// That leaves time for a second try. Together with reading the record and the next sleep, it makes three
     /// commands every 16 seconds.
     fn next_sign(&self) -> BootInstant {
         self.last_sign.after(self.sign_ttl * 2 / 3)

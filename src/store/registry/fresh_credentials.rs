@@ -70,7 +70,7 @@ impl RefreshingStore {
     fn repeat_if_changed<T>(&self, request: impl Fn(&dyn Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         match request(&*self.store) {
             Err(error) if self.refresh(&error) => {
-                // The first attempt may have had an effect, whatever the second one reports.
+                // The first try may have had an effect, whatever the second one reports.
                 let maybe_done =
                     |again: StoreError| StoreError { maybe_done: again.maybe_done || error.maybe_done, ..again };
                 request(&*self.store).map_err(maybe_done)
@@ -179,7 +179,7 @@ impl Store for RefreshingStore {
                 .inspect_err(|error| drop(refusal.set(error.clone())))
         });
         match (released, refusal.into_inner()) {
-            // The first attempt may have released the level. The caller has to learn that, and asks again.
+            // The first try may have released the level. The caller has to learn that, and asks again.
             (Ok(Released::NotYours), Some(refusal)) if refusal.maybe_done => {
                 Err(StoreError { trouble: ErrorKind::Unreachable, ..refusal })
             }

@@ -25,7 +25,7 @@ const EARLY: Duration = Duration::from_secs(5 * 60);
 /// How long before their end dlock warns if the source may still bring new ones.
 const LATE: Duration = Duration::from_secs(60);
 
-/// The time between two attempts to replace credentials that the server still accepts.
+/// The time between two tries to replace credentials that the server still accepts.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The credentials of a store.

@@ -54,7 +54,7 @@ pub struct S3Backend {
     /// Whether the server wants `If-Match` without quotes.
     wants_bare_etags: AtomicBool,
     trial: Mutex<WriteTrial>,
-    /// Whether the bucket is known to lack a good check of the conditions. A repeated attempt then needs fewer requests.
+    /// Whether the bucket is known to lack a good check of the conditions. A repeated try then needs fewer requests.
     is_unchecked: AtomicBool,
 }
 

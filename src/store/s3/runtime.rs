@@ -56,7 +56,7 @@ pub(super) fn for_signing() -> Context {
     Context::new().with_crypto(Hashes)
 }
 
-/// This machine, during one attempt to get credentials.
+/// This machine, during one try to get credentials.
 #[derive(Clone)]
 pub(super) struct Host {
     security: Arc<Security>,

@@ -170,7 +170,7 @@ impl S3Backend {
 impl Transactions for S3Backend {
     const HAS_COSTLY_WAITERS: bool = true;
 
-    /// Returns a longer backoff than usual, because each attempt takes three requests and has a price.
+    /// Returns a longer backoff than usual, because each try takes three requests and has a price.
     fn backoff(&self, _: &Version) -> Backoff {
         Backoff { first: Duration::from_millis(50), ..Backoff::SWAP }
     }

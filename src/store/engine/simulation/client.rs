@@ -12,7 +12,7 @@ use super::{FAULTS_END, below, pick, request, up_to};
 use crate::clock::{BootInstant, sleep};
 use crate::holder::renewals::Renewals;
 use crate::holder::wait::{
-    Answer, Attempt, Claim, End, Ended, Goal, Joining, PoolClaim, Step, Wait, WaitLimit, perform,
+    Answer, Claim, End, Ended, Goal, Joining, PoolClaim, Step, TryResult, Wait, WaitLimit, perform,
 };
 use crate::holder::{Lease, Timeouts, new_lease_id};
 use crate::model::{AcquireRequest, CommandExit, Details, Key, LevelState, Terms};
@@ -137,9 +137,9 @@ impl Run {
         let (wait, mut step) = Wait::start(&goal, limit);
         let (wait, mut seen, mut was_taken) = (Mutex::new(wait), Seen::default(), false);
         let (end, ended_at) = loop {
-            let is_attempt = matches!(step, Step::Attempt(_));
-            // A run that does not wait makes a last attempt when its time is over.
-            if is_attempt
+            let is_try = matches!(step, Step::Try(_));
+            // A run that does not wait makes a last try when its time is over.
+            if is_try
                 && self.wait != Some(Duration::ZERO)
                 && !self.has_faults
                 && !goal.store().connections().retry_after().is_zero()
@@ -147,7 +147,7 @@ impl Run {
                 checks::fail("a waiter that ignores Retry-After");
             }
             let began = BootInstant::now();
-            let may_write = is_attempt && goal.level().is_some();
+            let may_write = is_try && goal.level().is_some();
             let result = perform(&mut goal, step);
             // A write is neither abandoned nor left without an answer.
             seen.was_writing = may_write;
@@ -163,11 +163,11 @@ impl Run {
             }
             let now = BootInstant::now();
             match result.as_ref().map_err(StoreError::kind) {
-                Ok(Some(Attempt::Taken(_))) => {
+                Ok(Some(TryResult::Taken(_))) => {
                     was_taken = true;
                     seen.told_to_wait.get_or_insert(now);
                 }
-                Err(ErrorKind::Crowded | ErrorKind::Contended) if is_attempt => {
+                Err(ErrorKind::Crowded | ErrorKind::Contended) if is_try => {
                     seen.told_to_wait.get_or_insert(now);
                 }
                 Err(ErrorKind::Unreachable) => seen.was_unreachable = true,

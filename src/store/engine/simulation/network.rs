@@ -135,7 +135,7 @@ impl Network {
             request(&mut tables)
         };
         if self.fails() {
-            // A connection that breaks leaves time for another attempt.
+            // A connection that breaks leaves time for another try.
             return if below(2) == 0 {
                 silence(until)
             } else {

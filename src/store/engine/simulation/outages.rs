@@ -145,7 +145,7 @@ fn a_holder_goes_on_if_a_firewall_forgets_its_connections() {
 #[test]
 fn a_holder_with_a_long_lease_goes_on_if_a_firewall_forgets_its_connections_to_a_slow_store() {
     with_each_ttl([300, 3600], |mut cell| {
-        // With less time, the first attempt leaves no fifth of the ttl to a hedge.
+        // With less time, the first try leaves no fifth of the ttl to a hedge.
         let is_tight = cell.kill_after > cell.ttl / 2;
         cell.network.set_weather(Weather::Slow(cell.ttl / if is_tight { 10 } else { 5 }), NEVER);
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });

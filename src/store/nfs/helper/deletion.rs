@@ -22,7 +22,7 @@ use crate::store::{ErrorKind, StoreError};
 const DELETED: &str = "x.";
 
 /// How often the directory is emptied while other clients have files open there, or add some.
-const ATTEMPTS: u64 = 20;
+const TRIES: u64 = 20;
 
 /// Deletes a key if it has this head. Returns whether it did.
 pub(super) fn delete(share: &Share, key: &Key, head: Head) -> Result<bool, StoreError> {
@@ -60,7 +60,7 @@ pub(super) fn has_begun(names: &[String]) -> bool {
 
 /// Removes the `folder` of a deleted key, which has or had this name. Returns whether it is gone.
 pub(super) fn finish(top: &Folder, name: &str, folder: &Folder) -> nix::Result<bool> {
-    for attempt in 0..ATTEMPTS {
+    for tries in 0..TRIES {
         let names = unless_gone(folder.list())?.unwrap_or_default();
         // A file system without handles for directories may show the new key here.
         if Head::among(&names).is_some() {
@@ -78,7 +78,7 @@ pub(super) fn finish(top: &Folder, name: &str, folder: &Folder) -> nix::Result<b
         if others.is_empty() && (top.remove_if_empty(name)? || is_replaced(top, name)?) {
             return Ok(true);
         }
-        thread::sleep(Duration::from_millis(attempt));
+        thread::sleep(Duration::from_millis(tries));
     }
     Ok(false)
 }

@@ -29,12 +29,12 @@ pub(super) const HEAD: &str = "h.";
 pub(super) const RECORD: &str = "d.";
 
 /// How often a read is tried while other clients change the key.
-const READ_ATTEMPTS: u64 = 20;
+const READ_TRIES: u64 = 20;
 
 /// The time after which a page of the list ends.
 const PAGE_TIME: Duration = Duration::from_millis(250);
 
-/// The result of one attempt to read a key.
+/// The result of one try to read a key.
 enum KeyRead {
     Found(Found),
     /// The directory had these names, but no head with its record. Another client has come between, or the key is damaged.
@@ -104,17 +104,17 @@ pub(super) fn read(share: &Arc<Share>, key: &Key, known: Option<Head>) -> Result
 fn read_named(share: &Share, name: &str, known: Option<Head>) -> Result<Found, StoreError> {
     let path = share.path.join(name);
     let mut listings = BTreeSet::new();
-    for attempt in 1..=READ_ATTEMPTS {
+    for tries in 1..=READ_TRIES {
         match read_once(&share.top, name, known).map_err(|errno| failure("read", &path, errno)) {
             Ok(KeyRead::Found(found)) => return Ok(found),
             Ok(KeyRead::Torn(names)) => drop(listings.insert(names)),
             Err(error) if error.kind() != ErrorKind::Untrusted => return Err(error),
             // The fault is only that of the key if the rest of the store works.
-            Err(error) if attempt == READ_ATTEMPTS => return share.time().map(|_| Found::Unusable(error.words)),
+            Err(error) if tries == READ_TRIES => return share.time().map(|_| Found::Unusable(error.words)),
             // With the sticky bit, only its maker can remove an empty directory.
             Err(_) => {}
         }
-        thread::sleep(Duration::from_millis(attempt));
+        thread::sleep(Duration::from_millis(tries));
     }
     if listings.len() == 1 && !listings.contains(&Vec::new()) {
         let why = format!("a file is missing in '{name}'; if no process holds that key, remove '{}'", path.display());
@@ -155,7 +155,7 @@ fn read_once(top: &Folder, name: &str, known: Option<Head>) -> nix::Result<KeyRe
     Ok(found.map_or(KeyRead::Torn(names), KeyRead::Found))
 }
 
-/// Returns whether the server lacks a directory that this host has not found. Only an attempt to make it passes the cache.
+/// Returns whether the server lacks a directory that this host has not found. Only trying to make it passes the cache.
 fn is_missing(top: &Folder, name: &str) -> nix::Result<bool> {
     if !top.is_nfs {
         return Ok(true);
@@ -201,7 +201,7 @@ fn add_record(top: &Folder, name: &str, swap: &Swap) -> nix::Result<Option<Folde
     }
     let record = swap.to.name(RECORD);
     if let Err(errno) = folder.write(&record, &swap.contents) {
-        // On a full disk, each attempt would leave a file. If this fails too, the next change deletes it.
+        // On a full disk, each try would leave a file. If this fails too, the next change deletes it.
         let _ = folder.delete(&record);
         return Err(errno);
     }

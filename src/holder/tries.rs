@@ -1,6 +1,6 @@
-//! Decides when the attempts of a holder's request are sent, and when it gives up. It sends nothing itself.
+//! Decides when the tries of a holder's request are sent, and when it gives up. It sends nothing itself.
 //!
-//! A client cannot tell a slow store from a dead connection. So an attempt stays open until the time of the request is
+//! A client cannot tell a slow store from a dead connection. So a try stays open until the time of the request is
 //! over. When it is overdue, a hedge begins beside it on a new connection, and a silent hedge is replaced. So a request has
 //! one hedge at most. The first answer counts.
 
@@ -12,23 +12,23 @@ use crate::clock::BootInstant;
 use crate::store::ErrorKind;
 use crate::store::retry::backoff_time;
 
-/// The least time for which an attempt is repeated.
+/// The least time for which a try is repeated.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// What a request does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It sends an attempt that stays open `until` then. A hedge runs beside an open attempt.
+    /// It sends a try that stays open `until` then. A hedge runs beside an open try.
     Send {
         until: BootInstant,
         is_hedge: bool,
     },
-    /// It waits for the result of an attempt, at most until this time.
+    /// It waits for the result of a try, at most until this time.
     Wait(BootInstant),
     GiveUp,
 }
 
-/// The last attempts that have failed with the same kind of error.
+/// The last tries that have failed with the same kind of error.
 #[derive(Clone, Copy)]
 struct Failures {
     kind: ErrorKind,
@@ -36,23 +36,23 @@ struct Failures {
     count: u32,
 }
 
-/// The attempts of one request.
-pub(super) struct Attempts {
+/// The tries of one request.
+pub(super) struct Tries {
     limits: RequestLimits,
     began: BootInstant,
-    /// The number of attempts without a result.
+    /// The number of tries without a result.
     open: u32,
-    /// When the next attempt is due; `None` before the first one.
+    /// When the next try is due; `None` before the first one.
     due: Option<BootInstant>,
     failures: Option<Failures>,
 }
 
-impl Attempts {
+impl Tries {
     pub(super) const fn new(limits: RequestLimits, began: BootInstant) -> Self {
         Self { limits, began, open: 0, due: None, failures: None }
     }
 
-    /// Returns whether an attempt has no result yet.
+    /// Returns whether a try has no result yet.
     pub(super) const fn has_open(&self) -> bool {
         self.open > 0
     }
@@ -65,7 +65,7 @@ impl Attempts {
             let last = end.after(self.limits.grace);
             return if self.has_open() && now < last { Step::Wait(last) } else { Step::GiveUp };
         }
-        // If the server asks for more than the lease allows, the request keeps the time for one slow attempt.
+        // If the server asks for more than the lease allows, the request keeps the time for one slow try.
         let has_time = retry_after + self.limits.failover_window / 2 <= left;
         let pause = if has_time { retry_after } else { retry_after.min(left.saturating_sub(self.limits.overdue)) };
         let due = self.due.unwrap_or(now).max(now.after(pause));
@@ -73,7 +73,7 @@ impl Attempts {
             return Step::Wait(due.min(end));
         }
         let is_hedge = self.has_open();
-        // A lost race no longer shows that the store answers once a later attempt is overdue.
+        // A lost race no longer shows that the store answers once a later try is overdue.
         self.failures.take_if(|failures| is_hedge && failures.kind == ErrorKind::Contended);
         self.open += 1;
         let end = self.end(now).min(deadline);
@@ -82,12 +82,12 @@ impl Attempts {
         Step::Send { until: if is_hedge { overdue } else { end }, is_hedge }
     }
 
-    /// Notes that an attempt has ended without an error of the store.
+    /// Notes that a try has ended without an error of the store.
     pub(super) const fn close(&mut self) {
         self.open -= 1;
     }
 
-    /// Notes that an attempt has failed with this `kind` of error.
+    /// Notes that a try has failed with this `kind` of error.
     pub(super) fn note_error(&mut self, now: BootInstant, deadline: BootInstant, kind: ErrorKind) {
         self.close();
         let same = self.failures.filter(|failures| failures.kind == kind);
@@ -96,11 +96,11 @@ impl Attempts {
         let left = self.end(now).min(deadline).since(now);
         let usual = MAX_BACKOFF.min(left / 2);
         let pause = match kind {
-            // A crowded server gets no further connection before the open attempt is overdue.
+            // A crowded server gets no further connection before the open try is overdue.
             ErrorKind::Crowded if self.has_open() => return,
             ErrorKind::Contended => backoff_time(MIN_TIMEOUT),
             ErrorKind::Unreachable => backoff_time(usual.min(self.limits.overdue)),
-            // A refused connection costs the server work, too. The pause doubles while there is time for several attempts.
+            // A refused connection costs the server work, too. The pause doubles while there is time for several tries.
             ErrorKind::Crowded => {
                 backoff_time(backoff_after_refusals(count + 1).min(left / 4).max(usual).min(self.limits.overdue))
             }
@@ -109,7 +109,7 @@ impl Attempts {
         self.due = Some(now.after(pause));
     }
 
-    /// Returns the pause after so many `refusals` in a row. It doubles each time, but leaves a last attempt shortly before the end.
+    /// Returns the pause after so many `refusals` in a row. It doubles each time, but leaves a last try shortly before the end.
     fn pause_after_refusal(&self, now: BootInstant, deadline: BootInstant, refusals: u32) -> Duration {
         let last_chance = self.limits.last_chance();
         let left = self.end(now.after(last_chance)).min(deadline).since(now);
@@ -129,7 +129,7 @@ impl Attempts {
         let time = match self.failures {
             Some(Failures { kind: ErrorKind::Crowded, .. }) => limits.crowded,
             Some(Failures { kind: ErrorKind::Contended, .. }) => limits.contended,
-            // An attempt that has failed says nothing about an open one.
+            // A try that has failed says nothing about an open one.
             Some(_) if self.has_open() => limits.silent,
             Some(Failures { kind: ErrorKind::Unreachable, since, .. }) => {
                 since.after(limits.down).since(self.began).min(limits.silent)
@@ -141,7 +141,7 @@ impl Attempts {
         if earliest_end.since(now) >= MIN_TIMEOUT { earliest_end } else { self.began.after(time) }
     }
 
-    /// Returns after how long an attempt is overdue, if so much time is `spent` and `left`.
+    /// Returns after how long a try is overdue, if so much time is `spent` and `left`.
     fn overdue_after(&self, spent: Duration, left: Duration, is_hedge: bool) -> Duration {
         let RequestLimits { overdue, slow, is_urgent, failover_window, latency, .. } = self.limits;
         if left < failover_window / 5 || is_hedge && left <= failover_window {
@@ -153,7 +153,7 @@ impl Attempts {
         if is_hedge && is_urgent && early_hedge < slow && early_hedge + slow <= until_last {
             return early_hedge;
         }
-        // The attempt before the last hedge takes the rest, rather than leaving a short time to yet another one.
+        // The try before the last hedge takes the rest, rather than leaving a short time to yet another one.
         let (patience, short) = if is_hedge { (slow, slow / 2) } else { (overdue, failover_window) };
         let overdue = if until_last < patience + short { until_last } else { patience };
         overdue.max(latency.min(left.saturating_sub(failover_window / 8)))
