@@ -5,6 +5,7 @@
 pub(crate) mod aliases;
 pub(crate) mod cli;
 pub(crate) mod config;
+mod connections;
 pub mod message_code;
 pub(crate) mod output;
 pub(crate) mod settings;

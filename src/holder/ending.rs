@@ -72,7 +72,7 @@ impl Lease {
         let until = BootInstant::now().after(release.silent.min(forced_exit::time_left()) / 4 * 3);
         let is_answered = self.state.await_renewal(release.overdue, until);
         if !is_answered {
-            self.store.connections().doubt(true);
+            self.store.connections().reconnect_elsewhere();
         }
         is_answered
     }

@@ -79,7 +79,7 @@ impl Request<'_> {
                 Step::Send { until, is_hedge } => {
                     if is_hedge {
                         self.log(&self.silence());
-                        self.store.connections().doubt(true);
+                        self.store.connections().reconnect_elsewhere();
                     }
                     let run = |until: BootInstant| {
                         let (store, try_once, sent) =
@@ -104,7 +104,7 @@ impl Request<'_> {
                     let took = BootInstant::now().since(waits_since);
                     let is_late = has_connections && took > self.limits.overdue.max(self.limits.latency);
                     if is_late {
-                        self.store.connections().doubt(false);
+                        self.store.connections().reconnect();
                     }
                     return Ok(Reply { answer, sent, is_late, earlier: self.error(errors, &tries) });
                 }

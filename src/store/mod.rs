@@ -34,7 +34,7 @@ mod s3;
 #[cfg(feature = "remote")]
 mod sql;
 
-use self::api::connections::Connections;
+pub(crate) use self::api::connections::Connections;
 pub use self::api::diagnosis::Severity;
 pub use self::api::error::{ErrorKind, StoreError};
 use self::api::examination;

@@ -166,7 +166,7 @@ impl Trial<'_> {
         let until = BootInstant::now().after(time);
         for _ in (0..count).take_while(|_| !until.left().is_zero()) {
             let request = request(self.ttl, WaitMode::None)?;
-            self.store.connections().doubt(true);
+            self.store.connections().reconnect_elsewhere();
             match self.store.acquire(&self.key, &request, SHORT_TIMEOUT) {
                 Ok(result) if self.knows_holder(&result) => {}
                 Ok(_) => {

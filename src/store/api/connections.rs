@@ -15,9 +15,13 @@ pub trait Connections {
 
     /// Lets the next request open a new connection, and look again for the server that is in charge.
     ///
-    /// The caller has got no answer in time. If the server still `is_silent`, another member of its cluster comes first. Requests
-    /// that are on their way go on.
-    fn doubt(&self, is_silent: bool);
+    /// The caller has got no answer in time. Requests that are on their way go on.
+    fn reconnect(&self);
+
+    /// Does the same as [`Self::reconnect`] for a server that is still silent. Another member of its cluster comes first.
+    fn reconnect_elsewhere(&self) {
+        self.reconnect();
+    }
 
     /// Returns whether holders are so many that they open a new connection for each heartbeat.
     fn has_many_holders(&self) -> bool {
@@ -56,5 +60,5 @@ pub trait Connections {
 pub(super) struct NoConnections;
 
 impl Connections for NoConnections {
-    fn doubt(&self, _: bool) {}
+    fn reconnect(&self) {}
 }

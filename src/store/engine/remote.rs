@@ -312,11 +312,13 @@ impl<B: Operations> Connections for B {
         self.client().retry_after()
     }
 
-    fn doubt(&self, is_silent: bool) {
-        self.client().idle.doubt();
-        if is_silent {
-            self.prefer_next_server();
-        }
+    fn reconnect(&self) {
+        self.client().idle.distrust();
+    }
+
+    fn reconnect_elsewhere(&self) {
+        self.reconnect();
+        self.prefer_next_server();
     }
 
     fn has_many_holders(&self) -> bool {

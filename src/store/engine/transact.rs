@@ -180,7 +180,7 @@ pub(super) fn change<S: Transactions + Overflow, T>(
             result => return result,
         };
         if failure.is_timeout() {
-            server.client().idle.doubt();
+            server.client().idle.distrust();
         }
         if failure.is_throttling() {
             let is_passing = server.client().rationing.note_throttling();

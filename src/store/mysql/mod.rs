@@ -98,7 +98,7 @@ impl MysqlBackend {
     /// Lets the next request go to another member of the cluster, if that may not have this failure.
     fn leave_busy_member(&self, failure: &RequestError) {
         if failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
-            self.client.idle.doubt();
+            self.client.idle.distrust();
         }
     }
 

@@ -27,12 +27,12 @@ pub(in crate::store) struct ConnectionPool<C> {
     /// The connection that has answered last comes last.
     trusted: Mutex<Vec<C>>,
     /// A connection that may be dead. It is only used if the server has no room for a new one.
-    doubted: Mutex<Option<C>>,
+    distrusted: Mutex<Option<C>>,
 }
 
 impl<C> Default for ConnectionPool<C> {
     fn default() -> Self {
-        Self { trusted: Mutex::default(), doubted: Mutex::default() }
+        Self { trusted: Mutex::default(), distrusted: Mutex::default() }
     }
 }
 
@@ -61,25 +61,25 @@ impl<C: PooledConnection> ConnectionPool<C> {
             return;
         }
         lock(&self.trusted).push(connection);
-        lock(&self.doubted).take();
+        lock(&self.distrusted).take();
     }
 
     /// Stops to use the idle connections, because a firewall may have forgotten all of them.
     ///
     /// One stays open until another has answered.
-    pub(in crate::store) fn doubt(&self) {
+    pub(in crate::store) fn distrust(&self) {
         // Another try has found a connection that works.
         if tasks::is_abandoned() {
             return;
         }
         if let Some(last) = std::mem::take(&mut *lock(&self.trusted)).pop() {
-            *lock(&self.doubted) = Some(last);
+            *lock(&self.distrusted) = Some(last);
         }
     }
 
-    /// Takes the connection that [`Self::doubt`] has kept.
-    pub(in crate::store) fn take_doubted(&self) -> Option<C> {
-        lock(&self.doubted).take_if(C::is_usable)
+    /// Takes the connection that [`Self::distrust`] has kept.
+    pub(in crate::store) fn take_distrusted(&self) -> Option<C> {
+        lock(&self.distrusted).take_if(C::is_usable)
     }
 
     /// Closes the idle connections beyond the first `count`.
@@ -110,7 +110,7 @@ impl<C: PooledConnection> ConnectionPool<C> {
             }
         }
         match open() {
-            Err(failure) if failure.is_crowded() && reserve == 0 => work(self.take_doubted().ok_or(failure)?),
+            Err(failure) if failure.is_crowded() && reserve == 0 => work(self.take_distrusted().ok_or(failure)?),
             opened => work(opened?),
         }
     }
@@ -118,7 +118,7 @@ impl<C: PooledConnection> ConnectionPool<C> {
     /// Closes the connections for which `is_good` returns false.
     pub(in crate::store) fn retain(&self, is_good: impl Fn(&C) -> bool) {
         lock(&self.trusted).retain(&is_good);
-        lock(&self.doubted).take_if(|connection| !is_good(connection));
+        lock(&self.distrusted).take_if(|connection| !is_good(connection));
     }
 }
 
@@ -147,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn one_doubted_connection_stays_until_another_has_answered() {
+    fn one_distrusted_connection_stays_until_another_has_answered() {
         for (has_answered, kept) in [(false, Some("of the heartbeat")), (true, None)] {
             let pool = pool();
-            pool.doubt();
-            pool.doubt();
+            pool.distrust();
+            pool.distrust();
             assert_eq!(pool.take(None, 0), None);
             if has_answered {
                 pool.keep("new");
             }
-            assert_eq!(pool.take_doubted(), kept);
+            assert_eq!(pool.take_distrusted(), kept);
         }
     }
 }

@@ -251,8 +251,8 @@ impl fmt::Debug for RedisStore {
 }
 
 impl Connections for RedisStore {
-    fn doubt(&self, _is_silent: bool) {
-        self.router.doubt();
+    fn reconnect(&self) {
+        self.router.reconnect();
     }
 
     fn is_connecting(&self) -> bool {

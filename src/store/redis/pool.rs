@@ -99,14 +99,14 @@ impl ConnectionPool {
     ) -> Result<Vec<Value>, RequestError> {
         if let Some(connection) = self.take_idle(server, 0) {
             match self.ask_over(connection, commands, options) {
-                Err(failure) if options.may_repeat && failure.is_stale() => self.doubt(server),
+                Err(failure) if options.may_repeat && failure.is_stale() => self.distrust(server),
                 done => return done,
             }
         }
         match self.open(server, options.until).and_then(|connection| self.ask_over(connection, commands, options)) {
             Err(failure) if failure.is_crowded() => {
-                let doubted = lock(&self.idle).get(server).and_then(pool::ConnectionPool::take_doubted);
-                self.ask_over(doubted.ok_or(failure)?, commands, options)
+                let distrusted = lock(&self.idle).get(server).and_then(pool::ConnectionPool::take_distrusted);
+                self.ask_over(distrusted.ok_or(failure)?, commands, options)
             }
             done => done,
         }
@@ -126,15 +126,15 @@ impl ConnectionPool {
     }
 
     /// Stops to use the idle connections to a server that failed.
-    pub(super) fn doubt(&self, server: &Endpoint) {
+    pub(super) fn distrust(&self, server: &Endpoint) {
         if let Some(idle) = lock(&self.idle).get(server) {
-            idle.doubt();
+            idle.distrust();
         }
     }
 
     /// Does the same for all servers.
-    pub(super) fn doubt_all(&self) {
-        lock(&self.idle).values().for_each(pool::ConnectionPool::doubt);
+    pub(super) fn distrust_all(&self) {
+        lock(&self.idle).values().for_each(pool::ConnectionPool::distrust);
     }
 
     /// Takes the connections on which requests of this level got no answer.
@@ -161,7 +161,7 @@ impl ConnectionPool {
         let replies = ask(&mut connection, commands, options);
         // A read that was cancelled says nothing about the connection.
         if matches!(replies, Err(RequestError::Timeout)) && options.until.left().is_zero() {
-            self.doubt(&connection.server);
+            self.distrust(&connection.server);
         }
         match (&replies, options.level) {
             // The server may be a demoted master. A new connection to the same address may reach a better one.

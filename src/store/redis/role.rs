@@ -24,7 +24,7 @@ impl RedisStore {
         let until = BootInstant::now().after(time_limit::shorten(self.timeout));
         match self.router.ask(&hello, RequestOptions::until(until)) {
             Ok((reply, server)) if sentinel::field(&reply, "role") == Some("replica") => {
-                self.router.pool.doubt(&server);
+                self.router.pool.distrust(&server);
                 let message = format!("{}: it is a replica, which may not know all locks", self.describe());
                 return Err(StoreError::new(ErrorKind::Unreachable, message).before_anything());
             }

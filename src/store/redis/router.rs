@@ -42,8 +42,8 @@ impl Router {
     }
 
     /// Lets the next request open a new connection, and ask which server is in charge.
-    pub(super) fn doubt(&self) {
-        self.pool.doubt_all();
+    pub(super) fn reconnect(&self) {
+        self.pool.distrust_all();
         match &self.topology {
             Topology::One(_) => {}
             Topology::Sentinel(resolver) => resolver.forget_any(),
@@ -71,7 +71,7 @@ impl Router {
                 map.ask(request, options, |server, command, options| {
                     let asked = self.ask_at(server, command, options);
                     if asked.is_err() {
-                        self.pool.doubt(server);
+                        self.pool.distrust(server);
                     }
                     asked.map(|(reply, _)| reply)
                 })
@@ -192,7 +192,7 @@ impl Router {
                 }
             }
         }
-        self.pool.doubt(server);
+        self.pool.distrust(server);
         None
     }
 
@@ -225,7 +225,7 @@ impl Router {
                 return asked;
             }
             resolver.forget(&master);
-            self.pool.doubt(&master);
+            self.pool.distrust(&master);
             if is_fresh || !is_unexecuted {
                 return asked;
             }

@@ -196,8 +196,8 @@ impl fmt::Debug for Quorum {
 }
 
 impl Connections for Quorum {
-    fn doubt(&self, _is_silent: bool) {
-        self.nodes.iter().for_each(Node::doubt);
+    fn reconnect(&self) {
+        self.nodes.iter().for_each(Node::reconnect);
     }
 
     fn explain_silence(&self) -> Option<String> {

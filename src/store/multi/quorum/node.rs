@@ -91,11 +91,11 @@ impl Node {
     }
 
     /// Lets further requests pass those that wait for an answer, on a new connection. The old thread ends after its queue.
-    pub(super) fn doubt(&self) {
+    pub(super) fn reconnect(&self) {
         let mut queue = lock(&self.queue);
         if self.pending.load(Ordering::SeqCst) > 0 {
             *queue = None;
-            self.store.connections().doubt(true);
+            self.store.connections().reconnect_elsewhere();
         }
     }
 

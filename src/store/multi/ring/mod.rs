@@ -197,8 +197,12 @@ fn of_nodes_that_answer(mut results: Vec<Inspected>) -> Result<Vec<Option<Record
 }
 
 impl Connections for Ring {
-    fn doubt(&self, is_silent: bool) {
-        self.nodes.iter().for_each(|node| node.connections().doubt(is_silent));
+    fn reconnect(&self) {
+        self.nodes.iter().for_each(|node| node.connections().reconnect());
+    }
+
+    fn reconnect_elsewhere(&self) {
+        self.nodes.iter().for_each(|node| node.connections().reconnect_elsewhere());
     }
 
     fn shard_of(&self, key: &Key) -> Option<String> {
