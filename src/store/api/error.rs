@@ -51,6 +51,19 @@ pub struct StoreError {
     pub words: String,
 }
 
+/// Why a server has rejected a request.
+///
+/// The released [`StoreError`] has only one flag for these cases, so [`StoreError::rejection`] tells them apart by the kind.
+#[derive(Clone, Copy)]
+pub(in crate::store) enum Rejection {
+    /// The server has refused the credentials or a permission.
+    Access,
+    /// dlock does not know the reason, which may pass.
+    Unknown,
+    /// Another session has locked a table.
+    LockedTable,
+}
+
 impl StoreError {
     /// Creates an error with a message. The store may have done what it was asked for.
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
@@ -80,14 +93,26 @@ impl StoreError {
         matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
     }
 
+    /// Returns why a server has rejected the request, or `None` if no server has.
+    pub(in crate::store) const fn rejection(&self) -> Option<Rejection> {
+        if !self.refused {
+            return None;
+        }
+        Some(match self.kind() {
+            ErrorKind::Unfit => Rejection::Unknown,
+            ErrorKind::Crowded => Rejection::LockedTable,
+            _ => Rejection::Access,
+        })
+    }
+
     /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.
     pub(crate) const fn is_unknown(&self) -> bool {
-        matches!(self.kind(), ErrorKind::Unfit) && self.refused
+        matches!(self.rejection(), Some(Rejection::Unknown))
     }
 
     /// Returns whether another session has locked a table of the store.
     pub(crate) const fn is_blocked(&self) -> bool {
-        matches!(self.kind(), ErrorKind::Crowded) && self.refused
+        matches!(self.rejection(), Some(Rejection::LockedTable))
     }
 
     /// Returns the same error, with the knowledge that the store has done nothing.

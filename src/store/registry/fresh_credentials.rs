@@ -14,6 +14,7 @@ use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::store::api::error::Rejection;
 use crate::store::api::listing::{Page, Reach};
 use crate::store::diagnosis::Diagnosis;
 #[cfg(feature = "remote")]
@@ -61,7 +62,8 @@ impl RefreshingStore {
             self.use_credentials(&url);
         }
         self.repeat_if_changed(request).inspect_err(|error| {
-            let is_refusal = error.refused && !error.is_blocked() && self.has_answered.load(Ordering::Relaxed);
+            let may_be_login = matches!(error.rejection(), Some(Rejection::Access | Rejection::Unknown));
+            let is_refusal = may_be_login && self.has_answered.load(Ordering::Relaxed);
             self.was_refused.fetch_or(is_refusal, Ordering::Relaxed);
         })
     }
@@ -94,14 +96,15 @@ impl RefreshingStore {
 
     /// Replaces the credentials if they may be the reason for `error`, and have changed. Returns whether it did.
     fn refresh(&self, error: &StoreError) -> bool {
+        let is_rejected = error.rejection().is_some();
         // A locked account makes a store unfit.
-        let may_be_login = error.refused || error.kind() == ErrorKind::Unfit;
+        let may_be_login = is_rejected || error.kind() == ErrorKind::Unfit;
         if !may_be_login || !self.has_answered.load(Ordering::Relaxed) {
             return false;
         }
         let Some(url) = (self.read_url)() else { return false };
         let is_other_url = lock(&self.url).as_ref() != Some(&url);
-        let has_changed = is_other_url || has_any_file_changed() || error.refused && finds_own_credentials(&url);
+        let has_changed = is_other_url || has_any_file_changed() || is_rejected && finds_own_credentials(&url);
         if has_changed {
             self.use_credentials(&url);
         }
