@@ -173,7 +173,7 @@ impl Agenda {
     ///
     /// Such a time has had no look after its window.
     fn passed_over(&self, job: JobState, timetable: &Timetable, time: Timestamp) -> Option<Timestamp> {
-        let before = |time: Timestamp| Some(timetable.calendar.occurrence_at(time.moved(-1))?.time);
+        let before = |time: Timestamp| Some(timetable.calendar.occurrence_at(time.just_before())?.time);
         let previous = before(time).filter(|previous| *previous > self.loaded_at && self.looked_for != Some(time))?;
         if timetable.limits.is_closed(previous, time.before(MINUTE)) || attempt_for(job, timetable, previous).is_some()
         {
@@ -328,7 +328,7 @@ fn is_open(job: JobState, timetable: &Timetable, schedule: &Schedule, time: Time
     }
     // The time is from before the last change, so the earlier schedule must have had it, too.
     OpenTimes::new(job, timetable.calendar.clone(), schedule.due, earlier)
-        .times_in(time..time.moved(1))
+        .times_in(time..time.just_after())
         .next()
         .is_some()
 }

@@ -117,13 +117,13 @@ impl Calendar {
 
     /// Returns the scheduled times in a span.
     pub(crate) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
-        let first = if span.is_empty() { None } else { self.next_after(span.start.moved(-1)) };
+        let first = if span.is_empty() { None } else { self.next_after(span.start.just_before()) };
         iter::successors(first, |time| self.next_after(*time)).take_while(move |time| *time < span.end)
     }
 
     /// Returns whether both times of an occurrence follow each other in this schedule.
     pub(super) fn has(&self, Occurrence { time, next }: Occurrence) -> bool {
-        self.times_in(time..next.moved(1)).take(3).eq([time, next])
+        self.times_in(time..next.just_after()).take(3).eq([time, next])
     }
 
     /// Returns whether a matching time of the wall clock counts at this moment. A repeated one counts only once.

@@ -56,7 +56,7 @@ pub(super) fn next_after_change(
     let calendar = Calendar::of(schedule)?;
     let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
     // For `dlock cron`, a time from before the change does not count even within its window.
-    let first_counted = schedule.earlier.as_ref().and_then(|earlier| calendar.next_after(earlier.until.moved(-1)));
+    let first_counted = schedule.earlier.as_ref().and_then(|earlier| calendar.next_after(earlier.until.just_before()));
     Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible).max(first_counted.unwrap_or_default()))
 }
 
@@ -86,13 +86,13 @@ impl Calendar {
 
     /// Returns the first time of this schedule after `time`, or `None` if this schedule has `time` itself.
     fn next_new_time(&self, time: Timestamp) -> Option<Neighbours> {
-        let first = self.next_after(time.moved(-1)).filter(|first| *first > time)?;
+        let first = self.next_after(time.just_before()).filter(|first| *first > time)?;
         Some(self.neighbours(Occurrence { time: first, next: self.next_after(first)? }))
     }
 
     /// Returns a time of this schedule between its neighbours.
     pub(super) fn neighbours(&self, occurrence: Occurrence) -> Neighbours {
-        let previous = self.occurrence_at(occurrence.time.moved(-1));
+        let previous = self.occurrence_at(occurrence.time.just_before());
         Neighbours { previous: previous.map(|previous| previous.time).unwrap_or_default(), occurrence }
     }
 }

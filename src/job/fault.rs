@@ -88,7 +88,7 @@ impl<'a> Faults<'a> {
             let max_run = starts.max_run_ms.map(Duration::from_millis);
             Some((starts.time, max_run.map(|max_run| holder.granted_at.after(max_run).after(MARGIN))))
         });
-        excuses.extend(running.map(|(time, _)| time.moved(1)..=job.now));
+        excuses.extend(running.map(|(time, _)| time.just_after()..=job.now));
         Some(Self {
             job,
             limits,
@@ -124,14 +124,14 @@ impl<'a> Faults<'a> {
         while let Some(end) =
             self.first_after(until).filter(|time| *time < limit).and_then(|time| self.end_of_excuse(time))
         {
-            until = end.min(limit.moved(-1));
+            until = end.min(limit.just_before());
         }
         until
     }
 
     /// Returns the first time after this one that no success has followed.
     pub(super) fn first_after(&self, time: Timestamp) -> Option<Timestamp> {
-        self.open.times_in(self.due.max(time.moved(1))..END_OF_TIME).next()
+        self.open.times_in(self.due.max(time.just_after())..END_OF_TIME).next()
     }
 
     /// Returns whether an attempt for a time after `reported` runs, or may start by a clock that shows `now`.
@@ -153,21 +153,23 @@ impl<'a> Faults<'a> {
         let excuse = self.end_of_excuse(time);
         let end_of_grace = excuse.unwrap_or(time).after(self.grace);
         if let Some((_, stopped)) = self.running.filter(|(running, _)| *running == time) {
-            let since = end_of_grace.max(stopped.unwrap_or_default()).moved(1);
+            let since = end_of_grace.max(stopped.unwrap_or_default()).just_after();
             return Some(Fault { time, reason: Reason::Running, since, failure: None, ended: None });
         }
         let (since, reason) = match self.window().map(|window| time.after(window)) {
             Some(closed) if closed <= end_of_grace => (closed, Reason::Window),
             _ => (end_of_grace, Reason::Grace),
         };
-        let since = since.moved(1);
+        let since = since.just_after();
         let failure = self.last_failure.filter(|end| end.at >= time);
         let mut fault = Fault { time, reason, since, failure, ended: None };
         let starts = self.job.open_starts().filter(|starts| self.due <= time && time < starts.time);
         match (starts.map(|starts| starts.was_overdue), failure) {
             // Only the last start has its number in the record. It also tells whether the job was overdue before.
             (Some(true), Some(end)) if end.at < since => (fault.since, fault.reason) = (end.at, Reason::Attempts),
-            (Some(false), _) if self.running.is_some() => fault.since = since.max(self.due.after(self.grace).moved(1)),
+            (Some(false), _) if self.running.is_some() => {
+                fault.since = since.max(self.due.after(self.grace).just_after())
+            }
             _ => {}
         }
         let Some(index) = self.ends.iter().rposition(|end| end.time == time) else {
@@ -222,7 +224,7 @@ impl<'a> End<'a> {
                 continue;
             };
             if !job.is_far_ahead(time) {
-                excuses.push(time.moved(1)..=event.at);
+                excuses.push(time.just_after()..=event.at);
                 let before = ends.last().filter(|end| end.time == time).map_or(0, |end| end.number);
                 ends.push(Self { event, time, number: started.map_or(before.saturating_add(1), |it| it.number) });
             }

@@ -52,12 +52,12 @@ struct Known {
     started: Option<Started>,
     dead: Option<Started>,
     /// The record, if it had a schedule.
-    record: Option<Trace>,
+    record: Option<Fingerprint>,
 }
 
 /// Enough of a record to tell it from a new one, or from an older copy.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Trace {
+struct Fingerprint {
     /// A fence up to which its counts have begun, if it has any.
     fence: Option<Fence>,
     success: Option<Fence>,
@@ -174,7 +174,7 @@ impl Lookout {
         let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
         let is_lost = job.schedule().is_none() || old.fence.is_some_and(is_new) || last_success(job) < old.success;
         if is_lost {
-            self.known.lost_until = self.known.due.map_or(job.now, |due| due.moved(-1).min(job.now));
+            self.known.lost_until = self.known.due.map_or(job.now, |due| due.just_before().min(job.now));
         }
         is_lost
     }
@@ -264,7 +264,7 @@ impl Lookout {
         }
         let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
         known.record =
-            job.schedule().map(|_| Trace { fence, success: last_success(job), forgotten: job.record.forgotten });
+            job.schedule().map(|_| Fingerprint { fence, success: last_success(job), forgotten: job.record.forgotten });
         known
     }
 }

@@ -91,7 +91,7 @@ impl Gaps {
 
 /// Counts the times in a span, up to `limit`. `first_from` returns the first time that is not before its argument.
 fn count_in(span: Range<Timestamp>, limit: u64, first_from: impl Fn(Timestamp) -> Option<Timestamp>) -> u64 {
-    let times = iter::successors(first_from(span.start), |time| first_from(time.moved(1)));
+    let times = iter::successors(first_from(span.start), |time| first_from(time.just_after()));
     (0..limit).zip(times).take_while(|(_, time)| *time < span.end).count() as u64
 }
 
@@ -124,8 +124,8 @@ fn passed_over(job: JobState, calendar: &Calendar) -> Option<Range<Timestamp>> {
     if successes(job).iter().any(|done| done.time < starts.time && calendar.has(*done)) {
         return None;
     }
-    let changed = earlier_of(job).map(|earlier| earlier.until.max(calendar.counts_for(earlier.last).moved(1)));
-    let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.moved(-1))?.time));
+    let changed = earlier_of(job).map(|earlier| earlier.until.max(calendar.counts_for(earlier.last).just_after()));
+    let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.just_before())?.time));
     let count = usize::try_from(starts.passed_over).unwrap_or(usize::MAX).min(MAX_PASSED_OVER);
     times.take(count + 1).last().max(changed).map(|first| first..starts.time)
 }
@@ -146,7 +146,7 @@ fn gaps_at_change(
     let first = old_success.map_or(earlier.first, |done| done.next.max(earlier.first));
     // The last old time is a gap of its own, because a run of the new schedule may have made up for it.
     let last = earlier.last.time;
-    let end = if present.counts_for(earlier.last) > last { last } else { last.moved(1) };
+    let end = if present.counts_for(earlier.last) > last { last } else { last.just_after() };
     vec![first..last, last.max(first)..end]
 }
 
@@ -193,7 +193,7 @@ fn end_of_missed(job: JobState, open: &OpenTimes) -> Timestamp {
         }
     }
     let latest = open.latest(job.now);
-    if job.has_missed(latest) { latest.moved(1) } else { latest }
+    if job.has_missed(latest) { latest.just_after() } else { latest }
 }
 
 impl JobState<'_> {

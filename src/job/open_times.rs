@@ -37,7 +37,7 @@ impl OpenTimes {
             last_old: last_old.time,
             moved_to,
             calendar,
-            new_since: moved_to.moved(1).max(changed_at.unwrap_or_default()),
+            new_since: moved_to.just_after().max(changed_at.unwrap_or_default()),
         }
     }
 
@@ -49,7 +49,7 @@ impl OpenTimes {
 
     /// Returns the times in a span, oldest first.
     pub(super) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
-        let old = span.start.max(self.first.moved(1))..span.end.min(self.last_old.moved(1));
+        let old = span.start.max(self.first.just_after())..span.end.min(self.last_old.just_after());
         let old = self.earlier.iter().flat_map(move |earlier| earlier.times_in(old.clone()));
         let new = self.calendar.times_in(span.start.max(self.new_since)..span.end);
         span.contains(&self.first).then_some(self.first).into_iter().chain(old).chain(new)

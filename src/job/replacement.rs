@@ -10,7 +10,7 @@ use crate::model::{Holder, Key, Record, Timestamp};
 /// `main` is the key of the job, and `time` the first scheduled time whose attempt it must not stop.
 pub(crate) fn spares_since_at_further_key(records: &[Record], main: &Key, time: Timestamp) -> Timestamp {
     let holders = || records.iter().flat_map(|record| &record.holders).filter(|holder| holder.pause.is_none());
-    let after_last = holders().map(|holder| holder.asked_at.moved(1)).max().unwrap_or_default();
+    let after_last = holders().map(|holder| holder.asked_at.just_after()).max().unwrap_or_default();
     let job = records.iter().find(|record| record.key == *main);
     let attempt = job.and_then(|job| job.holders.iter().find(|holder| holder.info.details().is_scheduled));
     // No host may run the job for a time that is further ahead of the store.

@@ -82,7 +82,7 @@ pub(super) fn window_not_met<'a>(
         return None;
     }
     let was_late_since = |time: Timestamp| check.new_mark(LATE, time.micros()).is_none();
-    let after_start = last_start.unwrap_or_default().moved(1);
+    let after_start = last_start.unwrap_or_default().just_after();
     if !was_late_since(after_start) {
         writes.late = check.new_mark(LATE, own.time.micros());
         return None;

@@ -28,6 +28,6 @@ impl Record {
     /// Returns the latest time at which a holder can have died that is found dead now.
     pub(super) fn latest_death(&self) -> Timestamp {
         let marked = self.marks.iter().find(|mark| mark.name == ALIVE).map_or(0, |mark| mark.rank);
-        next_span(self.last_change().max(Timestamp::from_micros(marked))).moved(-1)
+        next_span(self.last_change().max(Timestamp::from_micros(marked))).just_before()
     }
 }

@@ -33,6 +33,16 @@ impl Timestamp {
         Self(self.0.saturating_sub(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)))
     }
 
+    /// Returns the first possible time after this one.
+    pub(crate) const fn just_after(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
+    /// Returns the last possible time before this one.
+    pub(crate) const fn just_before(self) -> Self {
+        Self(self.0.saturating_sub(1))
+    }
+
     /// Returns the time between this timestamp and `other`, whichever is earlier.
     pub(crate) const fn distance(self, other: Self) -> Duration {
         Duration::from_micros(self.0.abs_diff(other.0))

@@ -148,9 +148,9 @@ fn join(earlier: &Earlier, activity_of: impl Fn(&Slice) -> Option<Activity>) -> 
     let mut spans: Vec<(Span, Activity)> = Vec::new();
     for slice in &earlier.0 {
         let Some(activity) = activity_of(slice) else { continue };
-        let before = spans.pop_if(|(span, other)| *other == activity && span.end().moved(1) == slice.span.start);
+        let before = spans.pop_if(|(span, other)| *other == activity && span.end().just_after() == slice.span.start);
         let start = before.map_or(slice.span.start, |(span, _)| *span.start());
-        spans.push((start..=slice.span.end.moved(-1), activity));
+        spans.push((start..=slice.span.end.just_before(), activity));
     }
     spans
 }

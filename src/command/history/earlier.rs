@@ -31,11 +31,11 @@ impl Earlier {
         for Slice { span, counts, missed } in &mut slices {
             // The events do not tell the missed times of an earlier schedule.
             if *missed == 0 {
-                span.end = span.end.min(oldest_event.moved(1));
+                span.end = span.end.min(oldest_event.just_after());
             }
             // The store knows nothing of the time before the first run. But that may have had a clock that was ahead.
             if !counts.is_partial && *missed == 0 && (counts.is_empty() || counted_since < span.end) {
-                span.start = span.start.max(counted_since.moved(1));
+                span.start = span.start.max(counted_since.just_after());
             }
         }
         slices.retain(|slice| !slice.span.is_empty());

@@ -169,7 +169,7 @@ impl<'a> Fleet<'a> {
             false if self.month.is_calm => Duration::ZERO,
             false => self.dice.up_to(own_time.since(times[position.saturating_sub(1)]) * 3),
         };
-        self.plan_tick(number, own_time.after(sleep).min(next).max(own_time.moved(1)));
+        self.plan_tick(number, own_time.after(sleep).min(next).max(own_time.just_after()));
     }
 
     /// Takes the steps of a run until its command starts.

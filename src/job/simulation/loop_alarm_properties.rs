@@ -60,7 +60,7 @@ fn missing_alarm(past: Past, time: Timestamp, since: Timestamp) -> Option<Timest
     let stints: Vec<&Stint> = contacts.map(|contact| &past.log.stints[contact.stint]).collect();
     let is_same = |stint: &&Stint| (stint.schedule, stint.limits) == (stints[0].schedule, stints[0].limits);
     let is_kept = stints.iter().all(|stint| is_same(stint) && past.month.schedules[stint.schedule].has(time));
-    (is_kept && is_watched(past, time, &(since.moved(-1)..deadline))).then_some(deadline)
+    (is_kept && is_watched(past, time, &(since.just_before()..deadline))).then_some(deadline)
 }
 
 fn silent_failure(past: Past) -> Option<Timestamp> {

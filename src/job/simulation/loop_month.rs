@@ -245,7 +245,7 @@ fn schedules(dice: &mut Dice, has_clock_change: bool) -> [Calendar; 3] {
 
 /// Lists the times that any clock can show in a `span`, with two more on each side.
 fn times_around(calendar: Calendar, span: &Range<Timestamp>) -> Times {
-    let previous = |time: Timestamp| calendar.occurrence_at(time.moved(-1)).expect("it has occurred").time;
+    let previous = |time: Timestamp| calendar.occurrence_at(time.just_before()).expect("it has occurred").time;
     let next = |time| calendar.next_after(time).expect("it occurs again");
     let span = previous(previous(span.start.before(MAX_STEP)))..next(next(span.end.after(MAX_STEP * 2)));
     Times::of(calendar, &span)

@@ -93,7 +93,7 @@ impl<'a> Past<'a> {
             return true;
         }
         let twice = time.since(attempt.time) * 2;
-        twice <= time.since(times.latest(time.moved(-1)))
+        twice <= time.since(times.latest(time.just_before()))
             && twice < times.next(time).since(time)
             && twice < self.times(self.stint(attempt.stint)).next(attempt.time).since(attempt.time)
     }
@@ -187,7 +187,7 @@ fn lost_time(past: Past) -> Option<Timestamp> {
 
 fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp> {
     let times = past.times(stint);
-    let first = next_minute(stint.span.start.moved(stint.ahead).moved(-1)).max(time);
+    let first = next_minute(stint.span.start.moved(stint.ahead).just_before()).max(time);
     let end = times.next(time).min(time.after(window(stint))).min(stint.span.end.moved(stint.ahead));
     for minute in iter::successors(Some(first), |minute| Some(minute.after(MINUTE))).take_while(|minute| *minute < end)
     {

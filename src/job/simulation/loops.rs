@@ -100,7 +100,7 @@ impl<'a> Loops<'a> {
         while let Some(((moment, _), event)) = loops.events.pop_first() {
             // An alarm counts if it lasts beyond the events of one moment.
             if moment > loops.store.now {
-                loops.store.advance(moment.moved(-1));
+                loops.store.advance(moment.just_before());
                 loops.watch();
                 loops.store.advance(moment);
             }

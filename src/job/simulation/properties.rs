@@ -70,7 +70,7 @@ fn skipped_time(month: &Month, log: &Log) -> Option<Timestamp> {
 fn repeated_run(month: &Month, log: &Log) -> Option<Timestamp> {
     let shortest = |schedule: &Times| {
         // The list may be too short to show the gaps around its ends.
-        let first = schedule.calendar.occurrence_at(schedule.times[0].moved(-1)).map(|first| first.time);
+        let first = schedule.calendar.occurrence_at(schedule.times[0].just_before()).map(|first| first.time);
         let last = schedule.times.last().and_then(|last| schedule.calendar.next_after(*last));
         let times: Vec<_> = first.iter().chain(&schedule.times).chain(&last).collect();
         times.windows(2).map(|pair| pair[1].since(*pair[0])).min()

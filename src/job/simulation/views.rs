@@ -17,7 +17,8 @@ pub(super) fn wrong_day(month: &Month, log: &Log) -> Option<Timestamp> {
         let shown = job::Month::of(JobState::of(record, *now));
         let exact = shown.exactly_missed()?;
         let drawn: BTreeSet<_> =
-            iter::successors(exact.first_from(Timestamp::default()), |time| exact.first_from(time.moved(1))).collect();
+            iter::successors(exact.first_from(Timestamp::default()), |time| exact.first_from(time.just_after()))
+                .collect();
         let possibly_missed = possibly_missed(month, log, *now);
         if let Some(time) = drawn.difference(&possibly_missed).next() {
             return Some(*time);
