@@ -11,7 +11,7 @@ use crate::config::slips::Slip;
 use crate::event_loop::EventLoop;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::holder::wait::{self, Answer, WaitLimit};
-use crate::model::{JobNote, Key, Mark};
+use crate::model::{JobNote, Key, MarkName};
 use crate::output::{self, Level};
 use crate::store::{Store, StoreError};
 
@@ -49,7 +49,7 @@ pub(super) fn show_once(
 fn raise_marks(slips: &[Slip], key: &Key, store: &dyn Store) -> Result<Vec<Slip>, StoreError> {
     let record = store.inspect_head(key)?;
     let is_new = |slip: &&Slip| {
-        let mark = Mark { name: format!("slip {:08x}", crc32fast::hash(slip.subject.as_bytes())), rank: 1 };
+        let mark = MarkName::Slip(crc32fast::hash(slip.subject.as_bytes())).at(1);
         if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
             return false;
         }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::{Calendar, Cause, Decision, JobState, Verdict, period, scheduled};
-use crate::model::{Limits, Mark, OwnerInfo, Record, Timestamp};
+use crate::model::{Limits, Mark, MarkName, OwnerInfo, Record, Timestamp};
 
 /// How often a job has to succeed.
 #[derive(Clone, Debug)]
@@ -142,8 +142,8 @@ impl<'a> Check<'a> {
     }
 
     /// Returns a mark that the run can raise, or `None` if the record has it at this rank already.
-    pub(super) fn new_mark(self, name: &str, rank: u64) -> Option<Mark> {
-        let mark = Mark { name: name.into(), rank };
+    pub(super) fn new_mark(self, name: MarkName, rank: u64) -> Option<Mark> {
+        let mark = name.at(rank);
         if self.record.has_reached(&mark) { None } else { Some(mark) }
     }
 }

@@ -8,17 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::{self, Fault, Faults, Started};
 use super::{Calendar, Clocks, JobState, Line, Month, Timetable};
-use crate::model::{EventKind, Fence, Forgotten, Mark, Record, RefusedRun, SkipReason, Timestamp};
+use crate::model::{EventKind, Fence, Forgotten, Mark, MarkName, Record, RefusedRun, SkipReason, Timestamp};
 
 /// The shortest time between two alarms for a job.
 const QUIET: Duration = Duration::from_secs(3600);
 
 /// The time between two looks while an attempt may fail. For as long, the other hosts leave the alarm to the host that has the output.
 const INTERVAL: Duration = Duration::from_secs(30);
-
-/// The names of the marks with the fields of [`Sent`].
-const SENT_FOR: &str = "alarm for";
-const SENT_AT: &str = "alarm at";
 
 /// What a loop remembers for the alarm of one job.
 #[derive(Clone, Copy, Debug)]
@@ -83,9 +79,9 @@ pub(crate) struct Sent {
 impl Sent {
     /// Returns the alarm that the record tells of. A mark from a clock that was far ahead must not silence the job.
     pub(crate) fn of(job: JobState) -> Self {
-        let [time, at] = [SENT_FOR, SENT_AT].map(|name| {
-            let mark = job.record.marks.iter().find(|mark| mark.name == name);
-            mark.map(|mark| Timestamp::from_micros(mark.rank)).filter(|it| !job.is_far_ahead(*it)).unwrap_or_default()
+        let [time, at] = [MarkName::AlarmFor, MarkName::AlarmAt].map(|name| {
+            let mark = job.record.rank_of(name);
+            mark.map(Timestamp::from_micros).filter(|it| !job.is_far_ahead(*it)).unwrap_or_default()
         });
         Self { time, at }
     }
@@ -97,7 +93,7 @@ impl Sent {
 
     /// Returns the marks in the order in which to raise them. If only the first is stored, the alarm comes again after an hour.
     pub(crate) fn marks(self) -> [Mark; 2] {
-        [(SENT_AT, self.at), (SENT_FOR, self.time)].map(|(name, time)| Mark { name: name.into(), rank: time.micros() })
+        [MarkName::AlarmAt.at(self.at.micros()), MarkName::AlarmFor.at(self.time.micros())]
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
     Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
     missed, registration, warnings,
 };
-use crate::model::{EarlierSchedule, Event, EventKind, Fence, Holder, Occurrence, Starts, Timestamp};
+use crate::model::{EarlierSchedule, Event, EventKind, Fence, Holder, MarkName, Occurrence, Starts, Timestamp};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
 pub(crate) const MAX_PASSED_OVER: usize = 10_000;
@@ -148,7 +148,7 @@ impl<'a> ScheduledRun<'a> {
         }
         if let Some(cause) = self.just_failed() {
             let death = self.check.job().last_failure().filter(|end| end.kind == EventKind::Expired);
-            writes.death = death.and_then(|end| self.check.new_mark("died", end.fence.0));
+            writes.death = death.and_then(|end| self.check.new_mark(MarkName::Died, end.fence.0));
             writes.ask = turn.ask();
             return Verdict::Skipped(cause);
         }

@@ -3,13 +3,7 @@
 //! All marks have the fence of an attempt as their rank.
 
 use super::Check;
-use crate::model::{Event, Mark, Timestamp};
-
-/// The mark of the last attempt during or after which another host has asked for the key in vain.
-const ASKED: &str = "asked";
-
-/// The same for a host that has not failed itself. All that have failed make way for it.
-const UNTRIED_ASKED: &str = "untried asked";
+use crate::model::{Event, Mark, MarkName, Timestamp};
 
 /// The turn of one host for the scheduled time `since`.
 #[derive(Clone, Copy)]
@@ -32,7 +26,7 @@ impl<'a> Turn<'a> {
         if info.host == self.host() {
             return None;
         }
-        self.check.new_mark(if self.has_failed() { ASKED } else { UNTRIED_ASKED }, fence.0)
+        self.check.new_mark(if self.has_failed() { MarkName::Asked } else { MarkName::UntriedAsked }, fence.0)
     }
 
     /// Returns the mark with which the host gives another host its turn. It does so at most once after each failure.
@@ -40,14 +34,14 @@ impl<'a> Turn<'a> {
         let failure = self.last_failure()?;
         let has_reached = |name| self.check.new_mark(name, failure.fence.0).is_none();
         let is_wanted = if failure.info.host == self.host() {
-            has_reached(ASKED) || has_reached(UNTRIED_ASKED)
+            has_reached(MarkName::Asked) || has_reached(MarkName::UntriedAsked)
         } else {
-            self.has_failed() && has_reached(UNTRIED_ASKED)
+            self.has_failed() && has_reached(MarkName::UntriedAsked)
         };
         if !is_wanted {
             return None;
         }
-        self.check.new_mark(&format!("passed {}", self.host()), failure.fence.0)
+        self.check.new_mark(MarkName::Passed { host: self.host() }, failure.fence.0)
     }
 
     fn host(self) -> &'a str {

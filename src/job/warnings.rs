@@ -3,16 +3,10 @@
 use super::programs::is_placeholder;
 use super::state::MAX_AHEAD;
 use super::{Calendar, Check, Clocks, Late, Problem, Success, Warning, Writes};
-use crate::model::{Event, Mark, Occurrence, Timestamp};
-
-/// The mark of the last success that has had its warning about another command.
-const OTHER_COMMAND: &str = "other program";
-
-/// The name of the mark in [`Writes::late`].
-const LATE: &str = "late";
+use crate::model::{Event, Mark, MarkName, Occurrence, Timestamp};
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
-fn once<'a>(check: Check, problem: Problem<'a>, name: &str, rank: u64) -> Option<Warning<'a>> {
+fn once<'a>(check: Check, problem: Problem<'a>, name: MarkName, rank: u64) -> Option<Warning<'a>> {
     Some(Warning { problem, once: Some(check.new_mark(name, rank)?) })
 }
 
@@ -30,8 +24,8 @@ pub(super) fn other_schedule<'a>(
     let stored = check.job().schedule().filter(|stored| !calendar.equals(stored))?;
     let problem = Problem::OtherSchedule { stored, next_run };
     let Some(latest) = latest else { return Some(always(problem)) };
-    let name = format!("schedule {} {}", calendar.expression(), calendar.zone());
-    once(check, problem, &name, latest.time.micros())
+    let name = MarkName::OtherSchedule { expression: calendar.expression(), zone: calendar.zone() };
+    once(check, problem, name, latest.time.micros())
 }
 
 /// Returns a warning if the stored success comes from a wrong clock.
@@ -59,12 +53,12 @@ pub(super) fn other_command<'a>(check: Check<'a>, success: Success<'a>) -> Optio
     if !is_other || check.line.is_catch_up || is_placeholder(&success.end.info) {
         return None;
     }
-    once(check, Problem::OtherCommand(success), OTHER_COMMAND, success.end.fence.0)
+    once(check, Problem::OtherCommand(success), MarkName::OtherCommand, success.end.fence.0)
 }
 
 /// Returns the mark with which a holder prevents [`other_command`] for its own success. Version 0.4.0 heeds it, too.
 pub(super) fn excuse_other_command(check: Check) -> Option<Mark> {
-    check.new_mark(OTHER_COMMAND, check.record.fence.0)
+    check.new_mark(MarkName::OtherCommand, check.record.fence.0)
 }
 
 /// Returns a warning if runs have come too late for two scheduled times, and none has started since the first one.
@@ -81,10 +75,10 @@ pub(super) fn window_not_met<'a>(
     if late.is_explained || last_start >= Some(own.time) {
         return None;
     }
-    let was_late_since = |time: Timestamp| check.new_mark(LATE, time.micros()).is_none();
+    let was_late_since = |time: Timestamp| check.new_mark(MarkName::Late, time.micros()).is_none();
     let after_start = last_start.unwrap_or_default().just_after();
     if !was_late_since(after_start) {
-        writes.late = check.new_mark(LATE, own.time.micros());
+        writes.late = check.new_mark(MarkName::Late, own.time.micros());
         return None;
     }
     if was_late_since(own.time) {
@@ -94,7 +88,7 @@ pub(super) fn window_not_met<'a>(
     if check.line.is_watched {
         Some(always(problem))
     } else {
-        once(check, problem, "window not met", after_start.micros())
+        once(check, problem, MarkName::WindowNotMet, after_start.micros())
     }
 }
 
@@ -111,6 +105,6 @@ pub(super) fn emptied_file<'a>(check: Check<'a>, success: &Event) -> Option<Warn
         return Some(always(Problem::EmptiedFile));
     }
     // The output is on the host of the success, so another host must not use up its warning.
-    let name = if success.info.host == check.line.info.host { "emptied output" } else { "emptied file" };
+    let name = if success.info.host == check.line.info.host { MarkName::EmptiedOutput } else { MarkName::EmptiedFile };
     once(check, Problem::EmptiedFile, name, success.fence.0)
 }

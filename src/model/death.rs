@@ -5,12 +5,9 @@
 
 use std::time::Duration;
 
-use super::{Mark, Record, Timestamp};
+use super::{Mark, MarkName, Record, Timestamp};
 
 const SPAN: Duration = Duration::from_secs(10 * 60);
-
-/// The name of the mark.
-const ALIVE: &str = "alive";
 
 /// Returns the start of the first span after `time`.
 pub(crate) fn next_span(time: Timestamp) -> Timestamp {
@@ -20,14 +17,14 @@ pub(crate) fn next_span(time: Timestamp) -> Timestamp {
 impl Mark {
     /// Returns the mark which tells that all holders were alive in the span of `time`. A write removes the dead holders first.
     pub(crate) fn alive_at(time: Timestamp) -> Self {
-        Self { name: ALIVE.into(), rank: next_span(time).before(SPAN).micros() }
+        MarkName::Alive.at(next_span(time).before(SPAN).micros())
     }
 }
 
 impl Record {
     /// Returns the latest time at which a holder can have died that is found dead now.
     pub(super) fn latest_death(&self) -> Timestamp {
-        let marked = self.marks.iter().find(|mark| mark.name == ALIVE).map_or(0, |mark| mark.rank);
+        let marked = self.rank_of(MarkName::Alive).unwrap_or_default();
         next_span(self.last_change().max(Timestamp::from_micros(marked))).just_before()
     }
 }

@@ -6,10 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{Clock, Fence, LevelId, LevelState, Neighbours, Periods, Timestamp};
-
-/// The maximum number of marks in a record. Most are for warnings, and for the turns of failed hosts.
-const MAX_MARKS: usize = 16;
+use super::{Clock, Fence, LevelId, LevelState, Mark, Neighbours, Periods, Timestamp};
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,13 +48,6 @@ pub(crate) struct MissedTimes {
     pub(crate) periods: Periods,
 }
 
-/// A number that only rises, such as the last scheduled time for which a warning was printed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
-    pub(crate) name: String,
-    pub(crate) rank: u64,
-}
-
 /// A change of what a record knows about its job.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -97,26 +87,5 @@ impl Record {
         }
         self.offer(clock.now());
         has_effect
-    }
-
-    /// Raises a mark, and returns whether it was lower.
-    pub(crate) fn raise(&mut self, mark: &Mark) -> bool {
-        if self.has_reached(mark) {
-            return false;
-        }
-        self.marks.retain(|other| other.name != mark.name);
-        self.marks.push(mark.clone());
-        self.marks.drain(..self.marks.len().saturating_sub(MAX_MARKS));
-        true
-    }
-
-    /// Returns whether the records differ in more than their expiry times and their marks, which no output shows.
-    pub(crate) fn differs_visibly_from(&self, other: &Self) -> bool {
-        Self { marks: other.marks.clone(), last_ticket: other.last_ticket, ..self.clone() }.differs_from(other)
-    }
-
-    /// Returns whether the mark of this name has at least this rank.
-    pub(crate) fn has_reached(&self, mark: &Mark) -> bool {
-        self.marks.iter().any(|other| other.name == mark.name && other.rank >= mark.rank)
     }
 }

@@ -23,7 +23,7 @@ use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::holder::{REQUEST_TIMEOUT, host_time};
 use crate::job::{Agenda, Clocks, Finding, JobState, Look, Lookout, Notice};
-use crate::model::{JobNote, Key, Mark, Record, Schedule};
+use crate::model::{JobNote, Key, MarkName, Record, Schedule};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// How many records are in memory at once.
@@ -246,7 +246,7 @@ fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), Stor
     if let Some(schedule) = &look.schedule {
         store.set_schedule(key, schedule)?;
     }
-    let trial = question.had_trouble.then(|| Mark { name: "probe".into(), rank: store.now().micros() });
+    let trial = question.had_trouble.then(|| MarkName::WriteTest.at(store.now().micros()));
     if let Some(mark) = look.mark.clone().or(trial.filter(|_| look.schedule.is_none())) {
         store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
     }
