@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::open_times::OpenTimes;
+use super::backlog::Backlog;
+use super::change::Coverage;
+use super::registration::Registration;
 use super::state::MAX_AHEAD;
-use super::{
-    Calendar, Cause, Check, Clocks, Decision, JobState, Line, Memory, Rule, Stage, Timetable, Verdict, registration,
-};
+use super::{Calendar, Cause, Check, Clocks, Decision, JobState, Line, Memory, Rule, Stage, Timetable, Verdict};
 use crate::model::{Fence, Mark, Occurrence, Record, Schedule, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -172,14 +172,19 @@ impl Agenda {
     /// Returns the scheduled time before `time` if it is the first of a row without an attempt, and was open until its end.
     ///
     /// Such a time has had no look after its window.
-    fn passed_over(&self, job: JobState, timetable: &Timetable, time: Timestamp) -> Option<Timestamp> {
+    fn passed_over(
+        &self,
+        job: JobState,
+        timetable: &Timetable,
+        coverage: Coverage,
+        time: Timestamp,
+    ) -> Option<Timestamp> {
         let before = |time: Timestamp| Some(timetable.calendar.occurrence_at(time.just_before())?.time);
         let previous = before(time).filter(|previous| *previous > self.loaded_at && self.looked_for != Some(time))?;
-        if timetable.limits.is_closed(previous, time.before(MINUTE)) || attempt_for(job, timetable, previous).is_some()
-        {
+        if timetable.limits.is_closed(previous, time.before(MINUTE)) || attempt_for(job, coverage, previous).is_some() {
             return None;
         }
-        let is_first = |earlier| earlier <= self.loaded_at || attempt_for(job, timetable, earlier).is_some();
+        let is_first = |earlier| earlier <= self.loaded_at || attempt_for(job, coverage, earlier).is_some();
         // A store that has lost its data says nothing about that time.
         (job.schedule().is_some() && before(previous).is_none_or(is_first)).then_some(previous)
     }
@@ -192,10 +197,12 @@ impl Agenda {
         let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
         let job = check.job();
         let decision = check.decide();
+        let coverage = decision.coverage;
+        let registration = Registration::new(check, timetable, coverage);
         let Some(finding) = Finding::of(check, &decision) else {
             // A run reports the wrong clock. It would make the past time due if it had to store the schedule.
-            let schedule = registration::schedule_from_now_on(check, timetable, clocks.store)?;
-            let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
+            let schedule = registration.with_future_times(clocks.store)?;
+            let schedule = Some(schedule).filter(|schedule| registration.is_news(schedule));
             let finding = Finding::of_wrong_clock(timetable, latest, clocks);
             return Some(Look { finding, asks: finding.next_look.is_some(), schedule, mark: None, notice: None });
         };
@@ -204,25 +211,25 @@ impl Agenda {
         let lost = self.seen.filter(|seen| seen.time >= time && (seen.is_lost || Some(seen.fence) > last_attempt(job)));
         let lost = lost.or(self.lost.filter(|lost| lost.time == time));
         if lost.is_some() || time <= self.loaded_at {
-            let schedule = registration::schedule_from_now_on(check, timetable, clocks.host)?;
-            if lost.is_some() || !is_open(job, timetable, &schedule, time) {
+            let schedule = registration.with_future_times(clocks.host)?;
+            if lost.is_some() || !is_open(job, coverage, &schedule, time) {
                 let forgotten = record.forgotten.map(|forgotten| forgotten.fence);
                 let is_news_of_loss = lost.is_some_and(|lost| !lost.is_lost && Some(lost.fence) > forgotten);
                 let notice = is_news_of_loss.then_some(Notice::Lost(time));
                 let lost = lost.map(|lost| Seen { is_lost: true, ..lost });
                 let settled = Finding { lost, next_look: None, ..finding };
-                let schedule = Some(schedule).filter(|schedule| is_news(job, timetable, schedule));
+                let schedule = Some(schedule).filter(|schedule| registration.is_news(schedule));
                 return Some(Look { finding: settled, asks: false, schedule, mark: None, notice });
             }
         }
         let is_missed = finding.next_look.is_none() && finding.attempt.is_none() && self.given_up != Some(time);
-        let missed = if is_missed { Some(time) } else { self.passed_over(job, timetable, time) };
+        let missed = if is_missed { Some(time) } else { self.passed_over(job, timetable, coverage, time) };
         // A user who has paused the job knows why it does not start.
         let notice = missed.filter(|_| record.pauses().next().is_none()).map(Notice::Missed);
         if finding.next_look.is_some() && matches!(decision.verdict, Verdict::Due) && !is_running(job, finding) {
             return Some(Look { finding, asks: true, schedule: None, mark: None, notice });
         }
-        let schedule = decision.writes.schedule.filter(|schedule| is_news(job, timetable, schedule));
+        let schedule = decision.writes.schedule.filter(|schedule| registration.is_news(schedule));
         Some(Look { finding, asks: false, schedule, mark: decision.writes.ask.or(decision.writes.death), notice })
     }
 }
@@ -231,12 +238,13 @@ impl Finding {
     /// Returns what a `check` has found. Returns `None` if the run has no scheduled time.
     pub(crate) fn of(check: Check, decision: &Decision) -> Option<Self> {
         let Rule::Scheduled(timetable) = &check.line.rule else { return None };
-        let Timetable { calendar, limits } = &**timetable;
+        let limits = timetable.limits;
+        let coverage = decision.coverage;
         let Occurrence { time, next } = decision.occurrence?;
         let job = check.job();
         let now = check.clocks.host;
-        let starts = job.starts().filter(|starts| calendar.starts_count_for(starts) >= time);
-        let attempt = attempt_for(job, timetable, time);
+        let starts = job.starts().filter(|_| coverage.starts >= Some(time));
+        let attempt = attempt_for(job, coverage, time);
         let is_over = limits.are_used_up(starts.map_or(0, |starts| starts.count)) || limits.is_closed(time, now);
         let next_look = match decision.verdict {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(now.after(left).min(next_minute(now))),
@@ -309,9 +317,9 @@ fn last_attempt(job: JobState) -> Option<Fence> {
 }
 
 /// Returns the fence of the last attempt or success that counts for this time or a later one.
-fn attempt_for(job: JobState, Timetable { calendar, .. }: &Timetable, time: Timestamp) -> Option<Fence> {
-    let starts = job.starts().filter(|starts| calendar.starts_count_for(starts) >= time);
-    let success = job.success().filter(|success| calendar.counts_for(success.occurrence) >= time);
+fn attempt_for(job: JobState, coverage: Coverage, time: Timestamp) -> Option<Fence> {
+    let starts = job.starts().filter(|_| coverage.starts >= Some(time));
+    let success = job.success().filter(|_| coverage.success >= Some(time));
     starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence))
 }
 
@@ -321,26 +329,13 @@ fn is_running(job: JobState, finding: Finding) -> bool {
 }
 
 /// Returns whether the job was due at this `time`, by the schedule that it had then. `schedule` is the one to store now.
-fn is_open(job: JobState, timetable: &Timetable, schedule: &Schedule, time: Timestamp) -> bool {
-    let earlier = schedule.earlier.as_deref();
-    if earlier.is_none_or(|earlier| earlier.until <= time) {
-        return schedule.due <= time;
+fn is_open(job: JobState, coverage: Coverage, schedule: &Schedule, time: Timestamp) -> bool {
+    if Backlog::of_new(schedule).has(time) {
+        return true;
     }
-    // The time is from before the last change, so the earlier schedule must have had it, too.
-    OpenTimes::new(job, timetable.calendar.clone(), schedule.due, earlier)
-        .times_in(time..time.just_after())
-        .next()
-        .is_some()
-}
-
-/// Returns whether a `schedule` tells anything that the record does not. A start of the loop then writes nothing for most jobs.
-fn is_news(job: JobState, timetable: &Timetable, schedule: &Schedule) -> bool {
-    let Some(stored) = job.schedule() else { return true };
-    !timetable.calendar.equals(stored)
-        || stored.limits != schedule.limits
-        || stored.is_by_hand()
-        || job.is_far_ahead(stored.at)
-        || job.due() != Some(schedule.due)
+    let Some(starts) = job.open_starts().filter(|_| coverage.starts == Some(time)) else { return false };
+    let was_moved_in_time = schedule.earlier.as_ref().is_none_or(|earlier| earlier.until <= time);
+    schedule.due <= time && (starts.time == time || was_moved_in_time)
 }
 
 /// Returns the start of the first minute after `now`.

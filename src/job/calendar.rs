@@ -115,9 +115,19 @@ impl Calendar {
         Some(Timestamp::from_micros(found.as_microsecond().try_into().ok()?))
     }
 
+    /// Returns the first scheduled time that is not before `time`.
+    pub(super) fn first_from(&self, time: Timestamp) -> Option<Timestamp> {
+        self.next_after(time.just_before())
+    }
+
+    /// Returns the last scheduled time before `time`.
+    pub(super) fn last_before(&self, time: Timestamp) -> Option<Timestamp> {
+        Some(self.occurrence_at(time.just_before())?.time)
+    }
+
     /// Returns the scheduled times in a span.
     pub(crate) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
-        let first = if span.is_empty() { None } else { self.next_after(span.start.just_before()) };
+        let first = if span.is_empty() { None } else { self.first_from(span.start) };
         iter::successors(first, |time| self.next_after(*time)).take_while(move |time| *time < span.end)
     }
 
@@ -331,6 +341,7 @@ mod tests {
                 zone,
                 utc_offset,
                 due: at,
+                from: None,
                 at,
                 host,
                 by_hand_at: None,

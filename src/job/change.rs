@@ -3,14 +3,50 @@
 //! A success or an attempt covers all times up to its own. It also counts for the next time of the new schedule, if the change
 //! has only moved its time there.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::{Calendar, Zone};
-use crate::model::{Neighbours, Occurrence, Schedule, Starts, Timestamp};
+use super::{Calendar, JobState};
+use crate::model::{Neighbours, Occurrence, Starts, Timestamp};
 
 /// How far a change may move a time whose neighbours are unknown, because version 0.4.0 has stored it.
 const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
+
+/// The latest times that the last runs of a job count for, in the calendar of one line.
+///
+/// Each is the time of the run itself, or the time to which a change has moved it. A check computes this once.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Coverage {
+    pub(super) success: Option<Timestamp>,
+    pub(super) starts: Option<Timestamp>,
+    /// The same for the later one of these runs that had another schedule.
+    pub(super) of_other_schedule: Option<Timestamp>,
+}
+
+impl Coverage {
+    pub(super) fn of(job: JobState, calendar: &Calendar) -> Self {
+        let mut coverage = Self::default();
+        if let Some(run) = job.success().map(|success| success.occurrence) {
+            coverage.success = Some(run.time);
+            if !calendar.has(run) {
+                coverage.success = Some(calendar.counts_for(run));
+                coverage.of_other_schedule = coverage.success;
+            }
+        }
+        if let Some(starts) = job.starts() {
+            coverage.starts = Some(starts.time);
+            if !starts.neighbours().is_some_and(|run| calendar.has(run.occurrence)) {
+                coverage.starts = Some(calendar.starts_count_for(starts));
+                coverage.of_other_schedule = coverage.of_other_schedule.max(coverage.starts);
+            }
+        }
+        coverage
+    }
+
+    /// Returns the latest time that any run counts for.
+    pub(super) fn latest(self) -> Option<Timestamp> {
+        self.success.max(self.starts)
+    }
+}
 
 /// Returns whether a `run` of one schedule counts for a `later` time of another one.
 fn is_moved(run: Occurrence, later: Neighbours) -> bool {
@@ -40,26 +76,6 @@ pub(super) fn covers(run: Occurrence, time: Timestamp, starts: Option<&Starts>) 
     }
 }
 
-/// Returns when a job is due after a successful `run`, if the `schedule` was stored in the `span` of that run.
-///
-/// Returns `None` if the next time of the run itself holds. Both ends of the span count, because a store's clock may be coarse.
-pub(super) fn next_after_change(
-    run: Occurrence,
-    span: RangeInclusive<Timestamp>,
-    schedule: &Schedule,
-) -> Option<Timestamp> {
-    if !span.contains(&schedule.at) || schedule.at >= run.next {
-        return None;
-    }
-    // If this host lacks the zone, the calendar is an hour off after a change of the clocks.
-    Zone::named_or_rule(&schedule.zone)?;
-    let calendar = Calendar::of(schedule)?;
-    let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
-    // For `dlock cron`, a time from before the change does not count even within its window.
-    let first_counted = schedule.earlier.as_ref().and_then(|earlier| calendar.next_after(earlier.until.just_before()));
-    Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible).max(first_counted.unwrap_or_default()))
-}
-
 impl Calendar {
     /// Returns the latest time that a `run` of this schedule or of another one covers or counts for.
     pub(super) fn counts_for(&self, run: Occurrence) -> Timestamp {
@@ -70,7 +86,7 @@ impl Calendar {
     }
 
     /// Returns the latest time that the `starts` of this schedule or of another one cover or count for.
-    pub(super) fn starts_count_for(&self, starts: &Starts) -> Timestamp {
+    fn starts_count_for(&self, starts: &Starts) -> Timestamp {
         if let Some(neighbours) = starts.neighbours() {
             return self.counts_for(neighbours.occurrence);
         }
@@ -86,14 +102,13 @@ impl Calendar {
 
     /// Returns the first time of this schedule after `time`, or `None` if this schedule has `time` itself.
     fn next_new_time(&self, time: Timestamp) -> Option<Neighbours> {
-        let first = self.next_after(time.just_before()).filter(|first| *first > time)?;
+        let first = self.first_from(time).filter(|first| *first > time)?;
         Some(self.neighbours(Occurrence { time: first, next: self.next_after(first)? }))
     }
 
     /// Returns a time of this schedule between its neighbours.
     pub(super) fn neighbours(&self, occurrence: Occurrence) -> Neighbours {
-        let previous = self.occurrence_at(occurrence.time.just_before());
-        Neighbours { previous: previous.map(|previous| previous.time).unwrap_or_default(), occurrence }
+        Neighbours { previous: self.last_before(occurrence.time).unwrap_or_default(), occurrence }
     }
 }
 
@@ -101,19 +116,7 @@ impl Calendar {
 mod tests {
     use serde_json::json;
 
-    use super::next_after_change;
-    use crate::job::{Calendar, Expression, Zone};
-    use crate::model::Timestamp;
-
-    fn calendar(expression: &str) -> Calendar {
-        Calendar::new(Expression::parse(expression).expect("valid"), Zone::named("UTC").expect("it needs no file"))
-    }
-
-    /// Returns a time in March 2027, whose first day is a Monday.
-    fn at(time: &str) -> Timestamp {
-        let time: jiff::Timestamp = format!("2027-03-{time}Z").parse().expect("a time");
-        Timestamp::from_micros(time.as_microsecond().unsigned_abs())
-    }
+    use crate::job::simulation::script::{at, calendar};
 
     #[test]
     fn a_run_counts_for_the_next_new_time_only_if_that_is_its_own_time_moved() {
@@ -139,21 +142,6 @@ mod tests {
         ] {
             let run = calendar(old).occurrence_at(at(time)).expect("it occurs");
             assert_eq!((run.time, calendar(new).counts_for(run)), (at(time), at(counted)), "'{old}' to '{new}'");
-        }
-    }
-
-    #[test]
-    fn a_change_in_the_first_or_the_last_moment_of_a_run_is_a_change_during_that_run() {
-        let run = calendar("*/5 * * * *").occurrence_at(at("04T00:45")).expect("it occurs");
-        let (start, end) = (at("04T00:45:01"), at("04T00:47"));
-        for (expression, next) in [("*/15 * * * *", "04T01:00"), ("*/5 * * * *", "04T00:50")] {
-            for moment in [start, end] {
-                let stored = json!({
-                    "expression": expression, "zone": "UTC", "utc_offset": 0, "due": run.time, "at": moment, "host": "b",
-                });
-                let schedule = serde_json::from_value(stored).expect("this is a schedule");
-                assert_eq!(next_after_change(run, start..=end, &schedule).unwrap_or(run.next), at(next));
-            }
         }
     }
 

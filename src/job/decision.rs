@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::change::Coverage;
 use super::{Memory, Success};
 use crate::model::{Event, Mark, Occurrence, Schedule, Starts, Timestamp};
 
@@ -10,6 +11,7 @@ pub(crate) struct Decision<'a> {
     pub(crate) verdict: Verdict<'a>,
     /// The scheduled time that the run is for.
     pub(crate) occurrence: Option<Occurrence>,
+    pub(super) coverage: Coverage,
     pub(crate) replacement: Replacement,
     pub(crate) writes: Writes,
     pub(crate) warnings: Vec<Warning<'a>>,

@@ -125,7 +125,7 @@ fn passed_over(job: JobState, calendar: &Calendar) -> Option<Range<Timestamp>> {
         return None;
     }
     let changed = earlier_of(job).map(|earlier| earlier.until.max(calendar.counts_for(earlier.last).just_after()));
-    let times = iter::successors(Some(starts.time), |time| Some(calendar.occurrence_at(time.just_before())?.time));
+    let times = iter::successors(Some(starts.time), |time| calendar.last_before(*time));
     let count = usize::try_from(starts.passed_over).unwrap_or(usize::MAX).min(MAX_PASSED_OVER);
     times.take(count + 1).last().max(changed).map(|first| first..starts.time)
 }

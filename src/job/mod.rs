@@ -9,6 +9,7 @@
 //! - [`Month`] tells how its runs have ended in each of the last hours and days.
 
 mod agenda;
+mod backlog;
 mod calendar;
 mod change;
 mod check;
@@ -18,6 +19,7 @@ mod fault;
 mod lookout;
 mod missed;
 mod month;
+mod older_schedule;
 mod open_times;
 mod period;
 pub(crate) mod programs;

@@ -1,9 +1,10 @@
 //! The scheduled times since the last success of a job, also across a change of its schedule.
 //!
-//! A run counts the times that it passes over in this list, and all views find the missed times in it.
+//! A run counts the times that it passes over in this list, and the loop, the alarm and all views find the missed times in it.
 
 use std::ops::Range;
 
+use super::backlog::Backlog;
 use super::{Calendar, JobState};
 use crate::model::{EarlierSchedule, Occurrence, Starts, Timestamp};
 
@@ -16,19 +17,21 @@ pub(super) struct OpenTimes {
     /// The last time that may be one of an earlier schedule, and the time to which the change has moved it.
     last_old: Timestamp,
     moved_to: Timestamp,
+    /// The time of the last attempt, if it belongs to neither calendar.
+    tried: Option<Timestamp>,
     /// The calendar of the times from `new_since` on.
-    pub(super) calendar: Calendar,
+    calendar: Calendar,
     new_since: Timestamp,
 }
 
 impl OpenTimes {
-    /// Returns the times of a job that has been `due` since before its `earlier` schedule was replaced, or after that.
-    pub(super) fn new(job: JobState, calendar: Calendar, due: Timestamp, earlier: Option<&EarlierSchedule>) -> Self {
-        // After two changes in a row, this is the time of the second one. It holds also if the first schedule is done.
-        let changed_at = earlier.map(|earlier| earlier.until).filter(|until| !job.is_far_ahead(*until));
+    /// Returns the times of a `backlog`, with those that the job has missed under its `earlier` schedule.
+    pub(super) fn new(job: JobState, calendar: Calendar, backlog: Backlog, earlier: Option<&EarlierSchedule>) -> Self {
+        let Backlog { first: due, from } = backlog;
         let earlier = earlier.filter(|earlier| earlier.has_open_time(due));
         let last_old = earlier.map_or_else(|| Occurrence { time: due, next: after(job, due) }, |earlier| earlier.last);
         let moved_to = calendar.counts_for(last_old);
+        let new_since = moved_to.just_after().max(from);
         // An attempt that ran during the change may have succeeded since.
         let after_success = job.success().map(|success| success.occurrence.next).unwrap_or_default();
         Self {
@@ -36,15 +39,16 @@ impl OpenTimes {
             earlier: earlier.and_then(Calendar::of_earlier),
             last_old: last_old.time,
             moved_to,
+            tried: job.open_starts().map(|starts| starts.time).filter(|time| moved_to < *time && *time < new_since),
             calendar,
-            new_since: moved_to.just_after().max(changed_at.unwrap_or_default()),
+            new_since,
         }
     }
 
     /// Returns the times according to the stored schedule, or `None` if there is none.
     pub(super) fn stored(job: JobState) -> Option<Self> {
         let schedule = job.schedule()?;
-        Some(Self::new(job, Calendar::of(schedule)?, job.due()?, schedule.earlier.as_deref()))
+        Some(Self::new(job, Calendar::of(schedule)?, job.backlog()?, schedule.earlier.as_deref()))
     }
 
     /// Returns the times in a span, oldest first.
@@ -52,13 +56,14 @@ impl OpenTimes {
         let old = span.start.max(self.first.just_after())..span.end.min(self.last_old.just_after());
         let old = self.earlier.iter().flat_map(move |earlier| earlier.times_in(old.clone()));
         let new = self.calendar.times_in(span.start.max(self.new_since)..span.end);
-        span.contains(&self.first).then_some(self.first).into_iter().chain(old).chain(new)
+        let tried = self.tried.filter(|time| span.contains(time));
+        span.contains(&self.first).then_some(self.first).into_iter().chain(old).chain(tried).chain(new)
     }
 
     /// Returns the latest time that is not after `now`.
     pub(super) fn latest(&self, now: Timestamp) -> Timestamp {
         let new = self.calendar.occurrence_at(now).filter(|latest| latest.time >= self.new_since);
-        new.map_or(self.last_old, |latest| latest.time)
+        new.map(|latest| latest.time).or(self.tried).unwrap_or(self.last_old)
     }
 
     /// Returns the end of the times that a run for the scheduled `time` passes over. It does not pass over its own old time.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::change::Coverage;
 use super::{Cause, Check, Decision, Replacement, Verdict, Writes, warnings};
 
 /// Decides whether a run of the key has succeeded within `period`.
@@ -9,6 +10,7 @@ pub(super) fn decide(check: Check, period: Duration) -> Decision {
     let mut decision = Decision {
         verdict: Verdict::Due,
         occurrence: None,
+        coverage: Coverage::default(),
         replacement: Replacement::All,
         writes: Writes::default(),
         warnings: Vec::new(),

@@ -1,115 +1,173 @@
-//! Computes the schedule that a run stores. It tells `dlock overdue` and later runs since when the job is due.
+//! Computes the schedule that a run or a loop stores. This is where a change of the schedule is decided.
+//!
+//! The result is two timestamps: since when the job is `due`, and `from` which time on the schedule counts. They follow from
+//! the record and the line alone, so the number of edits does not matter.
 
+use super::backlog::Backlog;
+use super::change::Coverage;
 use super::{Calendar, Check, JobState, OnBusy, Timetable};
-use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
+use crate::model::{EarlierSchedule, FirstTime, Occurrence, Schedule, Timestamp};
 
-/// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
-///
-/// `latest` is the latest scheduled time at `present`.
-pub(super) fn schedule(check: Check, timetable: &Timetable, latest: Occurrence, present: Timestamp) -> Schedule {
-    let first = timetable.limits.first_possible(latest, present);
-    let known = known_due(check.job(), latest, present);
-    with_times(check, timetable, Times { known, first, present })
-}
-
-/// Returns the schedule to store for a loop that has only just got it, or a run with a wrong clock.
-///
-/// A past time is due only if the record says so already.
-pub(super) fn schedule_from_now_on(check: Check, timetable: &Timetable, present: Timestamp) -> Option<Schedule> {
-    let job = check.job();
-    // A trial by hand does not show that the job was meant to run.
-    let is_known = job.schedule().is_some_and(|stored| !stored.is_by_hand());
-    let known = job.due().filter(|due| is_known && *due <= present.max(job.now));
-    let first = timetable.calendar.next_after(present)?;
-    let mut schedule = with_times(check, timetable, Times { known, first, present });
-    // The earlier schedule may stem from a change before this one. The times of this schedule still count only from now on.
-    let is_changed = job.schedule().is_some_and(|stored| !timetable.calendar.equals(stored));
-    if is_changed && let Some(earlier) = &mut schedule.earlier {
-        earlier.until = earlier.until.max(present);
-    }
-    Some(schedule)
-}
-
-/// The times that decide since when a job is due.
+/// A line beside the record of its job.
 #[derive(Clone, Copy)]
-struct Times {
-    /// The time at which the job was due according to the record, unless that is still to come.
-    known: Option<Timestamp>,
+pub(super) struct Registration<'a> {
+    check: Check<'a>,
+    job: JobState<'a>,
+    timetable: &'a Timetable,
+    coverage: Coverage,
+    /// Whether the record has a schedule with other times than the line.
+    pub(super) is_change: bool,
+}
+
+/// What a line says about the past of its job.
+#[derive(Clone, Copy)]
+struct Claim {
     /// The first time of the line that counts even if the record does not know it.
     first: Timestamp,
+    /// The time at which the job was due according to the record, if that has passed and the line accepts it.
+    known_due: Option<Timestamp>,
     present: Timestamp,
 }
 
-fn with_times(check: Check, timetable: &Timetable, times: Times) -> Schedule {
-    let Timetable { calendar, limits } = timetable;
-    let job = check.job();
-    let due = due(job, calendar, times);
-    // A line that does not wait is a pasted line of a crontab.
-    let is_pasted = check.line.is_catch_up || check.line.is_typed && check.line.on_busy == OnBusy::GiveUp;
-    let is_by_hand = is_pasted && job.schedule().is_none_or(Schedule::is_by_hand);
-    if let Some(stored) = job.schedule()
-        && stored.is_by_hand() == is_by_hand
-        && stored.due == due
-        && job.due() == Some(due)
-        && stored.limits == *limits
-        && !job.is_far_ahead(stored.at)
-        && calendar.equals(stored)
-    {
-        return stored.clone();
+impl<'a> Registration<'a> {
+    pub(super) fn new(check: Check<'a>, timetable: &'a Timetable, coverage: Coverage) -> Self {
+        let job = check.job();
+        let is_change = job.schedule().is_some_and(|stored| !timetable.calendar.equals(stored));
+        Self { check, job, timetable, coverage, is_change }
     }
-    Schedule {
-        expression: calendar.expression().into(),
-        zone: calendar.zone().into(),
-        utc_offset: calendar.utc_offset(job.now),
-        due,
-        at: job.now,
-        host: check.line.info.host.clone(),
-        by_hand_at: is_by_hand.then_some(job.now),
-        earlier: earlier(job, timetable, due, times.first.min(times.present)),
-        limits: *limits,
-        unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
-    }
-}
 
-/// Returns the schedule before that of the `timetable`, whose times count from `until` on.
-fn earlier(job: JobState, timetable: &Timetable, due: Timestamp, until: Timestamp) -> Option<Box<EarlierSchedule>> {
-    let stored = job.schedule()?;
-    let is_still_needed = stored.earlier.as_ref().is_some_and(|earlier| earlier.has_open_time(due));
-    if is_still_needed || timetable.calendar.equals(stored) {
-        return stored.earlier.clone();
+    /// Returns the schedule of a run. Its `latest` time counts while the window is open.
+    pub(super) fn with_latest_time(self, latest: Occurrence, present: Timestamp) -> Schedule {
+        let known_due = match self.stored_due() {
+            Some(due) if self.has_passed(due, present) => Some(due),
+            // The line has moved this time of an earlier schedule into the past.
+            Some(due) if due.since(latest.time) < latest.next.since(due) => Some(latest.time),
+            _ => None,
+        };
+        let claim = Claim { first: self.timetable.limits.first_possible(latest, present), known_due, present };
+        self.schedule(claim, self.continued_from(claim.first))
     }
-    let Schedule { expression, zone, utc_offset, .. } = stored.clone();
-    let last = Calendar::of(stored)?.occurrence_at(job.now)?;
-    // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
-    let is_excused = |old_due: Timestamp| old_due != due && due >= until;
-    let first = job.due().filter(|old_due| !is_excused(*old_due)).unwrap_or(last.next);
-    Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
-}
 
-/// Returns the oldest time without a success.
-///
-/// A time does not count if the store knew neither it nor an earlier one while it could still have had a run.
-fn due(job: JobState, calendar: &Calendar, Times { known, first, .. }: Times) -> Timestamp {
-    let after_success = job.success().and_then(|success| calendar.next_after(calendar.counts_for(success.occurrence)));
-    let not_before = after_success.unwrap_or_default();
-    // A change of the schedule only excuses a failure if the success covers the new time that is nearest to it.
-    if let Some(failed) = known
-        && job.open_starts().is_some()
-        && calendar.nearest(failed) >= not_before
-    {
-        return failed;
+    /// Returns the schedule of a loop that has got its line after the latest time, or of a host with a wrong clock.
+    ///
+    /// A past time counts only if the record says so already.
+    pub(super) fn with_future_times(self, present: Timestamp) -> Option<Schedule> {
+        let claim = self.claim_after(present)?;
+        Some(self.schedule(claim, self.continued_from(claim.first)))
     }
-    // A job that has missed a time of the new schedule as well has no excuse. It stays due since the time that it really had.
-    if not_before < first { known.map_or(first, |known| known.min(first)) } else { not_before }
-}
 
-/// Returns the time at which the job was due according to the record, unless that is still to come.
-fn known_due(job: JobState, latest: Occurrence, present: Timestamp) -> Option<Timestamp> {
-    let known = job.due()?;
-    if known <= present.max(job.now) {
-        return Some(known);
+    /// Returns whether a `schedule` tells anything that the record does not. A loop then writes nothing for most jobs.
+    pub(super) fn is_news(self, schedule: &Schedule) -> bool {
+        let Some(stored) = self.job.schedule() else { return true };
+        self.is_change
+            || stored.limits != schedule.limits
+            || stored.is_by_hand() != schedule.is_by_hand()
+            || self.job.is_far_ahead(stored.at)
+            || self.job.backlog() != Some(Backlog::of_new(schedule))
     }
-    // That may be a time of an earlier schedule, which this one has moved into the past.
-    let is_nearest = known.since(latest.time) < latest.next.since(known);
-    is_nearest.then_some(latest.time)
+
+    fn claim_after(self, present: Timestamp) -> Option<Claim> {
+        // A trial by hand does not show that the job was meant to run.
+        let is_by_hand = self.job.schedule().is_some_and(Schedule::is_by_hand);
+        let known_due = self.stored_due().filter(|due| !is_by_hand && self.has_passed(*due, present));
+        Some(Claim { first: self.timetable.calendar.next_after(present)?, known_due, present })
+    }
+
+    fn stored_due(self) -> Option<Timestamp> {
+        self.job.due()
+    }
+
+    fn has_passed(self, time: Timestamp, present: Timestamp) -> bool {
+        time <= present.max(self.job.now)
+    }
+
+    /// Returns the oldest time without a success.
+    fn due(self, Claim { first, known_due, .. }: Claim) -> Timestamp {
+        let after_success = self.first_after(self.coverage.success);
+        let Some(known) = known_due else { return first.max(after_success) };
+        // A rarer schedule excuses a failure only if the success covers the new time that is nearest to the failed time.
+        if self.job.open_starts().is_some() && self.timetable.calendar.nearest(known) >= after_success {
+            return known;
+        }
+        // The job has missed a time of this schedule as well. It stays due since the time that it really had.
+        if after_success < first {
+            return known.min(first);
+        }
+        after_success
+    }
+
+    /// Returns from which time on the line counts: from its `first` time, or from an earlier time that counts already.
+    ///
+    /// The times that the last runs count for are left out.
+    fn continued_from(self, first: Timestamp) -> Timestamp {
+        let after_runs = self.first_after(self.coverage.latest());
+        match self.job.backlog() {
+            // A host with another schedule may have started the job while this schedule was stored.
+            Some(stored) if !self.is_change => {
+                stored.from.min(first.max(after_runs)).max(self.first_after(self.coverage.of_other_schedule))
+            }
+            _ => self.shared_time_before(first).unwrap_or(first).max(after_runs),
+        }
+    }
+
+    /// Returns the time of the line before `first`, if the stored schedule has it, too, and it needs a success.
+    fn shared_time_before(self, first: Timestamp) -> Option<Timestamp> {
+        let backlog = self.job.backlog()?;
+        let time = self.timetable.calendar.last_before(first)?;
+        let is_shared = Calendar::of(self.job.schedule()?)?.first_from(time) == Some(time);
+        (is_shared && backlog.has(time)).then_some(time)
+    }
+
+    /// Returns the first time of the line after a `covered` time. Without a run, that is the earliest possible time.
+    fn first_after(self, covered: Option<Timestamp>) -> Timestamp {
+        covered.and_then(|time| self.timetable.calendar.next_after(time)).unwrap_or_default()
+    }
+
+    /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
+    fn schedule(self, claim: Claim, from: Timestamp) -> Schedule {
+        let Self { job, check: Check { line, .. }, timetable: Timetable { calendar, limits }, .. } = self;
+        let due = self.due(claim);
+        let from = calendar.first_from(from.max(due)).unwrap_or(due);
+        // A line that does not wait is a pasted line of a crontab.
+        let is_pasted = line.is_catch_up || line.is_typed && line.on_busy == OnBusy::GiveUp;
+        let is_by_hand = is_pasted && job.schedule().is_none_or(Schedule::is_by_hand);
+        let schedule = Schedule {
+            expression: calendar.expression().into(),
+            zone: calendar.zone().into(),
+            utc_offset: calendar.utc_offset(job.now),
+            due,
+            from: Some(FirstTime { time: from, at: job.now }),
+            at: job.now,
+            host: line.info.host.clone(),
+            by_hand_at: is_by_hand.then_some(job.now),
+            earlier: self.earlier(due, claim.first.min(claim.present)),
+            limits: *limits,
+            unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
+        };
+        match job.schedule() {
+            Some(stored) if stored.due == due && stored.counts_from() == Some(from) && !self.is_news(&schedule) => {
+                stored.clone()
+            }
+            _ => schedule,
+        }
+    }
+
+    /// Returns the schedule that the job had `until` the change. The counts of missed times and version 0.6.0 need it.
+    fn earlier(self, due: Timestamp, until: Timestamp) -> Option<Box<EarlierSchedule>> {
+        let stored = self.job.schedule()?;
+        if !self.is_change {
+            return stored.earlier.clone();
+        }
+        // The job has had no success since before another change.
+        if let Some(mut earlier) = stored.earlier.clone().filter(|earlier| earlier.has_open_time(due)) {
+            earlier.until = earlier.until.max(until);
+            return Some(earlier);
+        }
+        let Schedule { expression, zone, utc_offset, .. } = stored.clone();
+        let last = Calendar::of(stored)?.occurrence_at(self.job.now)?;
+        // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
+        let is_excused = |old_due: Timestamp| old_due != due && due >= until;
+        let first = self.job.due().filter(|old_due| !is_excused(*old_due)).unwrap_or(last.next);
+        Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
+    }
 }

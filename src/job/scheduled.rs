@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use super::change::covers;
+use super::backlog::Backlog;
+use super::change::{Coverage, covers};
 use super::open_times::OpenTimes;
+use super::registration::Registration;
 use super::turn::Turn;
 use super::{
     Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
-    missed, registration, warnings,
+    missed, warnings,
 };
 use crate::model::{EarlierSchedule, Event, EventKind, Fence, Holder, MarkName, Occurrence, Starts, Timestamp};
 
@@ -25,21 +27,24 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     let job = check.job();
     let calendar = &timetable.calendar;
     let memory = remember(check, timetable);
+    let coverage = Coverage::of(job, calendar);
+    let registration = Registration::new(check, timetable, coverage);
     let own = calendar.occurrence_at(check.clocks.host).filter(|own| !job.is_far_ahead(own.time));
-    let own = own.map(|own| moved_failure(check, calendar, own).unwrap_or(own));
+    let own = own.map(|own| moved_failure(check, calendar, coverage, own).unwrap_or(own));
     // The alarm has to know the job even if the only host that tries it has a wrong clock.
     let present = if own.is_some() { check.clocks.host } else { check.clocks.store };
     let latest = own.or_else(|| calendar.occurrence_at(present));
     let schedule = match job.schedule() {
         // A run that cannot start has no reason to make a past time due that `dlock cron` has left out.
-        Some(stored) if own.is_none() && !stored.is_by_hand() && calendar.equals(stored) => {
-            registration::schedule_from_now_on(check, timetable, present)
+        Some(stored) if own.is_none() && !stored.is_by_hand() && !registration.is_change => {
+            registration.with_future_times(present)
         }
-        _ => latest.map(|latest| registration::schedule(check, timetable, latest, present)),
+        _ => latest.map(|latest| registration.with_latest_time(latest, present)),
     };
     let mut decision = Decision {
         verdict: Verdict::WrongClock,
         occurrence: own,
+        coverage,
         replacement: Replacement::Nothing,
         writes: Writes::default(),
         warnings: Vec::new(),
@@ -51,7 +56,8 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
             check: Check { memory, ..check },
             timetable,
             occurrence,
-            due: schedule.due,
+            coverage,
+            backlog: Backlog::of_new(schedule),
             earlier: schedule.earlier.clone(),
         };
         decision.verdict = run.verdict(&mut decision.writes);
@@ -79,13 +85,13 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
 }
 
 /// Returns the time of a failed attempt for `--catch-up`, if a change has moved it from after the `latest` time into the future.
-fn moved_failure(check: Check, calendar: &Calendar, latest: Occurrence) -> Option<Occurrence> {
+fn moved_failure(check: Check, calendar: &Calendar, coverage: Coverage, latest: Occurrence) -> Option<Occurrence> {
     if !check.line.is_catch_up {
         return None;
     }
     let starts =
         check.job().open_starts().filter(|starts| latest.time < starts.time && starts.time <= check.clocks.host)?;
-    Some(Occurrence { time: starts.time, next: calendar.next_after(calendar.starts_count_for(starts))? })
+    Some(Occurrence { time: starts.time, next: calendar.next_after(coverage.starts?)? })
 }
 
 /// Returns whether this is a run by hand, which must not replace what the crontabs have stored.
@@ -112,8 +118,9 @@ struct ScheduledRun<'a> {
     check: Check<'a>,
     timetable: &'a Timetable,
     occurrence: Occurrence,
-    /// The oldest time without a success.
-    due: Timestamp,
+    coverage: Coverage,
+    /// What the schedule of this run says.
+    backlog: Backlog,
     earlier: Option<Box<EarlierSchedule>>,
 }
 
@@ -168,7 +175,7 @@ impl<'a> ScheduledRun<'a> {
     fn done(&self) -> Option<Cause<'a>> {
         let calendar = &self.timetable.calendar;
         let success = self.check.job().success()?;
-        let counted = calendar.counts_for(success.occurrence);
+        let counted = self.coverage.success?;
         if counted < self.occurrence.time {
             return None;
         }
@@ -181,7 +188,7 @@ impl<'a> ScheduledRun<'a> {
         let starts = self.present_starts()?;
         // A host with a more frequent schedule may have gone on, and replaced the number of the attempts for this time.
         let is_replaced = starts.passed_over > 0 && !covers(self.occurrence, starts.time, Some(starts));
-        if is_replaced || self.timetable.calendar.starts_count_for(starts) >= self.occurrence.next {
+        if is_replaced || self.coverage.starts >= Some(self.occurrence.next) {
             return Some(Cause::LaterAttempt);
         }
         if starts.count < limit {
@@ -243,8 +250,10 @@ impl<'a> ScheduledRun<'a> {
 
     /// Returns the starts, unless they were for an earlier time.
     fn present_starts(&self) -> Option<&'a Starts> {
-        let starts = self.check.job().open_starts()?;
-        (self.timetable.calendar.starts_count_for(starts) >= self.occurrence.time).then_some(starts)
+        if self.coverage.starts? < self.occurrence.time {
+            return None;
+        }
+        self.check.job().open_starts()
     }
 
     /// Returns the attempt that follows those in the record.
@@ -268,10 +277,15 @@ impl<'a> ScheduledRun<'a> {
     fn before_first_start(&self) -> Start {
         let calendar = &self.timetable.calendar;
         let job = self.check.job();
-        let open = OpenTimes::new(job, calendar.clone(), self.due, self.earlier.as_deref());
+        let open = OpenTimes::new(job, calendar.clone(), self.backlog, self.earlier.as_deref());
         let end = open.end_before(self.occurrence.time);
-        let passed_over = open.times_in(open.first..end).take(MAX_PASSED_OVER).count() as u64;
-        let counted = job.open_starts().map_or(0, |starts| starts.passed_over);
+        // An earlier attempt has counted the times before its own, by the schedule that the job had then.
+        let (counted, counted_until) = match job.open_starts() {
+            Some(starts) if starts.time >= open.first => (starts.passed_over, open.end_before(starts.time)),
+            _ => (0, open.first),
+        };
+        let newly_missed = open.times_in(counted_until..end).take(MAX_PASSED_OVER).count() as u64;
+        let passed_over = counted.saturating_add(newly_missed).min(MAX_PASSED_OVER as u64);
         let missed_before = job.starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
             time: self.occurrence.time,
@@ -281,7 +295,7 @@ impl<'a> ScheduledRun<'a> {
             max_run_ms: None,
             programs: None,
             passed_over,
-            missed: missed_before.saturating_add(passed_over.saturating_sub(counted)),
+            missed: missed_before.saturating_add(newly_missed),
             missed_times: missed::count(job, &open, end),
             was_overdue: false,
             unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
@@ -307,7 +321,7 @@ impl<'a> ScheduledRun<'a> {
             _ => self.occurrence.time,
         };
         let used_up = self.present_starts().filter(|starts| limits.are_used_up(starts.count));
-        let after_starts = used_up.and_then(|starts| calendar.next_after(calendar.starts_count_for(starts)));
+        let after_starts = used_up.and(self.coverage.starts).and_then(|time| calendar.next_after(time));
         first.max(after_starts.unwrap_or_default())
     }
 }

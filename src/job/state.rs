@@ -1,11 +1,8 @@
-//! The state of a job with a schedule: when it is due, how its last attempt has ended, and whether it is overdue.
-//!
-//! The run of a job computes all times and stores them. So this needs the expression and the zone only if
-//! the schedule has changed during a run.
+//! The state of a job with a schedule: how its last attempt has ended, and whether it is overdue.
 
 use std::time::Duration;
 
-use super::change::{covers, next_after_change};
+use super::change::covers;
 use crate::model::{
     Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
 };
@@ -104,22 +101,6 @@ impl<'a> JobState<'a> {
         self.open_starts().map_or(0, |starts| starts.count)
     }
 
-    /// Returns the oldest scheduled time without a success.
-    ///
-    /// Returns `None` if the key has no schedule, or if all that is known of it comes from a clock that was far ahead.
-    pub(crate) fn due(self) -> Option<Timestamp> {
-        let schedule = self.schedule()?;
-        let is_valid = !self.is_far_ahead(schedule.at);
-        if let Some(Success { end, occurrence: done }) = self.success() {
-            // A host with another time or zone has stored its schedule while the run went on.
-            let is_shifted = end.at > schedule.at && covers(done, schedule.due, self.starts());
-            if done.time >= schedule.due || is_shifted || !is_valid {
-                return Some(next_after_change(done, end.began()..=end.at, schedule).unwrap_or(done.next));
-            }
-        }
-        (is_valid || schedule.due <= self.now).then_some(schedule.due)
-    }
-
     /// Returns whether the key has a schedule whose oldest time without a success is missed.
     ///
     /// A job is also overdue if that time is unknown, so that a wrong clock cannot silence the alarm.
@@ -131,7 +112,9 @@ impl<'a> JobState<'a> {
     ///
     /// A time that can get no success any more needs no grace.
     pub(super) fn has_missed(self, time: Timestamp) -> bool {
-        if self.open_starts().is_some_and(|starts| starts.was_overdue) && self.due() == Some(time) {
+        if self.open_starts().is_some_and(|starts| starts.was_overdue && time <= starts.time)
+            && self.due() == Some(time)
+        {
             return true;
         }
         let is_late = self.now.since(time) > self.grace;

@@ -69,7 +69,7 @@ pub use self::request::{
     Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{EarlierSchedule, Limits, Neighbours, Occurrence};
+pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, Neighbours, Occurrence};
 pub(crate) use self::skip_reason::SkipReason;
 pub(crate) use self::tally::{Counts, Failure, Tally};
 pub(crate) use self::terms::{Request, Terms};

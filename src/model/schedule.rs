@@ -20,6 +20,9 @@ pub struct Schedule {
     pub(crate) utc_offset: i32,
     /// The oldest scheduled time that had no success.
     pub(crate) due: Timestamp,
+    /// See [`Self::counts_from`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) from: Option<FirstTime>,
     /// When this was stored.
     pub(crate) at: Timestamp,
     /// The host that stored it.
@@ -36,7 +39,23 @@ pub struct Schedule {
     pub(crate) unknown: Unknown,
 }
 
+/// The first time that counts for a schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FirstTime {
+    pub(crate) time: Timestamp,
+    /// A copy of [`Schedule::at`]. Older versions keep it when they store another schedule.
+    pub(crate) at: Timestamp,
+}
+
 impl Schedule {
+    /// Returns the first time of this schedule that gets a run of its own. It is never before `due`.
+    ///
+    /// Returns `None` if a version before 0.7.0 has stored the schedule.
+    pub(crate) fn counts_from(&self) -> Option<Timestamp> {
+        let from = self.from?;
+        (from.at == self.at && from.time >= self.due).then_some(from.time)
+    }
+
     /// Returns whether only runs by hand have stored a schedule. The crontabs may then use another store.
     pub(crate) fn is_by_hand(&self) -> bool {
         self.by_hand_at == Some(self.at)

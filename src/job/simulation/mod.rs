@@ -15,6 +15,7 @@ mod loops;
 mod month;
 mod properties;
 mod run;
+pub(super) mod script;
 mod times;
 mod views;
 

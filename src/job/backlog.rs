@@ -1,0 +1,68 @@
+//! Which scheduled times of a job still need a success.
+//!
+//! `registration.rs` has decided what a change of the schedule means, so this file only compares timestamps.
+
+use super::{JobState, Success, older_schedule};
+use crate::model::{Schedule, Timestamp};
+
+/// The times that need a success: the `first` one, and each time of the stored schedule `from` a time on.
+///
+/// Both are the same, unless the job has had no success since before its line was changed or added again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Backlog {
+    pub(super) first: Timestamp,
+    pub(super) from: Timestamp,
+}
+
+impl Backlog {
+    pub(super) const fn since(time: Timestamp) -> Self {
+        Self { first: time, from: time }
+    }
+
+    /// Returns the backlog at the moment at which this version has computed a `schedule`.
+    pub(super) fn of_new(schedule: &Schedule) -> Self {
+        Self { first: schedule.due, from: schedule.counts_from().unwrap_or(schedule.due) }
+    }
+
+    /// Returns whether a `time` of the stored schedule needs a success.
+    pub(super) fn has(self, time: Timestamp) -> bool {
+        time == self.first || time >= self.from
+    }
+}
+
+impl JobState<'_> {
+    /// Returns the oldest scheduled time without a success. It may be still to come.
+    ///
+    /// Returns `None` if the key has no schedule, or if all that is known of it comes from a clock that was far ahead.
+    pub(crate) fn due(self) -> Option<Timestamp> {
+        Some(self.backlog()?.first)
+    }
+
+    /// Returns the stored backlog, without the times that a success has settled since.
+    pub(super) fn backlog(self) -> Option<Backlog> {
+        let schedule = self.schedule()?;
+        if self.is_far_ahead(schedule.at) {
+            return self.due_despite_wrong_clock(schedule).map(Backlog::since);
+        }
+        let Some(from) = schedule.counts_from() else { return Some(older_schedule::backlog(self, schedule)) };
+        let stored = Backlog { first: schedule.due, from };
+        let Some(Success { end, occurrence: done }) = self.success() else { return Some(stored) };
+        if done.time >= from {
+            return Some(Backlog::since(done.next));
+        }
+        // Any success after a change settles the old schedule. The next time of that run may be an old time, too.
+        if done.time >= schedule.due || end.at > schedule.at {
+            return Some(Backlog::since(from));
+        }
+        Some(stored)
+    }
+
+    /// Returns when the job is due, if a clock that was far ahead has dated its `schedule`.
+    fn due_despite_wrong_clock(self, schedule: &Schedule) -> Option<Timestamp> {
+        match self.success() {
+            Some(success) => Some(success.occurrence.next),
+            None if schedule.due <= self.now => Some(schedule.due),
+            None => None,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads a schedule that a version before 0.7.0 has stored, with the rules of version 0.6.0.
+//!
+//! Such a schedule does not say from which time on it counts. The next run of this version adds that.
+
+use std::ops::RangeInclusive;
+
+use super::backlog::Backlog;
+use super::change::covers;
+use super::{Calendar, JobState, Success, Zone};
+use crate::model::{Occurrence, Schedule, Timestamp};
+
+pub(super) fn backlog(job: JobState, schedule: &Schedule) -> Backlog {
+    let first = due(job, schedule);
+    match &schedule.earlier {
+        Some(earlier) if !job.is_far_ahead(earlier.until) => Backlog { first, from: first.max(earlier.until) },
+        _ => Backlog::since(first),
+    }
+}
+
+fn due(job: JobState, schedule: &Schedule) -> Timestamp {
+    let Some(Success { end, occurrence: done }) = job.success() else { return schedule.due };
+    // A host with another time or zone has stored its schedule while the run went on.
+    let is_shifted = end.at > schedule.at && covers(done, schedule.due, job.starts());
+    if done.time < schedule.due && !is_shifted {
+        return schedule.due;
+    }
+    next_after_change(done, end.began()..=end.at, schedule).unwrap_or(done.next)
+}
+
+/// Returns when a job is due after a successful `run`, if the `schedule` was stored in the `span` of that run.
+///
+/// Returns `None` if the next time of the run itself holds. Both ends of the span count, because a store's clock may be coarse.
+fn next_after_change(run: Occurrence, span: RangeInclusive<Timestamp>, schedule: &Schedule) -> Option<Timestamp> {
+    if !span.contains(&schedule.at) || schedule.at >= run.next {
+        return None;
+    }
+    // If this host lacks the zone, the calendar is an hour off after a change of the clocks.
+    Zone::named_or_rule(&schedule.zone)?;
+    let calendar = Calendar::of(schedule)?;
+    let first_possible = schedule.limits.first_possible(calendar.occurrence_at(schedule.at)?, schedule.at);
+    // For `dlock cron`, a time from before the change does not count even within its window.
+    let first_counted = schedule.earlier.as_ref().and_then(|earlier| calendar.first_from(earlier.until));
+    Some(calendar.next_after(calendar.counts_for(run))?.max(first_possible).max(first_counted.unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::next_after_change;
+    use crate::job::simulation::script::{at, calendar};
+
+    #[test]
+    fn a_change_in_the_first_or_the_last_moment_of_a_run_is_a_change_during_that_run() {
+        let run = calendar("*/5 * * * *").occurrence_at(at("04T00:45")).expect("it occurs");
+        let (start, end) = (at("04T00:45:01"), at("04T00:47"));
+        for (expression, next) in [("*/15 * * * *", "04T01:00"), ("*/5 * * * *", "04T00:50")] {
+            for moment in [start, end] {
+                let stored = json!({
+                    "expression": expression, "zone": "UTC", "utc_offset": 0, "due": run.time, "at": moment, "host": "b",
+                });
+                let schedule = serde_json::from_value(stored).expect("this is a schedule");
+                assert_eq!(next_after_change(run, start..=end, &schedule).unwrap_or(run.next), at(next));
+            }
+        }
+    }
+}
