@@ -102,6 +102,8 @@ pub(crate) enum Subcommand {
     Resume(Resume),
     /// Wait until a lock is free, without taking it
     Wait(Wait),
+    /// Give up the times of a job that have passed without a success
+    Dismiss(Dismiss),
     /// Remove the schedule, build number and past runs of a free lock
     Forget(Forget),
     /// Delete the locks that no run has asked for in a long time
@@ -262,6 +264,20 @@ pub(crate) struct Wait {
     /// Wait for at most DUR [default: no limit]
     #[arg(short, long, alias = "timeout", value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) wait: Option<String>,
+}
+
+/// `dlock dismiss`.
+#[derive(Debug, Args)]
+pub(crate) struct Dismiss {
+    /// The names of the jobs; with '*', only failed and overdue jobs match
+    #[arg(required = true, value_name = "KEY")]
+    pub(crate) keys: Vec<OsString>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// A note for history
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) note: Option<String>,
 }
 
 /// `dlock forget`.

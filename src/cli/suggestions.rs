@@ -186,6 +186,7 @@ fn foreign_verb(error: &clap::Error) -> Option<String> {
              history of a free key; 'dlock prune' deletes old keys"
         }
         "clean" | "cleanup" | "gc" | "purge" | "expire" => "'dlock prune PATTERN --unused-for DUR' deletes old keys",
+        "ack" | "acknowledge" | "skip" | "ignore" => "'dlock dismiss KEY' gives up a failed or missed time of a job",
         "rerun" | "retry" => {
             "to run a failed job again, use 'dlock cron FILE --run NAME', or add '--catch-up' to its 'dlock run'"
         }

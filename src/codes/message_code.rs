@@ -104,6 +104,8 @@ stable_ids! {
     RecordLost "record-lost"
     StoreBack "store-back"
     Stopping "stopping"
+    Dismissed "dismissed"
+    StartsAgain "starts-again"
 }
 
 impl ToValue for MessageCode {

@@ -4,6 +4,7 @@ mod acquire;
 mod check;
 mod complete_keys;
 mod cron;
+mod dismiss;
 mod doctor;
 mod fence;
 mod forget;
@@ -100,6 +101,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
                 | Subcommand::Metrics(_)
                 | Subcommand::Pause(_)
                 | Subcommand::Resume(_)
+                | Subcommand::Dismiss(_)
                 | Subcommand::Prune(_)
                 | Subcommand::Doctor(_)
         ),
@@ -128,6 +130,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Wait(wait) => wait::wait(&wait, &settings()?),
         Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &settings()?),
         Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &settings()?),
+        Subcommand::Dismiss(dismiss) => dismiss::dismiss(&dismiss, &settings()?),
         Subcommand::Forget(forget) => forget::forget(&forget, &settings()?),
         Subcommand::Prune(prune) => prune::prune(&prune, &settings()?),
         Subcommand::Fence(fence) => fence::fence(&fence, &settings()?),

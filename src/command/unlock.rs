@@ -14,6 +14,7 @@ use crate::codes::{MessageCode, log_info, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::JobState;
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::output::{self, Level, Line, Stream, Terminal, live};
 use crate::store::{OpenMode, Store, WaitFor};
@@ -41,7 +42,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     if let Some(waiter) = record.queue.iter().find(is_wanted) {
         return remove_waiter(unlock, settings, &*store, &key, waiter);
     }
-    let mut holders = record.holders;
+    let mut holders = record.holders.clone();
     let pauses: Vec<Holder> = holders.extract_if(.., |holder| holder.pause.is_some()).collect();
     if holders.is_empty() && !pauses.is_empty() {
         let state = messages::taken(&key, &pauses, 0, store.now());
@@ -58,6 +59,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
         log_warn!(OtherLease, "{}, by another lease", messages::taken(&key, &holders, 0, store.now()));
         return Ok(Code::Busy.into());
     }
+    warn_of_next_attempt(JobState::of(&record, store.now()), &selected);
     if !unlock.yes {
         for hold in &selected {
             let taken = messages::taken(&key, &[(*hold).clone()], 0, store.now());
@@ -103,6 +105,15 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
          to unlock it at once, although its command may still run"
     );
     Ok(Code::Busy.into())
+}
+
+/// Warns if one of the `selected` holders is a job that will start again.
+fn warn_of_next_attempt(job: JobState, selected: &[&Holder]) {
+    let Some(attempt) = job.running_attempt() else { return };
+    if selected.contains(&attempt) && job.may_start_again() {
+        let key = &job.record.key;
+        log_warn!(StartsAgain, "'{key}' has attempts left, so it will start again; 'dlock dismiss' prevents that");
+    }
 }
 
 /// Removes a waiter from the queue.

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::backlog::Backlog;
 use super::change::Coverage;
 use super::registration::Registration;
-use super::state::MAX_AHEAD;
 use super::{Calendar, Cause, Check, Clocks, Decision, JobState, Line, Memory, Rule, Stage, Timetable, Verdict};
-use crate::model::{Fence, Mark, Occurrence, Record, Schedule, Timestamp};
+use crate::model::{Fence, MAX_AHEAD, Mark, Occurrence, Record, Schedule, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -2,7 +2,7 @@
 //!
 //! `registration.rs` has decided what a change of the schedule means, so this file only compares timestamps.
 
-use super::{JobState, Success, older_schedule};
+use super::{Calendar, JobState, Success, older_schedule};
 use crate::model::{Schedule, Timestamp};
 
 /// The times that need a success: the `first` one, and each time of the stored schedule `from` a time on.
@@ -31,10 +31,17 @@ impl Backlog {
 }
 
 impl JobState<'_> {
-    /// Returns the oldest scheduled time without a success. It may be still to come.
+    /// Returns the oldest scheduled time that has no success, and is not dismissed. It may be still to come.
     ///
     /// Returns `None` if the key has no schedule, or if all that is known of it comes from a clock that was far ahead.
     pub(crate) fn due(self) -> Option<Timestamp> {
+        let Backlog { first, from } = self.backlog()?;
+        let Some(dismissed) = self.dismissed_until().filter(|until| *until >= first) else { return Some(first) };
+        Calendar::of(self.schedule()?)?.first_from(from.max(dismissed.just_after()))
+    }
+
+    /// Returns the oldest scheduled time without a success, also if it is dismissed.
+    pub(super) fn first_open(self) -> Option<Timestamp> {
         Some(self.backlog()?.first)
     }
 

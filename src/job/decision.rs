@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::change::Coverage;
 use super::{Memory, Success};
-use crate::model::{Event, Mark, Occurrence, Schedule, Starts, Timestamp};
+use crate::model::{Event, Mark, Occurrence, OwnerInfo, Schedule, Starts, Timestamp};
 
 /// The result of a [`Check`](super::Check).
 pub(crate) struct Decision<'a> {
@@ -43,6 +43,10 @@ pub(crate) enum Cause<'a> {
         success: &'a Event,
         ago: Duration,
         left: Duration,
+    },
+    /// This user has given up the scheduled time.
+    Dismissed {
+        by: &'a OwnerInfo,
     },
     /// The job has had all its attempts.
     Exhausted {

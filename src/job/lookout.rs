@@ -83,7 +83,8 @@ impl Sent {
             let mark = job.record.rank_of(name);
             mark.map(Timestamp::from_micros).filter(|it| !job.is_far_ahead(*it)).unwrap_or_default()
         });
-        Self { time, at }
+        // A dismissed time needs no alarm either.
+        Self { time: time.max(job.dismissed_until().unwrap_or_default()), at }
     }
 
     /// Returns whether the `next` alarm may follow this one.

@@ -139,7 +139,7 @@ fn gaps_at_change(
 ) -> Vec<Range<Timestamp>> {
     // Only the events tell whether a host with the old line has succeeded after the change.
     let is_cut = job.record.history_is_cut_at().is_some_and(|oldest| oldest > earlier.first);
-    if is_cut || job.due().is_some_and(|due| earlier.has_open_time(due)) {
+    if is_cut || job.first_open().is_some_and(|due| earlier.has_open_time(due)) {
         return Vec::new();
     }
     let old_success = successes(job).into_iter().rfind(|done| calendar.has(*done));

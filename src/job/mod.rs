@@ -14,6 +14,7 @@ mod calendar;
 mod change;
 mod check;
 mod decision;
+mod dismissal;
 mod expression;
 mod fault;
 mod lookout;

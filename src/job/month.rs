@@ -56,7 +56,7 @@ impl<'a> Month<'a> {
         let stored = self.counted_misses();
         let mut missed = stored.map_or(0, |stored| stored.get(period));
         let has_changed = self.job.schedule().is_some_and(|schedule| schedule.earlier.is_some());
-        if self.job.due().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
+        if self.job.first_open().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
             let start = stored.map_or(span.start, |stored| stored.until.max(span.start));
             let open = self.missed_since_success.get_or_init(|| Missed::new(self.job, Gaps::default()));
             missed = missed.saturating_add(count(open, start..span.end));

@@ -30,7 +30,11 @@ impl OpenTimes {
         let Backlog { first: due, from } = backlog;
         let earlier = earlier.filter(|earlier| earlier.has_open_time(due));
         let last_old = earlier.map_or_else(|| Occurrence { time: due, next: after(job, due) }, |earlier| earlier.last);
-        let moved_to = calendar.counts_for(last_old);
+        let mut moved_to = calendar.counts_for(last_old);
+        // The old time cannot stand for the new time if only the old time is dismissed.
+        if job.is_dismissed(last_old.time) && !job.is_dismissed(moved_to) {
+            moved_to = last_old.time;
+        }
         let new_since = moved_to.just_after().max(from);
         // An attempt that ran during the change may have succeeded since.
         let after_success = job.success().map(|success| success.occurrence.next).unwrap_or_default();

@@ -73,8 +73,10 @@ impl<'a> Registration<'a> {
         Some(Claim { first: self.timetable.calendar.next_after(present)?, known_due, present })
     }
 
+    /// Returns since when the record has the job as due.
     fn stored_due(self) -> Option<Timestamp> {
-        self.job.due()
+        // Dismissed times stay until a run has counted them as missed. But a change keeps only one old time, which must be due.
+        if self.is_change { self.job.due() } else { self.job.first_open() }
     }
 
     fn has_passed(self, time: Timestamp, present: Timestamp) -> bool {
@@ -94,6 +96,14 @@ impl<'a> Registration<'a> {
             return known.min(first);
         }
         after_success
+    }
+
+    /// Returns the time of the open attempt if that counts for this `time`. A job is never due for a time that is left out.
+    fn before_move(self, time: Timestamp) -> Timestamp {
+        match self.job.open_starts() {
+            Some(starts) if self.coverage.starts == Some(time) => starts.time,
+            _ => time,
+        }
     }
 
     /// Returns from which time on the line counts: from its `first` time, or from an earlier time that counts already.
@@ -126,7 +136,7 @@ impl<'a> Registration<'a> {
     /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
     fn schedule(self, claim: Claim, from: Timestamp) -> Schedule {
         let Self { job, check: Check { line, .. }, timetable: Timetable { calendar, limits }, .. } = self;
-        let due = self.due(claim);
+        let due = self.before_move(self.due(claim));
         let from = calendar.first_from(from.max(due)).unwrap_or(due);
         // A line that does not wait is a pasted line of a crontab.
         let is_pasted = line.is_catch_up || line.is_typed && line.on_busy == OnBusy::GiveUp;

@@ -2,8 +2,7 @@
 //!
 //! The store only sees the record of that further key, which does not tell for which time the job runs.
 
-use super::state::MAX_AHEAD;
-use crate::model::{Holder, Key, Record, Timestamp};
+use crate::model::{Holder, Key, MAX_AHEAD, Record, Timestamp};
 
 /// Returns the time from which the run spares holders. It stops only those that its `records` show.
 ///

@@ -138,6 +138,9 @@ impl<'a> ScheduledRun<'a> {
             writes.excuse = warnings::excuse_other_command(self.check);
             return Verdict::Start(Box::new(Start { deadline: None, ..self.start() }));
         }
+        if let Some(dismissed) = self.dismissed() {
+            return Verdict::Skipped(dismissed);
+        }
         let carries_over = self.timetable.limits.attempts.is_some();
         let turn = Turn { check: self.check, since: self.occurrence.time, carries_over };
         // An attempt that goes on may still succeed, and a run that waits for it wants to know that.
@@ -180,6 +183,21 @@ impl<'a> ScheduledRun<'a> {
             return None;
         }
         Some(Cause::Done { success, next: calendar.next_after(counted).unwrap_or(success.occurrence.next) })
+    }
+
+    /// Returns the cause if a user has given up this time.
+    fn dismissed(&self) -> Option<Cause<'a>> {
+        let job = self.check.job();
+        if !job.is_dismissed(self.original_time()) {
+            return None;
+        }
+        Some(Cause::Dismissed { by: &job.last_dismissal()?.by })
+    }
+
+    /// Returns the time of this run, or the time of an earlier schedule whose attempts count for it.
+    fn original_time(&self) -> Timestamp {
+        let own = self.occurrence.time;
+        self.present_starts().map_or(own, |starts| starts.time.min(own))
     }
 
     /// Returns the cause if `--attempts` allows no further start.
@@ -265,7 +283,7 @@ impl<'a> ScheduledRun<'a> {
             None => self.before_first_start(),
         };
         let is_lost = memory.lost_time.is_some() && memory.lost_time == job.due();
-        start.starts.was_overdue = is_lost || job.open_starts().is_some_and(|starts| starts.was_overdue);
+        start.starts.was_overdue = is_lost || job.due_starts().is_some_and(|starts| starts.was_overdue);
         start.starts.count = start.starts.count.saturating_add(1);
         start.starts.programs = line.programs;
         start.starts.max_run_ms = line.max_run.map(|limit| limit.as_millis().try_into().unwrap_or(u64::MAX));
@@ -280,12 +298,17 @@ impl<'a> ScheduledRun<'a> {
         let open = OpenTimes::new(job, calendar.clone(), self.backlog, self.earlier.as_deref());
         let end = open.end_before(self.occurrence.time);
         // An earlier attempt has counted the times before its own, by the schedule that the job had then.
-        let (counted, counted_until) = match job.open_starts() {
-            Some(starts) if starts.time >= open.first => (starts.passed_over, open.end_before(starts.time)),
-            _ => (0, open.first),
+        let counted = job.open_starts().filter(|starts| starts.time >= open.first);
+        let count_from = |start| open.times_in(start..end).take(MAX_PASSED_OVER).count() as u64;
+        let newly_missed = count_from(counted.map_or(open.first, |starts| open.end_before(starts.time)));
+        // The user knows of the dismissed times, so the run does not report them.
+        let due = open.first.max(job.dismissed_until().unwrap_or_default().just_after());
+        let passed_over = match counted {
+            Some(starts) if starts.time >= due => {
+                starts.passed_over.saturating_add(newly_missed).min(MAX_PASSED_OVER as u64)
+            }
+            _ => count_from(due),
         };
-        let newly_missed = open.times_in(counted_until..end).take(MAX_PASSED_OVER).count() as u64;
-        let passed_over = counted.saturating_add(newly_missed).min(MAX_PASSED_OVER as u64);
         let missed_before = job.starts().map_or(0, |starts| starts.missed);
         let starts = Starts {
             time: self.occurrence.time,
@@ -300,16 +323,14 @@ impl<'a> ScheduledRun<'a> {
             was_overdue: false,
             unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
         };
-        Start { starts, passes_over: (passed_over > 0).then_some(open.first), deadline: None }
+        Start { starts, passes_over: open.times_in(due..end).next(), deadline: None }
     }
 
     fn replacement(&self) -> Replacement {
         if self.late().is_some() {
             return Replacement::Nothing;
         }
-        // An attempt for a time of an earlier schedule may count for this one.
-        let own = self.occurrence.time;
-        Replacement::Before(self.present_starts().map_or(own, |starts| starts.time.min(own)))
+        Replacement::Before(self.original_time())
     }
 
     /// Returns the scheduled time for which the command starts next, according to the `verdict`.
@@ -317,10 +338,14 @@ impl<'a> ScheduledRun<'a> {
         let Timetable { calendar, limits } = self.timetable;
         let first = match verdict {
             Verdict::Skipped(Cause::Done { next, .. }) => *next,
-            _ if self.exhausted().or_else(|| self.late()).is_some() => self.occurrence.next,
+            _ if self.dismissed().or_else(|| self.exhausted()).or_else(|| self.late()).is_some() => {
+                self.occurrence.next
+            }
             _ => self.occurrence.time,
         };
-        let used_up = self.present_starts().filter(|starts| limits.are_used_up(starts.count));
+        let used_up = self
+            .present_starts()
+            .filter(|starts| limits.are_used_up(starts.count) || self.check.job().is_dismissed(starts.time));
         let after_starts = used_up.and(self.coverage.starts).and_then(|time| calendar.next_after(time));
         first.max(after_starts.unwrap_or_default())
     }

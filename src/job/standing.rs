@@ -15,6 +15,8 @@ pub(crate) enum Standing {
     /// Its time has come, and it still has its grace.
     Due,
     Running,
+    /// A user has given up its last time.
+    Dismissed,
     /// It waits for its first time.
     New,
     Ok,
@@ -30,11 +32,12 @@ impl Standing {
 impl<'a> JobState<'a> {
     /// Returns how the job stands after its [`Self::last_run`].
     pub(crate) fn standing(self, last_run: Option<&Event>) -> Standing {
+        let is_dismissed = self.is_dismissed_after(last_run);
         if self.is_overdue() {
             Standing::Overdue
         } else if self.present_run().is_some() {
             Standing::Running
-        } else if last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {
+        } else if !is_dismissed && last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {
             Standing::Failed
         } else if self.record.pauses().next().is_some() {
             Standing::Paused
@@ -42,6 +45,8 @@ impl<'a> JobState<'a> {
             Standing::Skipped
         } else if self.due().is_some_and(|due| due <= self.now) {
             Standing::Due
+        } else if is_dismissed {
+            Standing::Dismissed
         } else if last_run.is_none() {
             Standing::New
         } else {
@@ -57,11 +62,12 @@ impl<'a> JobState<'a> {
         self.record.holders.iter().find(|holder| !holder.is_cooling() && holder.info.is_of_run())
     }
 
-    /// Returns the first scheduled time that is still to come and has no success.
+    /// Returns the first scheduled time that is still to come and gets a run of its own.
     pub(crate) fn next_time(self) -> Option<Timestamp> {
+        let from = self.backlog().map(|backlog| backlog.from).unwrap_or_default();
         match self.due() {
             Some(due) if due > self.now => Some(due),
-            _ => Calendar::of(self.schedule()?)?.next_after(self.now),
+            _ => Calendar::of(self.schedule()?)?.first_from(self.now.just_after().max(from)),
         }
     }
 }

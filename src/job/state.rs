@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use super::change::covers;
 use crate::model::{
-    Event, EventKind, Holder, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
+    Event, EventKind, Holder, MAX_AHEAD, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts,
+    Timestamp,
 };
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
 pub(crate) const GRACE: Duration = Duration::from_secs(3600);
-
-/// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
-pub(super) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 
 /// The job of a key at one moment.
 #[derive(Clone, Copy)]
@@ -96,9 +94,9 @@ impl<'a> JobState<'a> {
         is_open.then_some(starts)
     }
 
-    /// Returns how often the command has started for the last time that had a start, unless it has succeeded.
+    /// Returns how often the command has started for the last time that had a start, unless that time is settled.
     pub(crate) fn attempts(self) -> u32 {
-        self.open_starts().map_or(0, |starts| starts.count)
+        self.due_starts().map_or(0, |starts| starts.count)
     }
 
     /// Returns whether the key has a schedule whose oldest time without a success is missed.
@@ -226,7 +224,10 @@ impl<'a> JobState<'a> {
         match self.last_attempt() {
             Some(Attempt::Running(_)) => true,
             Some(Attempt::Refused(run)) if run.skip_reason() != SkipReason::Done && was_due(run.at) => true,
-            _ => self.last_failure().is_some() || self.open_starts().is_some(),
+            _ => {
+                self.due_starts().is_some()
+                    || self.last_failure().is_some_and(|end| !self.is_dismissed_after(Some(end)))
+            }
         }
     }
 }

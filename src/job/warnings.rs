@@ -1,9 +1,8 @@
 //! Finds the problems that a run reports: hosts that disagree, and crontab lines that do harm when their run is skipped.
 
 use super::programs::is_placeholder;
-use super::state::MAX_AHEAD;
 use super::{Calendar, Check, Clocks, Late, Problem, Success, Warning, Writes};
-use crate::model::{Event, Mark, MarkName, Occurrence, Timestamp};
+use crate::model::{Event, MAX_AHEAD, Mark, MarkName, Occurrence, Timestamp};
 
 /// Returns a warning that one run prints for each `rank`, or `None` if a run has printed it.
 fn once<'a>(check: Check, problem: Problem<'a>, name: MarkName, rank: u64) -> Option<Warning<'a>> {

@@ -31,6 +31,7 @@ impl Record {
             (self.success, self.secondary_success) = (None, None);
             (self.schedule, self.scheduled_success, self.attempt) = (None, None, None);
             self.starts = None;
+            self.dismissed = None;
             self.restart_tally(state);
             self.marks.clear();
             (self.sequence, self.forgotten) = (None, Some(state));

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::record::Record;
 use super::unknown::Unknown;
-use super::{Clock, Fence, LevelId, LevelState, Mark, Neighbours, Periods, Timestamp};
+use super::{Clock, Dismissed, Fence, LevelId, LevelState, Mark, Neighbours, Periods, Timestamp};
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -56,6 +56,8 @@ pub enum JobNote {
     Start { level: LevelId, starts: Starts },
     /// Raises a mark, also of a key that was never held. Of several runs with the same mark, only one has an effect.
     Mark(Mark),
+    /// Replaces the dismissals, unless the stored ones reach further.
+    Dismiss(Dismissed),
 }
 
 impl Starts {
@@ -80,6 +82,7 @@ impl Record {
                 holds
             }
             JobNote::Mark(mark) => self.raise(mark),
+            JobNote::Dismiss(dismissed) => self.dismiss(clock.now(), dismissed),
         };
         if has_effect {
             // A repeated start is written again, too: it only counts after a write that the store has confirmed.

@@ -6,6 +6,7 @@
 mod death;
 mod decision;
 mod details;
+mod dismissal;
 mod event_log;
 mod forget;
 mod history;
@@ -41,6 +42,7 @@ mod unlock;
 pub(crate) use self::death::next_span;
 pub(crate) use self::decision::Decision;
 pub(crate) use self::details::{Details, ExitDetails, KeeperProcesses};
+pub(crate) use self::dismissal::{Dismissal, Dismissed};
 pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
 pub use self::forget::Forgotten;
@@ -69,7 +71,7 @@ pub use self::request::{
     Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, Neighbours, Occurrence};
+pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, MAX_AHEAD, Neighbours, Occurrence};
 pub(crate) use self::skip_reason::SkipReason;
 pub(crate) use self::tally::{Counts, Failure, Tally};
 pub(crate) use self::terms::{Request, Terms};

@@ -20,7 +20,8 @@ use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
 use super::unknown::Unknown;
 use super::{
-    Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Tally, Timestamp, Waiter,
+    Dismissed, Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Tally,
+    Timestamp, Waiter,
 };
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
@@ -75,6 +76,9 @@ pub struct Record {
     /// The starts of the job's command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) starts: Option<Box<Starts>>,
+    /// See [`Record::dismissals`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dismissed: Option<Box<Dismissed>>,
     /// The marks of the job, in the order of their last changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) marks: Vec<Mark>,
@@ -178,6 +182,7 @@ impl Record {
             scheduled_success: None,
             attempt: None,
             starts: None,
+            dismissed: None,
             marks: Vec::new(),
             sequence: None,
             removed: Vec::new(),

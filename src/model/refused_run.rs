@@ -11,7 +11,8 @@ use super::{SkipReason, Timestamp};
 pub struct RefusedRun {
     /// When it was refused.
     pub at: Timestamp,
-    /// Why: `held`, `cooling`, `paused`, `waiters`, `done`, `attempts`, `late`, `turn`, `clock`, `superseded` or `removed`.
+    /// Why: `held`, `cooling`, `paused`, `waiters`, `done`, `attempts`, `dismissed`, `late`, `turn`, `clock`,
+    /// `superseded` or `removed`.
     pub reason: String,
     /// The process and the user that asked for the key.
     pub info: OwnerInfo,
@@ -55,6 +56,9 @@ impl RefusedRun {
 
     /// Returns whether the refusal kept the run from work that was due. The others are the routine of a schedule.
     pub(crate) fn is_setback(&self) -> bool {
-        !matches!(self.skip_reason(), SkipReason::Done | SkipReason::Turn | SkipReason::Attempts | SkipReason::Late)
+        !matches!(
+            self.skip_reason(),
+            SkipReason::Done | SkipReason::Turn | SkipReason::Attempts | SkipReason::Dismissed | SkipReason::Late
+        )
     }
 }

@@ -9,6 +9,9 @@ use super::history::{Event, EventKind};
 use super::record::Record;
 use super::unknown::Unknown;
 
+/// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
+pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
+
 /// The schedule of a key's job, as the last attempt has stored it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {

@@ -23,6 +23,8 @@ pub(crate) enum SkipReason {
     Done,
     /// The job has had all attempts for its scheduled time.
     Attempts,
+    /// A user has given up the scheduled time.
+    Dismissed,
     /// The window of `--start-within` has closed.
     Late,
     /// The job has failed, and this host does not get the next attempt now.
@@ -66,6 +68,7 @@ impl SkipReason {
             Self::Paused => "paused",
             Self::Done => "done",
             Self::Attempts => "attempts",
+            Self::Dismissed => "dismissed",
             Self::Late => "late",
             Self::Turn => "turn",
             Self::Clock => "clock",
@@ -90,7 +93,8 @@ mod tests {
 
     #[test]
     fn each_stored_name_is_known() {
-        for name in "held cooling waiters paused done attempts late turn clock superseded removed".split(' ') {
+        for name in "held cooling waiters paused done attempts dismissed late turn clock superseded removed".split(' ')
+        {
             let reason = SkipReason::parse(name);
             assert!(!matches!(reason, SkipReason::Other(_)), "{name}");
             assert_eq!(reason.name(), name);

@@ -1,6 +1,6 @@
 //! The texts of the man pages, except for the options.
 
-use super::man_maintenance::{FORGET, PAUSE, PRUNE, RESUME, UNLOCK, WAIT};
+use super::man_maintenance::{DISMISS, FORGET, PAUSE, PRUNE, RESUME, UNLOCK, WAIT};
 use crate::exit::TABLE;
 
 /// The texts of one man page.
@@ -345,7 +345,7 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 21] = [
+pub(super) const VERBS: [(&str, Page); 22] = [
     ("run", RUN),
     ("cron", CRON),
     ("status", STATUS),
@@ -356,6 +356,7 @@ pub(super) const VERBS: [(&str, Page); 21] = [
     ("pause", PAUSE),
     ("resume", RESUME),
     ("wait", WAIT),
+    ("dismiss", DISMISS),
     ("forget", FORGET),
     ("prune", PRUNE),
     ("acquire", ACQUIRE),

@@ -10,6 +10,7 @@ pub(super) const UNLOCK: Page = Page {
          waiter leaves the queue.",
         "With --force the lock is free at once, while the command of the former holder may still be stopping. A lease \
          of dlock acquire without --while is also freed at once: dlock cannot stop the script that holds it.",
+        "A scheduled job that has attempts left starts again, and unlock says so. dlock dismiss prevents that.",
     ],
     exit: &[
         ("0", "the lock was freed, or the waiter was removed"),
@@ -49,6 +50,26 @@ pub(super) const WAIT: Page = Page {
     ],
     exit: &[("0", "the lock is free"), ("75", "it is still taken after --wait, or held by the enclosing dlock run")],
     examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
+};
+
+pub(super) const DISMISS: Page = Page {
+    about: &[
+        "Gives up the scheduled times of a job that have passed without a success. They are no longer due, raise no \
+         alarm, and get no further attempt, except by dlock cron --run or dlock run --catch-up. The next time runs as \
+         usual. dlock history shows who dismissed the job, and no view shows a success.",
+        "In KEY, '*' stands for any text. Such a pattern selects only the jobs that dlock jobs shows as failed or \
+         overdue. On a terminal dismiss shows the jobs and asks for confirmation. Elsewhere it needs --yes. It stops no \
+         run: dlock unlock does that.",
+    ],
+    exit: &[
+        ("0", "the jobs were dismissed"),
+        ("1", "a KEY had nothing to dismiss; the other jobs were dismissed"),
+        ("75", "the question was answered with no"),
+    ],
+    examples: &[
+        ("Give up a failed run", "dlock dismiss report --note 'sent by hand'"),
+        ("Stop a job, without a retry", "dlock dismiss import --yes && dlock unlock import --yes"),
+    ],
 };
 
 pub(super) const FORGET: Page = Page {

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::Past;
-use crate::command::view::json::{SCHEMA, add, event_json, refusal_json};
+use crate::command::view::json::{SCHEMA, add, dismissal_json, event_json, refusal_json};
 use crate::command::view::messages;
-use crate::model::{Event, Key, RefusedRun, Timestamp};
+use crate::model::{Event, Key, OwnerInfo, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
 /// The columns of the table, which has a row for each hold. The table of a single key lacks the first one.
@@ -85,15 +85,19 @@ pub(super) fn table_of_all(keys: Vec<(Key, Vec<Row>)>) -> Table {
     table
 }
 
-/// Returns the holds of a key in the order of their grants, and its refused runs between them.
+/// Returns the holds of a key in the order of their grants, and its refused runs and dismissals between them.
 pub(super) fn rows(past: &Past) -> Vec<Row> {
     let now = past.job.now;
     let mut rows = Vec::new();
-    let mut refused = past.refused.iter().copied().peekable();
+    let refused = past.refused.iter().map(|run| row_without_hold(run.at, messages::refusal(run), &run.info));
+    let dismissals = past.dismissals.iter().map(|it| row_without_hold(it.at, "dismissed".into(), &it.by));
+    let mut others: Vec<Row> = refused.chain(dismissals).collect();
+    others.sort_by_key(|row| row.at);
+    let mut others = others.into_iter().peekable();
     for ((fence, lease), hold) in &past.holds {
         let Some(info) = hold.info() else { continue };
-        while let Some(run) = refused.next_if(|run| hold.since().is_some_and(|since| since > run.at)) {
-            rows.push(refusal_row(run));
+        while let Some(row) = others.next_if(|row| hold.since() > Some(row.at)) {
+            rows.push(row);
         }
         let cells = [
             hold.since().map(messages::local_time),
@@ -108,17 +112,15 @@ pub(super) fn rows(past: &Past) -> Vec<Row> {
         ];
         rows.push(Row { at: hold.since().unwrap_or_else(|| hold.until(now)), cells });
     }
-    rows.extend(refused.map(refusal_row));
+    rows.extend(others);
     rows.shrink_to_fit();
     rows
 }
 
-/// Returns the row of a run that did not get the key.
-fn refusal_row(run: &RefusedRun) -> Row {
-    let since = Some(messages::local_time(run.at));
-    let who = Some(run.info.to_string());
-    let (program, note) = (run.info.program.clone(), messages::note(&run.info));
-    Row { at: run.at, cells: [since, None, Some(messages::refusal(run)), who, None, program, note, None, None] }
+fn row_without_hold(at: Timestamp, how: String, info: &OwnerInfo) -> Row {
+    let since = Some(messages::local_time(at));
+    let who = Some(info.to_string());
+    Row { at, cells: [since, None, Some(how), who, None, info.program.clone(), messages::note(info), None, None] }
 }
 
 /// Returns the object of a key, with the events of its holds.
@@ -134,6 +136,9 @@ pub(super) fn json(past: &Past, store: &str) -> Value {
     if !past.refused.is_empty() {
         let refused: Vec<Value> = past.refused.iter().copied().map(refusal_json).collect();
         add(&mut object, &json!({ "refused": refused, "refusals": record.refusals() }));
+    }
+    if !past.dismissals.is_empty() {
+        object["dismissals"] = past.dismissals.iter().copied().map(dismissal_json).collect();
     }
     object
 }

@@ -28,7 +28,7 @@ use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
-use crate::model::{Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
+use crate::model::{Dismissal, Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
 use crate::output::{self, Stream, Terminal};
 use crate::store::{OpenMode, Reach, StoreError};
 
@@ -44,6 +44,7 @@ struct Past<'a> {
     /// The holds that reach into that time, by their fences and leases.
     holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
     refused: Vec<&'a RefusedRun>,
+    dismissals: Vec<&'a Dismissal>,
     /// The time of the oldest event, if the store has dropped others of that time.
     cut_at: Option<Timestamp>,
 }
@@ -54,11 +55,14 @@ impl<'a> Past<'a> {
         let mut holds = holds(record);
         holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
         let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
-        Self { record, job, start, holds, refused, cut_at: record.history_is_cut_at().filter(|oldest| *oldest > start) }
+        let dismissals = record.dismissals().into_iter().flat_map(|dismissed| &dismissed.history);
+        let dismissals = dismissals.filter(|dismissal| dismissal.at >= start).collect();
+        let cut_at = record.history_is_cut_at().filter(|oldest| *oldest > start);
+        Self { record, job, start, holds, refused, dismissals, cut_at }
     }
 
     fn is_empty(&self) -> bool {
-        self.holds.is_empty() && self.refused.is_empty()
+        self.holds.is_empty() && self.refused.is_empty() && self.dismissals.is_empty()
     }
 }
 

@@ -26,6 +26,9 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
     if is_overdue {
         facts.push(job.due().map_or_else(|| "overdue".into(), |due| format!("overdue since {}", time(due, now))));
     }
+    if let Some(dismissal) = past.dismissals.last().filter(|_| !is_overdue) {
+        facts.push(format!("dismissed {}", time(dismissal.at, now)));
+    }
     if let Some(end) = record.pauses().filter_map(|pause| pause.hold_until).max() {
         facts.push(format!("paused until {}", time(end, now)));
     }
@@ -34,7 +37,8 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
     // With several holders, one that has begun earlier may end later.
     runs.sort_by_key(|run| (Activity::of(run) == Activity::Running, run.until(now)));
     let last = runs.pop();
-    facts.extend(last.and_then(|run| last_run(run, is_overdue)));
+    let lacks_success = is_overdue || job.is_dismissed_after(job.last_run().as_ref());
+    facts.extend(last.and_then(|run| last_run(run, lacks_success)));
     if let Some(starts) = job.starts().filter(|starts| starts.count > 1 && last.is_some()) {
         facts.push(format!("attempt {}", starts.count));
     }
@@ -70,14 +74,14 @@ pub(super) fn facts(past: &Past, missed: Option<Timestamp>, earlier: &Earlier, s
 }
 
 /// Returns how and where the last run has ended, say `exit 3 on web2`.
-fn last_run(run: &HoldHistory, is_overdue: bool) -> Option<String> {
+fn last_run(run: &HoldHistory, lacks_success: bool) -> Option<String> {
     let outcome = run.outcome();
     // The table tells who has stopped a run.
     let short = outcome.split(" by ").next()?.split(',').next()?.trim_end_matches(" at once");
     let how = match Activity::of(run) {
         // This was no success of the job, and may be what has kept it out.
-        Activity::Succeeded if is_overdue && !run.info()?.details().is_scheduled => return None,
-        Activity::Succeeded if is_overdue => "last ok",
+        Activity::Succeeded if lacks_success && !run.info()?.details().is_scheduled => return None,
+        Activity::Succeeded if lacks_success => "last ok",
         Activity::Succeeded => "ok",
         Activity::Running => "running",
         _ => short,

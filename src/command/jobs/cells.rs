@@ -43,6 +43,7 @@ pub(super) const fn word(standing: Standing) -> &'static str {
         Standing::Paused => "paused",
         Standing::Due => "due",
         Standing::Running => "running",
+        Standing::Dismissed => "dismissed",
         Standing::New => "new",
         Standing::Ok => "ok",
     }
@@ -56,7 +57,7 @@ pub(super) const fn colour_of(standing: Standing) -> Activity {
         Standing::Skipped => Activity::Refused,
         Standing::Due => Activity::Waiting,
         Standing::Running => Activity::Running,
-        Standing::New => Activity::Idle,
+        Standing::Dismissed | Standing::New => Activity::Idle,
         Standing::Ok => Activity::Succeeded,
     }
 }

@@ -43,7 +43,9 @@ const fn remedy(reason: &SkipReason, may_catch_up: bool) -> Option<&'static str>
         SkipReason::Done if !may_catch_up => {
             "to repeat the command, leave out the options that 'dlock run --help' lists under 'Schedule'"
         }
-        SkipReason::Done | SkipReason::Late | SkipReason::Turn => "to run the job now, add '--catch-up' to this line",
+        SkipReason::Done | SkipReason::Dismissed | SkipReason::Late | SkipReason::Turn => {
+            "to run the job now, add '--catch-up' to this line"
+        }
         SkipReason::Held | SkipReason::Cooling | SkipReason::Waiters | SkipReason::Timeout => {
             "to wait for the key, use '-w DUR'; 'dlock status' shows its holders"
         }

@@ -28,6 +28,7 @@ impl JobMessages<'_> {
             Cause::Done { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.end.info)),
             Cause::DoneWithin { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.info)),
             Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, SkipReason::Attempts, None),
+            Cause::Dismissed { .. } => (MessageCode::Busy, SkipReason::Dismissed, None),
             Cause::Late(_) => (MessageCode::Busy, SkipReason::Late, None),
             Cause::Turn => (MessageCode::Busy, SkipReason::Turn, None),
             Cause::JustFailed { .. } => (MessageCode::JustFailed, SkipReason::Turn, None),
@@ -68,6 +69,11 @@ impl JobMessages<'_> {
                     failure.unwrap_or_default()
                 )
             }
+            Cause::Dismissed { by } => format!(
+                "'{key}' was dismissed by {}, so the run for {} is skipped",
+                by.with_note(),
+                own(|occurrence| occurrence.time)
+            ),
             Cause::LaterAttempt => {
                 format!(
                     "'{key}' has had an attempt for a later time than {}, so this run is skipped",

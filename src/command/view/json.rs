@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use super::job_state::LastAttempt;
 use super::messages::system_time;
 use crate::job::{JobState, Success};
-use crate::model::{Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter};
+use crate::model::{
+    Dismissal, Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter,
+};
 use crate::output;
 
 /// The version of the JSON format. Names in it never change.
@@ -75,11 +77,18 @@ pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Opti
         "last_success": success,
         "last_attempt": LastAttempt::of(job).as_ref().map(attempt_json),
         "last_failure": job.last_failure().map(|end| attempt_json(&LastAttempt::ended(end))),
+        "dismissed_until": job.dismissed_until().map(time),
         "tried": job.is_tried(),
         "attempts": job.attempts(),
         "max_attempts": schedule.limits.attempts,
         "start_within_ms": schedule.limits.start_within_ms,
     }))
+}
+
+pub(in crate::command) fn dismissal_json(dismissal: &Dismissal) -> Value {
+    let mut object = json!({ "at": time(dismissal.at) });
+    add(&mut object, &info(&dismissal.by));
+    object
 }
 
 fn attempt_json(attempt: &LastAttempt) -> Value {

@@ -216,6 +216,7 @@ pub(in crate::command) fn refusal(run: &RefusedRun) -> String {
         SkipReason::Waiters => "others were waiting".into(),
         SkipReason::Done => format!("done by {by}"),
         SkipReason::Attempts => "no attempt was left".into(),
+        SkipReason::Dismissed => "its time was dismissed".into(),
         SkipReason::Late => "too late to start".into(),
         SkipReason::Turn => "another host had its turn".into(),
         SkipReason::Superseded => "a newer build was ahead".into(),

@@ -212,6 +212,7 @@ macro_rules! released_verbs {
                     args::Subcommand::Jobs(_) => Some("jobs"),
                     args::Subcommand::Cron(_) => Some("cron"),
                     args::Subcommand::Prune(_) => Some("prune"),
+                    args::Subcommand::Dismiss(_) => Some("dismiss"),
                     args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
                     args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
                     _ => None,
@@ -221,7 +222,10 @@ macro_rules! released_verbs {
             fn of(verb: args::Subcommand) -> Self {
                 match verb {
                     $(args::Subcommand::$verb(options) => Self::$verb($options::of(options)),)*
-                    args::Subcommand::Jobs(_) | args::Subcommand::Cron(_) | args::Subcommand::Prune(_) => {
+                    args::Subcommand::Jobs(_)
+                    | args::Subcommand::Cron(_)
+                    | args::Subcommand::Prune(_)
+                    | args::Subcommand::Dismiss(_) => {
                         unreachable!("the callers refuse each novelty")
                     }
                 }

@@ -178,7 +178,7 @@ impl<R: RecordBackend> Store for RecordStore<R> {
     fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
         let level = match note {
             JobNote::Start { level, .. } => Some(*level),
-            JobNote::Mark(_) => None,
+            JobNote::Mark(_) | JobNote::Dismiss(_) => None,
         };
         self.0.transact(key, level, Some(within), |record, clock| record.note_job(clock, note))
     }

@@ -54,6 +54,7 @@ pub(super) fn past(record: &Record) -> String {
         ("scheduled_success", record.scheduled_success.as_deref().map(event)),
         ("attempt", record.attempt.as_deref().map(event)),
         ("starts", record.starts.as_ref().map(|starts| json!(starts))),
+        ("dismissed", record.dismissals().map(|dismissed| json!(dismissed))),
         ("schedule", record.schedule.as_ref().map(|schedule| json!(schedule))),
         // A holder may have been counted on other nodes already.
         ("tally", record.tally().filter(|_| record.holders.is_empty()).map(|tally| as_stored(json!(tally)))),

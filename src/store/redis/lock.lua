@@ -88,7 +88,7 @@ if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
     local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'mark' or op == 'forget' or op == 'remove'
-      or op == 'delete'
+      or op == 'delete' or op == 'dismiss'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -1165,7 +1165,7 @@ do
       local kind = cjson.decode(text).kind
       if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
     end
-    local past = 'success secondary_success schedule scheduled_success attempt starts marks sequence refused interventions'
+    local past = 'success secondary_success schedule scheduled_success attempt starts dismissed marks sequence refused interventions'
     for field in past:gmatch('%S+') do
       fields[field], changed[field], gone[#gone + 1] = nil, nil, field
     end
@@ -1180,9 +1180,10 @@ end
 
 -- Jobs ------------------------------------------------------------------------------------------------------
 
-local note_start, raise_mark
+local note_start, raise_mark, dismiss
 do
   local MAX_MARKS = 16
+  local MAX_AHEAD = 300000000 -- microseconds, as in the model
 
   -- Replaces the starts of the job, as in src/model/job_note.rs.
   function note_start(id, starts)
@@ -1190,6 +1191,15 @@ do
     if not hold then return {'not yours'} end
     if hold.revoked then return {'revoked'} end
     changed.starts = starts
+    next_ticket()
+    return {'noted'}
+  end
+
+  -- Replaces the dismissals of the job, as in src/model/dismissal.rs.
+  function dismiss(text)
+    local stored = fields.dismissed and cjson.decode(fields.dismissed)['until'] or 0
+    if stored > cjson.decode(text)['until'] and stored <= now + MAX_AHEAD then return {'reached'} end
+    changed.dismissed = text
     next_ticket()
     return {'noted'}
   end
@@ -1221,7 +1231,8 @@ do
     -- The key was forgotten after the caller has read it.
     if number(fields.forgotten, 'at') > number(past.forgotten, 'at') then return {'outdated'} end
     if #raw == 0 then set_field('forgotten', past.forgotten) end
-    local ages = {success = 'fence', scheduled_success = 'fence', attempt = 'fence', starts = 'fence', schedule = 'at'}
+    local ages = {success = 'fence', scheduled_success = 'fence', attempt = 'fence', starts = 'fence', schedule = 'at',
+      dismissed = 'until'}
     for field, age in pairs(ages) do
       if number(past[field], age) > number(changed[field] or fields[field], age) then set_field(field, past[field]) end
     end
@@ -1383,6 +1394,7 @@ else
   if op == 'remove' then answer = remove_waiter(ARGV[4], ARGV[5]) end
   if op == 'start' then answer = note_start(ARGV[4], ARGV[5]) end
   if op == 'mark' then answer = raise_mark(ARGV[4], ARGV[5]) end
+  if op == 'dismiss' then answer = dismiss(ARGV[4]) end
   if op == 'restore' then answer = restore(cjson.decode(ARGV[4])) end
   if op == 'forget' then answer = forget(ARGV[4]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end

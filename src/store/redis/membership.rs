@@ -19,7 +19,7 @@ const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
 
 /// The fields of a record that exist while the key is free.
-const KEPT_FIELDS: [&str; 19] = [
+const KEPT_FIELDS: [&str; 20] = [
     "fence",
     "layout",
     "last_ticket",
@@ -32,6 +32,7 @@ const KEPT_FIELDS: [&str; 19] = [
     "scheduled_success",
     "attempt",
     "starts",
+    "dismissed",
     "marks",
     "sequence",
     "removed",

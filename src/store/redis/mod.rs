@@ -366,6 +366,10 @@ impl Store for RedisStore {
                 let args = [&*level.secret(), &json!(starts).to_string()];
                 self.run_script_for(None, self.address.replicas, key, "start", &args, within)
             }
+            JobNote::Dismiss(dismissed) => {
+                let args = [&*json!(dismissed).to_string()];
+                self.run_script_for(None, self.address.replicas, key, "dismiss", &args, within)
+            }
             JobNote::Mark(mark) => self.run_script(key, "mark", &[mark.name(), &mark.rank.to_string()], within),
         };
         reply.and_then(|reply| reply.is("noted")).map_err(|failure| self.store_error(failure))

@@ -283,6 +283,7 @@ impl Reply {
             "scheduled_success": event("scheduled_success")?,
             "attempt": event("attempt")?,
             "starts": as_sent("starts").transpose()?,
+            "dismissed": as_sent("dismissed").transpose()?,
             "marks": list("marks")?,
             "forgotten": as_sent("forgotten").transpose()?,
             "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,

@@ -4,6 +4,7 @@ mod attempts;
 mod catch_up;
 mod change;
 mod cron;
+mod dismiss;
 mod dry_run;
 mod forget;
 mod life;

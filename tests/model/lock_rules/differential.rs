@@ -37,6 +37,8 @@ enum SharedStep {
     GiveUp(Index),
     /// A run raises one of twenty marks to this rank.
     Mark(u8, u64),
+    /// A user dismisses the times until so many minutes from now.
+    Dismiss(i64),
 }
 
 /// How the tickets of a store compare with those of the model.
@@ -111,6 +113,7 @@ fn shared_step(operation: impl Strategy<Value = Step> + 'static) -> impl Strateg
         2 => any::<Index>().prop_map(SharedStep::Start),
         2 => any::<Index>().prop_map(SharedStep::GiveUp),
         3 => (prop_oneof![0..2u8, 0..20u8], 8..12u64).prop_map(|(name, rank)| SharedStep::Mark(name, rank)),
+        2 => (-2..8i64).prop_map(SharedStep::Dismiss),
         1 => Just(SharedStep::Operation(Step::Forget)),
     ]
 }
@@ -184,6 +187,12 @@ fn execute_for_job(
         SharedStep::Mark(name, rank) => {
             let note =
                 from_json(json!({ "mark": { "name": format!("*/{name} é"), "rank": rank * 100_000_000_000_001 } }));
+            prop_assert_eq!(record.note_job(&now, &note), store.note_job(&key, &note, WITHIN).expect("it answers"));
+        }
+        SharedStep::Dismiss(minutes) => {
+            let history = json!([{ "at": now, "fence": record.fence, "by": { "host": "h", "pid": 1, "user": "u", "note": "\"é\"" } }]);
+            let note =
+                from_json(json!({ "dismiss": { "until": now.moved(minutes * 60_000_000), "history": history } }));
             prop_assert_eq!(record.note_job(&now, &note), store.note_job(&key, &note, WITHIN).expect("it answers"));
         }
         SharedStep::Operation(_) | SharedStep::ClockBack(_) => panic!("{step:?} is no step of a job"),
@@ -272,6 +281,7 @@ fn agree_on(
                 | SharedStep::ScheduledRun(_)
                 | SharedStep::Start(_)
                 | SharedStep::GiveUp(_)
+                | SharedStep::Dismiss(_)
                 | SharedStep::Mark(..) => {
                     set_clock(simulation.world.now);
                     execute_for_job(&mut simulation, store, step, index, tickets)?;

@@ -33,6 +33,7 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     merged.attempt = latest(&records, |record| record.attempt.as_deref()).map(Box::new);
     merged.starts =
         records.iter().filter_map(|record| record.starts.clone()).max_by_key(|starts| (starts.fence, starts.count));
+    merged.dismissed = records.iter().filter_map(|record| record.dismissed.clone()).max_by_key(|it| it.until);
     for mark in records.iter().flat_map(|record| &record.marks) {
         merged.raise(mark);
     }

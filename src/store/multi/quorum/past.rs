@@ -36,7 +36,7 @@ impl Quorum {
     pub(super) fn note_job_on_all(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
         let (key, sent) = (key.clone(), note.clone());
         let ask = move |node: &dyn Voter, within| node.note_job(&key, &sent, within);
-        if let JobNote::Mark(_) = note {
+        if let JobNote::Mark(_) | JobNote::Dismiss(_) = note {
             // Racing clients may each be the first on another node. Then all of them act, rather than none.
             return Ok(self.gather(within, ask)?.iter().any(|(_, has_effect)| *has_effect));
         }
@@ -133,11 +133,13 @@ fn lacks(own: &Record, past: &Record) -> bool {
     };
     let start = |record: &Record| record.starts.as_ref().map(|starts| starts.fence);
     let stored_at = |record: &Record| record.schedule.as_ref().map(|schedule| schedule.at);
+    let dismissed = |record: &Record| record.dismissals().map(|dismissed| dismissed.until);
     is_older(own.last_success(), past.last_success())
         || is_older(own.scheduled_success.as_deref(), past.scheduled_success.as_deref())
         || is_older(own.attempt.as_deref(), past.attempt.as_deref())
         || start(own) < start(past)
         || stored_at(own) < stored_at(past)
+        || dismissed(own) < dismissed(past)
         || own.sequence < past.sequence
         || lacks_start_of_month(own, past)
 }
