@@ -104,6 +104,7 @@ stable_ids! {
     RecordLost "record-lost"
     StoreBack "store-back"
     Stopping "stopping"
+    LeftOut "left-out"
     Dismissed "dismissed"
     StartsAgain "starts-again"
 }

@@ -121,17 +121,20 @@ impl Heartbeat {
     fn watch(&self) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left());
         let mut has_warned = false;
-        let mut mark_due = next_span(host_time().before(BootInstant::now().since(self.held_since)));
+        let mut mark_due = next_span(host_time().reading().before(BootInstant::now().since(self.held_since)));
         loop {
-            let woken =
-                self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(mark_due.since(host_time())));
+            let woken = self.store.await_change(
+                &self.key,
+                &WaitFor::Hold(self.level),
+                Some(mark_due.since(host_time().reading())),
+            );
             if self.state.is_ending.load(Ordering::Relaxed) {
                 return;
             }
             let record = woken.and_then(|()| self.store.inspect_head(&self.key));
             match record.map(|record| record.map_or(LevelState::Gone, |record| record.standing(self.level))) {
                 Ok(LevelState::Holding { revoked: false }) => {
-                    let now = host_time();
+                    let now = host_time().reading();
                     if now >= mark_due {
                         self.mark_alive(now);
                     }

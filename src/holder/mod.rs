@@ -33,13 +33,13 @@ use crate::clock::{self, BootInstant, Deadline};
 pub use crate::compat::aliases::holder::*;
 use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
-use crate::model::{AcquireRequest, Fence, Grant, Holder, Key, LeaseId, LevelId, Refusal, Timestamp};
+use crate::model::{AcquireRequest, Fence, Grant, Holder, HostTime, Key, LeaseId, LevelId, Refusal};
 pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{self, Store, StoreError};
 
 /// Returns the time by the clock of this host.
-pub(crate) fn host_time() -> Timestamp {
-    Timestamp::default().after(clock::wall_clock())
+pub(crate) fn host_time() -> HostTime {
+    HostTime::default().after(clock::wall_clock())
 }
 
 /// The time limits of an acquire request.

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::{Calendar, Cause, Decision, JobState, Verdict, period, scheduled};
-use crate::model::{Limits, Mark, MarkName, OwnerInfo, Record, Timestamp};
+use crate::model::{HostTime, Limits, Mark, MarkName, OwnerInfo, Record, Timestamp};
 
 /// How often a job has to succeed.
 #[derive(Clone, Debug)]
@@ -56,8 +56,8 @@ pub(crate) enum OnBusy {
 /// A file for stdout that the shell has just emptied.
 #[derive(Clone, Copy)]
 pub(crate) struct EmptiedFile {
-    /// When the file was created, by the clock of this host.
-    pub(crate) created: Timestamp,
+    /// When the file was created.
+    pub(crate) created: HostTime,
     /// Whether stderr goes there, too.
     pub(crate) has_stderr: bool,
 }
@@ -76,7 +76,7 @@ pub(crate) enum Stage {
 /// The time of this host and that of the store, at the same moment.
 #[derive(Clone, Copy)]
 pub(crate) struct Clocks {
-    pub(crate) host: Timestamp,
+    pub(crate) host: HostTime,
     pub(crate) store: Timestamp,
     /// The resolution of the store's clock.
     pub(crate) grain: Duration,
@@ -106,10 +106,12 @@ pub(crate) struct Check<'a> {
 
 impl Line {
     /// Returns whether the window allows no start at any moment of a `span`, whatever the store has.
-    pub(crate) fn is_outside_window(&self, span: Range<Timestamp>) -> bool {
+    pub(crate) fn is_outside_window(&self, span: Range<HostTime>) -> bool {
         let Rule::Scheduled(timetable) = &self.rule else { return false };
-        let Some(latest) = timetable.calendar.occurrence_at(span.start) else { return false };
-        !self.is_catch_up && timetable.limits.is_closed(latest.time, span.start) && span.end < latest.next
+        let Some(latest) = timetable.calendar.occurrence_at(span.start.reading()) else { return false };
+        !self.is_catch_up
+            && timetable.limits.is_closed(latest.time, span.start.reading())
+            && !span.end.has_reached(latest.next)
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::change::Coverage;
 use super::{Memory, Success};
-use crate::model::{Event, Mark, Occurrence, OwnerInfo, Schedule, Starts, Timestamp};
+use crate::model::{Event, HostTime, Mark, Occurrence, OwnerInfo, Schedule, Starts, Timestamp};
 
 /// The result of a [`Check`](super::Check).
 pub(crate) struct Decision<'a> {
@@ -90,8 +90,8 @@ pub(crate) struct Start {
     pub(crate) starts: Starts,
     /// The oldest time without a success, if this is the first run to pass over it.
     pub(crate) passes_over: Option<Timestamp>,
-    /// The last moment at which the command may start, by the clock of this host, and the cause after that.
-    pub(crate) deadline: Option<(Timestamp, Late)>,
+    /// The last moment at which the command may start, and the cause after that.
+    pub(crate) deadline: Option<(HostTime, Late)>,
 }
 
 /// What a run writes to the record, in this order.

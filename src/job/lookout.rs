@@ -1,6 +1,6 @@
 //! When the loop of `dlock cron` looks at a job for the sake of its alarm, and when it raises that alarm.
 //!
-//! The record tells the faults and the last alarm, so all hosts come to the same result. Times are the store's, unless a host's is named.
+//! The record tells the faults and the last alarm, so all hosts come to the same result.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::{self, Fault, Faults, Started};
 use super::{Calendar, Clocks, JobState, Line, Month, Timetable};
-use crate::model::{EventKind, Fence, Forgotten, Mark, MarkName, Record, RefusedRun, SkipReason, Timestamp};
+use crate::model::{EventKind, Fence, Forgotten, HostTime, Mark, MarkName, Record, RefusedRun, SkipReason, Timestamp};
 
 /// The shortest time between two alarms for a job.
 const QUIET: Duration = Duration::from_secs(3600);
@@ -19,15 +19,15 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// What a loop remembers for the alarm of one job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lookout {
-    /// When the next look was planned and when it is due, by the host's clock.
-    plan: Option<(Timestamp, Timestamp)>,
+    /// When the next look was planned and when it is due.
+    plan: Option<(HostTime, HostTime)>,
     known: Known,
     /// The last failed attempt of this loop.
     own_failure: Option<Fence>,
     /// The last alarm of this loop. The store may not have got its marks.
     sent: Sent,
     /// [`Known::outage`] by the host's clock, until the next look.
-    outage: Option<(Timestamp, Timestamp)>,
+    outage: Option<(HostTime, HostTime)>,
 }
 
 /// What the looks have found.
@@ -35,7 +35,7 @@ pub(crate) struct Lookout {
 struct Known {
     first_look: Option<Timestamp>,
     /// The last look, by the clocks of the host and of the store.
-    last_look: (Timestamp, Timestamp),
+    last_look: (HostTime, Timestamp),
     /// The first scheduled time without a success or an alarm.
     due: Option<Timestamp>,
     /// Up to this moment, a time without an attempt is excused. The record soon forgets why.
@@ -100,20 +100,21 @@ impl Sent {
 
 impl Lookout {
     /// Returns the lookout for a job that is loaded `now`. Until the first look, a time that has only just passed counts as due.
-    pub(crate) fn new(Timetable { calendar, limits }: &Timetable, grace: Duration, now: Timestamp) -> Self {
-        let due = calendar.next_after(now.before(limits.start_within().map_or(grace, |window| window.min(grace))));
+    pub(crate) fn new(Timetable { calendar, limits }: &Timetable, grace: Duration, now: HostTime) -> Self {
+        let due =
+            calendar.next_after(now.reading().before(limits.start_within().map_or(grace, |window| window.min(grace))));
         let known = Known { due, ..Known::default() };
         Self { plan: Some((now, now)), known, own_failure: None, sent: Sent::default(), outage: None }
     }
 
-    /// Returns when to look next, by the host's clock. The lookout also takes part in each look of the job's agenda.
-    pub(crate) fn next_look(&self, now: Timestamp) -> Option<Timestamp> {
+    /// Returns when to look next. The lookout also takes part in each look of the job's agenda.
+    pub(crate) fn next_look(&self, now: HostTime) -> Option<HostTime> {
         // A clock that is set back must not delay the look.
         self.plan.map(|(planned, at)| if now < planned { now } else { at })
     }
 
     /// Plans a look after `wait`, unless an earlier one is planned.
-    pub(crate) fn look_after(&mut self, wait: Duration, now: Timestamp) {
+    pub(crate) fn look_after(&mut self, wait: Duration, now: HostTime) {
         let at = now.after(wait);
         self.plan = Some((now, self.next_look(now).map_or(at, |planned| planned.min(at))));
     }
@@ -124,34 +125,34 @@ impl Lookout {
         *self
     }
 
-    pub(crate) fn learn(&mut self, sighting: Sighting, now: Timestamp) {
+    pub(crate) fn learn(&mut self, sighting: Sighting, now: HostTime) {
         (self.known, self.outage) = (sighting.known, None);
         sighting.wait.inspect(|wait| self.look_after(*wait, now));
     }
 
     /// Notes that a run begins, which may store the schedule that the look has not found.
-    pub(crate) fn expect_run(&mut self, now: Timestamp) {
+    pub(crate) fn expect_run(&mut self, now: HostTime) {
         self.look_after(INTERVAL, now);
     }
 
     /// Returns whether the job is due, as far as the loop knows.
-    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
-        self.known.due.is_some_and(|due| due <= now)
+    pub(crate) fn is_due(&self, now: HostTime) -> bool {
+        self.known.due.is_some_and(|due| now.has_reached(due))
     }
 
     /// Notes that an attempt of this loop has succeeded `now`.
-    pub(crate) fn succeeded(&mut self, calendar: &Calendar, now: Timestamp) {
-        self.known.due = calendar.next_after(now);
+    pub(crate) fn succeeded(&mut self, calendar: &Calendar, now: HostTime) {
+        self.known.due = calendar.next_after(now.reading());
     }
 
     /// Notes that the attempt of this loop with this `fence` has failed `now`.
-    pub(crate) fn failed(&mut self, fence: Fence, now: Timestamp) {
+    pub(crate) fn failed(&mut self, fence: Fence, now: HostTime) {
         self.own_failure = Some(fence);
         self.look_after(Duration::ZERO, now);
     }
 
     /// Notes that the alarm for a scheduled `time` needs no further try.
-    pub(crate) fn delivered(&mut self, time: Timestamp, was_sent_here: bool, now: Timestamp) {
+    pub(crate) fn delivered(&mut self, time: Timestamp, was_sent_here: bool, now: HostTime) {
         if was_sent_here {
             let (host, store) = self.known.last_look;
             self.sent = Sent { time, at: store.after(now.since(host)) };
@@ -160,7 +161,7 @@ impl Lookout {
     }
 
     /// Leaves out all that happens to the job from `began` until `now`, because the outage has had its own alarm.
-    pub(crate) const fn excuse_outage(&mut self, began: Timestamp, now: Timestamp) {
+    pub(crate) const fn excuse_outage(&mut self, began: HostTime, now: HostTime) {
         self.outage = Some((began, now));
     }
 
@@ -204,7 +205,7 @@ impl Lookout {
 
         let end_of_quiet = sent.at.after(QUIET);
         // Another host may start the job before the clock or the line of this one says so.
-        let start = if faults.may_fail(sent.time, now.max(clocks.host)) {
+        let start = if faults.may_fail(sent.time, now.max(clocks.host.reading())) {
             Some(now)
         } else {
             known.due.filter(|due| *due > now)

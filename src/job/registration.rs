@@ -56,6 +56,15 @@ impl<'a> Registration<'a> {
         Some(self.schedule(claim, self.continued_from(claim.first)))
     }
 
+    /// Returns the schedule of a line that a reload has added at this moment. Only an open attempt keeps the job due.
+    pub(super) fn of_added_line(self, added_at: Timestamp) -> Option<Schedule> {
+        let mut claim = self.claim_after(added_at)?;
+        let is_tried = self.job.due_starts().is_some_and(|starts| Some(starts.time) >= self.job.due());
+        let is_open = is_tried || self.job.running_attempt().is_some();
+        claim.known_due = if is_open { claim.known_due.and(self.job.due()) } else { None };
+        Some(self.schedule(claim, claim.first.max(self.first_after(self.coverage.latest()))))
+    }
+
     /// Returns whether a `schedule` tells anything that the record does not. A loop then writes nothing for most jobs.
     pub(super) fn is_news(self, schedule: &Schedule) -> bool {
         let Some(stored) = self.job.schedule() else { return true };

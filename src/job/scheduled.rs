@@ -11,7 +11,9 @@ use super::{
     Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
     missed, warnings,
 };
-use crate::model::{EarlierSchedule, Event, EventKind, Fence, Holder, MarkName, Occurrence, Starts, Timestamp};
+use crate::model::{
+    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, Occurrence, Starts, Timestamp,
+};
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
 pub(crate) const MAX_PASSED_OVER: usize = 10_000;
@@ -29,10 +31,10 @@ pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision
     let memory = remember(check, timetable);
     let coverage = Coverage::of(job, calendar);
     let registration = Registration::new(check, timetable, coverage);
-    let own = calendar.occurrence_at(check.clocks.host).filter(|own| !job.is_far_ahead(own.time));
+    let own = calendar.occurrence_at(check.clocks.host.reading()).filter(|own| !job.is_far_ahead(own.time));
     let own = own.map(|own| moved_failure(check, calendar, coverage, own).unwrap_or(own));
     // The alarm has to know the job even if the only host that tries it has a wrong clock.
-    let present = if own.is_some() { check.clocks.host } else { check.clocks.store };
+    let present = if own.is_some() { check.clocks.host.reading() } else { check.clocks.store };
     let latest = own.or_else(|| calendar.occurrence_at(present));
     let schedule = match job.schedule() {
         // A run that cannot start has no reason to make a past time due that `dlock cron` has left out.
@@ -89,8 +91,10 @@ fn moved_failure(check: Check, calendar: &Calendar, coverage: Coverage, latest: 
     if !check.line.is_catch_up {
         return None;
     }
-    let starts =
-        check.job().open_starts().filter(|starts| latest.time < starts.time && starts.time <= check.clocks.host)?;
+    let starts = check
+        .job()
+        .open_starts()
+        .filter(|starts| latest.time < starts.time && check.clocks.host.has_reached(starts.time))?;
     Some(Occurrence { time: starts.time, next: calendar.next_after(coverage.starts?)? })
 }
 
@@ -223,11 +227,11 @@ impl<'a> ScheduledRun<'a> {
     }
 
     /// Returns the end of the window of `--start-within`, and the cause after it.
-    fn deadline(&self) -> Option<(Timestamp, Late)> {
+    fn deadline(&self) -> Option<(HostTime, Late)> {
         let window = self.timetable.limits.start_within()?;
         let mut refused = self.check.record.refused_runs().iter().filter(|run| run.at >= self.occurrence.time);
         let is_explained = refused.any(|run| run.info.details().is_scheduled && run.is_setback());
-        Some((self.occurrence.time.after(window), Late { window, is_explained }))
+        Some((HostTime::showing(self.occurrence.time).after(window), Late { window, is_explained }))
     }
 
     /// Returns the cause if a failed attempt for this time keeps the run out, as if it still ran.
@@ -252,7 +256,7 @@ impl<'a> ScheduledRun<'a> {
     fn default_hold(&self, failure: &Event) -> Option<Duration> {
         let Check { line, clocks, .. } = self.check;
         let (deadline, _) = self.deadline()?;
-        let has_later_tick = deadline.min(self.occurrence.next).since(clocks.host) > LAST_TICK;
+        let has_later_tick = deadline.min(HostTime::showing(self.occurrence.next)).since(clocks.host) > LAST_TICK;
         if line.on_busy != OnBusy::GiveUp || self.timetable.limits.attempts.is_none() || !has_later_tick {
             return None;
         }
@@ -263,7 +267,7 @@ impl<'a> ScheduledRun<'a> {
     fn others_may_start(&self) -> bool {
         let limits = self.check.memory.limits.unwrap_or(self.timetable.limits);
         let count = self.present_starts().map_or(0, |starts| starts.count);
-        !limits.are_used_up(count) && !limits.is_closed(self.occurrence.time, self.check.clocks.host)
+        !limits.are_used_up(count) && !limits.is_closed(self.occurrence.time, self.check.clocks.host.reading())
     }
 
     /// Returns the starts, unless they were for an earlier time.

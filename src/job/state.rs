@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::change::covers;
 use crate::model::{
-    Event, EventKind, Holder, MAX_AHEAD, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason, Starts,
-    Timestamp,
+    Event, EventKind, Fence, Holder, MAX_AHEAD, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason,
+    Starts, Timestamp,
 };
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
@@ -92,6 +92,11 @@ impl<'a> JobState<'a> {
         // A host with another schedule may have succeeded for an earlier time.
         let is_open = starts.fence > success.end.fence || !covers(success.occurrence, starts.time, Some(starts));
         is_open.then_some(starts)
+    }
+
+    /// Returns the fence of the last attempt or success for any time.
+    pub(super) fn last_started_fence(self) -> Option<Fence> {
+        self.starts().map(|starts| starts.fence).max(self.success().map(|success| success.end.fence))
     }
 
     /// Returns how often the command has started for the last time that had a start, unless that time is settled.

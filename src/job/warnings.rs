@@ -34,7 +34,7 @@ pub(super) fn ignored_success(check: Check) -> Option<Warning> {
 
 /// Returns a warning if the clock of the host or that of the store is wrong.
 pub(super) fn clock_off(check: Check) -> Option<Warning> {
-    let difference = check.clocks.host.distance(check.clocks.store);
+    let difference = check.clocks.host.reading().distance(check.clocks.store);
     (difference > MAX_AHEAD).then_some(always(Problem::ClockOff))
 }
 

@@ -17,7 +17,7 @@ use crate::command::{open, print, report_error, retry};
 use crate::crontab::Remark;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::{Agenda, Clocks, JobState, Timetable};
+use crate::job::{Agenda, Clocks, Look, Timetable};
 use crate::model::{Key, Record};
 use crate::output::{self, Column, Level, Narrowing, Stream, Table, Terminal};
 use crate::store::{FileBackend, OpenMode};
@@ -97,13 +97,10 @@ fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
 fn row(job: &Job, record: &Record, clocks: Clocks) -> [String; COLUMNS.len()] {
     let Timetable { calendar, limits } = job.timetable();
     let look = Agenda::new(host_time()).look(&job.line, record, Clocks { host: host_time(), ..clocks });
-    let next = if look.as_ref().is_some_and(|look| look.asks) {
-        "now".into()
-    } else {
-        // The last success may count for the next time, too.
-        let stored = look.and_then(|look| look.schedule).map(|schedule| schedule.due);
-        let due = stored.or_else(|| JobState::of(record, clocks.store).due());
-        calendar.next_after(clocks.host).max(due).map_or_else(|| "-".into(), |time| calendar.format(time))
+    let next = match look {
+        Some(Look { asks: true, .. }) => "now".into(),
+        Some(Look { next_run: Some(time), .. }) => calendar.format(time),
+        _ => "-".into(),
     };
     [
         job.key.to_string(),

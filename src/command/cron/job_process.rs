@@ -68,6 +68,7 @@ pub(super) enum News {
     Found(Finding),
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
     Ended {
+        finding: Option<Finding>,
         /// This is `None` if the command has not started.
         attempt: Option<AttemptResult>,
         trouble: Option<Trouble>,
@@ -168,8 +169,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
         let output = process.output.as_ref().map(|output| alarm_text::of_output(&output.tail())).unwrap_or_default();
         AttemptResult::Failed { fence, output }
     });
-    process.tell_loop(finding);
-    process.end(attempt, trouble);
+    process.end(finding, attempt, trouble);
     Ok(ExitStatus::OK)
 }
 
@@ -243,8 +243,8 @@ impl JobProcess {
     }
 
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
-    fn end(self, attempt: Option<AttemptResult>, trouble: Option<Trouble>) {
-        if self.send(&News::Ended { attempt, trouble: trouble.clone() }).is_err() {
+    fn end(self, finding: Option<Finding>, attempt: Option<AttemptResult>, trouble: Option<Trouble>) {
+        if self.send(&News::Ended { finding, attempt, trouble: trouble.clone() }).is_err() {
             trouble.inspect(|trouble| trouble.report(""));
         }
         drop(self.channel);

@@ -18,6 +18,7 @@ mod job_options;
 mod job_output;
 mod job_process;
 mod jobs;
+mod look_log;
 mod outage;
 mod probe;
 mod reload;

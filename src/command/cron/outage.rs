@@ -10,7 +10,7 @@ use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::command::view::messages;
 use crate::exit::{Code, ExitError};
-use crate::model::{Key, Timestamp};
+use crate::model::{HostTime, Key};
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, StoreError};
 
@@ -47,18 +47,18 @@ enum Scope {
 pub(super) struct Outages(BTreeMap<Kind, Outage>);
 
 pub(super) struct Outage {
-    began: Timestamp,
+    began: HostTime,
     logged_at: BootInstant,
     /// The last error that was logged, and its time.
     pub(super) message: String,
-    pub(super) since: Timestamp,
+    pub(super) since: HostTime,
     /// The alarm commands that have been told of that error, and when.
-    pub(super) alarmed: BTreeMap<OsString, Timestamp>,
+    pub(super) alarmed: BTreeMap<OsString, HostTime>,
 }
 
 /// A delay that doubles with each failure. By default there is none.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Backoff(Option<(Timestamp, Duration)>);
+pub(super) struct Backoff(Option<(HostTime, Duration)>);
 
 impl Kind {
     pub(super) fn is(&self, code: Code) -> bool {
@@ -132,7 +132,7 @@ impl Outages {
     ///
     /// If the job has worked since that outage was logged, its error has another cause, and is logged too. That does not hold for
     /// an unreachable store, which may answer now and then during one outage.
-    pub(super) fn note(&mut self, trouble: &Trouble, worked_at: Option<BootInstant>, now: Timestamp) {
+    pub(super) fn note(&mut self, trouble: &Trouble, worked_at: Option<BootInstant>, now: HostTime) {
         let known = self.0.get(&trouble.kind);
         if known.is_none_or(|known| !trouble.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {
             trouble.report("; dlock keeps trying");
@@ -148,7 +148,7 @@ impl Outages {
     }
 
     /// Forgets the outages that no job `has` any more, and logs their end. The store must have answered.
-    pub(super) fn end_unless(&mut self, has: impl Fn(&Kind) -> bool, now: Timestamp) {
+    pub(super) fn end_unless(&mut self, has: impl Fn(&Kind) -> bool, now: HostTime) {
         let beginnings = |is_over: bool| {
             let of_store = self.0.iter().filter(|(kind, _)| kind.is_of_store() && has(kind) != is_over);
             of_store.map(|(_, outage)| outage.began).collect::<BTreeSet<_>>()
@@ -164,7 +164,7 @@ impl Outages {
 
 impl Backoff {
     /// Notes a failure, and returns the new delay.
-    pub(super) fn double(&mut self, [first, longest]: [Duration; 2], now: Timestamp) -> Duration {
+    pub(super) fn double(&mut self, [first, longest]: [Duration; 2], now: HostTime) -> Duration {
         let delay = self.0.map_or(first, |(_, last)| (last * 2).min(longest));
         self.0 = Some((now, delay));
         delay
@@ -174,7 +174,7 @@ impl Backoff {
         self.0.is_some()
     }
 
-    pub(super) fn is_over(self, now: Timestamp) -> bool {
+    pub(super) fn is_over(self, now: HostTime) -> bool {
         // The clock may have been set back.
         self.0.is_none_or(|(failed, delay)| now.distance(failed) >= delay)
     }

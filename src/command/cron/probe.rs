@@ -15,14 +15,13 @@ use super::alarms::{Report, Subject};
 use super::job_process::check_store;
 use super::jobs::Job;
 use super::outage::{Trouble, about_record};
-use super::{alarm_text, fork, tell};
+use super::{alarm_text, fork, look_log};
 use crate::clock::{BootInstant, jitter};
-use crate::codes::{MessageCode, log_error};
 use crate::command::{open, retry};
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::holder::{REQUEST_TIMEOUT, host_time};
-use crate::job::{Agenda, Clocks, Finding, JobState, Look, Lookout, Notice};
+use crate::job::{Agenda, Clocks, Finding, JobState, Look, Lookout};
 use crate::model::{JobNote, Key, MarkName, Record, Schedule};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
@@ -255,32 +254,6 @@ fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), Stor
 
 /// Logs what a look has found besides its work, and returns the answer. `stored` is the schedule that the record had.
 fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>, report: Option<Box<Report>>) -> Answer {
-    let key = &job.key;
-    let calendar = &job.timetable().calendar;
-    match look.notice {
-        Some(Notice::Lost(time)) => log_error!(
-            RecordLost,
-            "the store has lost the record of '{key}', which had an attempt for {}; this host starts no further one for \
-             that time, so check whether the job has done its work",
-            calendar.format(time)
-        ),
-        Some(Notice::Missed(time)) => log_error!(
-            WindowClosed,
-            "'{key}' has not started for {}, and its window has closed; 'dlock history' shows what has kept it out",
-            calendar.format(time)
-        ),
-        None => {}
-    }
-    if let Some(stored) = stored.filter(|stored| look.schedule.is_some() && !calendar.equals(stored)) {
-        let message = format!(
-            "'{key}' has the schedule '{}' in {} now, in place of '{}' in {} from {}",
-            calendar.expression(),
-            calendar.zone(),
-            stored.expression,
-            stored.zone,
-            stored.host
-        );
-        tell(MessageCode::OtherSchedule, &message);
-    }
-    Answer::Found { key: key.clone(), finding: Some(look.finding), asks: look.asks, report }
+    look_log::log(job, look, stored);
+    Answer::Found { key: job.key.clone(), finding: Some(look.finding), asks: look.asks, report }
 }

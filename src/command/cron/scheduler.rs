@@ -31,7 +31,7 @@ use crate::event::Status;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::{Finding, Lookout};
+use crate::job::{Agenda, Finding, Lookout};
 use crate::model::Key;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
@@ -91,7 +91,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         Ok(loaded) => loaded,
         Err(status) => return Ok(status),
     };
-    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, began));
+    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, Agenda::new(began)));
     let mut scheduler = Scheduler {
         options,
         global,
@@ -151,6 +151,7 @@ impl Scheduler<'_> {
             return None;
         }
         let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
+        state::plan_early_looks(&mut self.states, &self.jobs, &asking, now);
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
         for (key, state) in &mut self.states {
@@ -158,9 +159,6 @@ impl Scheduler<'_> {
                 continue;
             }
             let job = &self.jobs.all[state.index];
-            if mem::take(&mut state.is_hurried) {
-                state.agenda.hurry(now);
-            }
             let lookout = self.alarms.lookout(key);
             let for_job = state.agenda.next_look(&job.timetable().calendar, now);
             let for_alarm = lookout.as_ref().and_then(|lookout| lookout.next_look(now));
@@ -219,7 +217,8 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended { attempt, trouble } => {
+                News::Ended { finding, attempt, trouble } => {
+                    finding.inspect(|finding| self.learn(&key, *finding));
                     trouble.inspect(|trouble| self.fail(&key, trouble));
                     if let Some(attempt) = attempt {
                         self.end_attempt(&key, attempt);
@@ -285,9 +284,12 @@ impl Scheduler<'_> {
             .send(&self.jobs, SendOptions { has_prefix: self.options.has_prefix, may_log_in: !self.login.has_begun() });
     }
 
-    /// Lets the jobs try again that need a key which this job has just released. Otherwise only one would start in a minute.
+    /// Lets the jobs try again that need a key which this attempt has released. Otherwise only one would start in a minute.
     fn end_attempt(&mut self, key: &Key, attempt: AttemptResult) {
-        let Some(ended) = self.states.get(key).map(|state| &self.jobs.all[state.index]) else { return };
+        let Some(state) = self.states.get_mut(key) else { return };
+        let ended = &self.jobs.all[state.index];
+        state.note_result(ended, matches!(attempt, AttemptResult::Succeeded));
+        state.has_just_ended = true;
         self.alarms.note_end(ended, attempt);
         for state in self.states.values_mut().filter(|state| self.jobs.all[state.index].competes_with(ended)) {
             state.is_hurried = true;
@@ -353,6 +355,9 @@ impl Scheduler<'_> {
             }
             if let Some(state) = self.states.get_mut(&key) {
                 state.agenda.retry(host_time());
+                if had_started {
+                    state.note_result(&self.jobs.all[state.index], false);
+                }
             }
         }
     }

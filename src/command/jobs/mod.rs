@@ -116,7 +116,7 @@ impl Search<'_> {
         self.today.get_or_init(|| {
             // A server may tell its time only together with a record.
             let now = Some(self.reader.store.now()).filter(|now| *now != Timestamp::default());
-            let now = now.unwrap_or_else(host_time);
+            let now = now.unwrap_or_else(|| host_time().reading());
             Today { now, local: messages::local_time(now) }
         })
     }

@@ -9,7 +9,7 @@ use nix::sys::stat::{fstat, stat};
 use rustix::fs::{AtFlags, StatxFlags, StatxTimestamp, statx};
 
 use crate::job::EmptiedFile;
-use crate::model::Timestamp;
+use crate::model::HostTime;
 
 /// For how many seconds a file counts as just emptied.
 const JUST_NOW: i64 = 60;
@@ -31,7 +31,7 @@ pub(super) fn find() -> Option<EmptiedFile> {
 }
 
 /// Returns when the file was created, or `None` if the shell has just done that, or if the file system does not tell.
-fn creation_of_stdout() -> Option<Timestamp> {
+fn creation_of_stdout() -> Option<HostTime> {
     let file = statx(io::stdout(), "", AtFlags::EMPTY_PATH, StatxFlags::BTIME | StatxFlags::MTIME).ok()?;
     if !StatxFlags::from_bits_retain(file.stx_mask).contains(StatxFlags::BTIME) {
         return None;
@@ -40,6 +40,6 @@ fn creation_of_stdout() -> Option<Timestamp> {
     (created < timestamp(file.stx_mtime)?).then_some(created)
 }
 
-fn timestamp(time: StatxTimestamp) -> Option<Timestamp> {
-    Some(Timestamp::default().after(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec)))
+fn timestamp(time: StatxTimestamp) -> Option<HostTime> {
+    Some(HostTime::default().after(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec)))
 }

@@ -178,7 +178,7 @@ impl JobMessages<'_> {
 
     /// Returns both times and what to do about their difference.
     fn compare(&self, clocks: Clocks) -> String {
-        let host = self.format(clocks.host);
+        let host = self.format(clocks.host.reading());
         let store = self.format(clocks.store);
         format!(
             "the clock of this host shows {host}, but the store's clock shows {store}; correct the clock that is wrong"

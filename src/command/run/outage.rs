@@ -7,13 +7,13 @@ use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
 use crate::holder::host_time;
 use crate::job::Line;
-use crate::model::{SkipReason, Timestamp};
+use crate::model::{HostTime, SkipReason};
 
 /// What tells, without the store, whether a run is within the window of `--start-within`.
 pub(super) struct Window {
     request: RequestOptions,
     line: Line,
-    began: Timestamp,
+    began: HostTime,
 }
 
 impl Window {

@@ -87,7 +87,7 @@ pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Opti
 
 pub(in crate::command) fn dismissal_json(dismissal: &Dismissal) -> Value {
     let mut object = json!({ "at": time(dismissal.at) });
-    add(&mut object, &info(&dismissal.by));
+    add(&mut object, &operator(&dismissal.by));
     object
 }
 
@@ -189,7 +189,7 @@ pub(in crate::command) fn refusal_json(run: &RefusedRun) -> Value {
     object
 }
 
-/// Returns who has unlocked or paused a key.
+/// Returns who has unlocked, paused or dismissed a key.
 fn operator(by: &OwnerInfo) -> Value {
     let mut object = info(by);
     if let Some(person) = &by.sudo_user {

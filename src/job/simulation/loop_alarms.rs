@@ -6,7 +6,7 @@ use super::loop_journal::{Alarm, Log};
 use super::loop_month::Month;
 use super::run::Store;
 use crate::job::{JobState, Line, Lookout, Rule, Sent};
-use crate::model::{JobNote, Timestamp};
+use crate::model::{HostTime, JobNote};
 
 /// The most looks of one loop. A loop that exceeds this number spins.
 const MAX_LOOKS: usize = 100_000;
@@ -19,7 +19,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn new(line: &Line, grace: Duration, now: Timestamp) -> Self {
+    pub(super) fn new(line: &Line, grace: Duration, now: HostTime) -> Self {
         let Rule::Scheduled(timetable) = &line.rule else { unreachable!("each line has a schedule") };
         Self { lookout: Lookout::new(timetable, grace, now), looks: 0, era: None }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::loop_month::Month;
+use super::run::Store;
 use super::times::HOUR;
 use crate::job::Reason;
 use crate::model::{Limits, Timestamp};
@@ -87,6 +88,28 @@ pub(super) struct Attempt {
 }
 
 impl Log {
+    pub(super) fn note_contact(
+        &mut self,
+        month: &Month,
+        store: &Store,
+        stint: usize,
+        own_time: Timestamp,
+        is_look: bool,
+    ) {
+        let Stint { schedule, load, .. } = self.stints[stint];
+        let time = month.schedules[schedule].latest(own_time);
+        let mut is_stray = false;
+        if !is_look && load.is_some() {
+            let look = self.contacts.iter().rfind(|contact| contact.stint == stint).expect("a look has asked");
+            is_stray = time >= look.time && month.era(look.at) < month.era(store.now);
+        }
+        let record = &store.record;
+        let started = record.starts.as_ref().map(|starts| starts.time);
+        let success = record.scheduled_success.as_ref().and_then(|end| end.ending.as_ref()?.details().occurrence);
+        let succeeded = success.map(|occurrence| occurrence.time);
+        self.contacts.push(Contact { at: store.now, stint, is_look, asks: false, is_stray, time, started, succeeded });
+    }
+
     /// Returns the events around a moment. Times are in UTC.
     pub(super) fn describe(&self, month: &Month, around: Timestamp) -> String {
         let mut lines = Vec::new();

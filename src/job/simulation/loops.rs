@@ -1,18 +1,19 @@
 //! Plays the loops of a month. Each loop follows its [`Agenda`], and starts runs on the shared record.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::dice::Dice;
 use super::loop_alarms::Watcher;
 use super::loop_fate::{self, Fate};
-use super::loop_journal::{Attempt, Contact, Log, Stint};
+use super::loop_journal::{Attempt, Log, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{MINUTE, SECOND, next_minute};
 use crate::job::{Agenda, Finding, JobState, Line};
-use crate::model::{Fence, JobNote, LeaseId, Occurrence, Record, Timestamp};
+use crate::model::{Fence, HostTime, JobNote, LeaseId, Occurrence, Record, Timestamp};
 
 /// How long a lease outlasts its last heartbeat.
 const TTL: Duration = Duration::from_secs(30);
@@ -51,6 +52,7 @@ struct Host {
     watcher: Option<Watcher>,
     /// When the present loop has started.
     started: Timestamp,
+    has_just_ended: bool,
     renames: usize,
     schedule: usize,
     limits: usize,
@@ -135,8 +137,8 @@ impl<'a> Loops<'a> {
         self.month.is_down(&(self.store.now..self.store.now))
     }
 
-    fn own_time(&self, host: usize) -> Timestamp {
-        self.store.now.moved(self.hosts[host].ahead)
+    fn own_time(&self, host: usize) -> HostTime {
+        self.store.clocks(self.hosts[host].ahead).host
     }
 
     fn handle(&mut self, event: Event) {
@@ -171,7 +173,7 @@ impl<'a> Loops<'a> {
         let host = &mut self.hosts[number];
         // The real loop has read its clock within the last second.
         if let Some(agenda) = &mut host.agenda {
-            agenda.next_look(&self.month.schedules[host.schedule].calendar, at.moved(host.ahead));
+            agenda.next_look(&self.month.schedules[host.schedule].calendar, HostTime::showing(at.moved(host.ahead)));
         }
         let last = host.stint.take();
         if let Some(last) = last {
@@ -208,7 +210,7 @@ impl<'a> Loops<'a> {
             host: number,
             name: format!("host{number}-{}", host.renames),
             load: Some(index),
-            loaded_at: now,
+            loaded_at: now.reading(),
             schedule: host.schedule,
             limits: self.month.limits[host.limits],
             ahead: host.ahead,
@@ -221,11 +223,12 @@ impl<'a> Loops<'a> {
             match (last, &mut host.agenda) {
                 (Some(last), Some(agenda)) if change != Change::NewSchedule => {
                     stint.load = self.log.stints[last].load;
-                    stint.loaded_at = self.log.stints[last].loaded_at.min(now);
+                    stint.loaded_at = self.log.stints[last].loaded_at.min(now.reading());
                     if change == Change::NewLimits {
                         agenda.look_at(now);
                     }
                 }
+                (Some(_), Some(agenda)) => *agenda = agenda.with_new_schedule(now),
                 _ => host.agenda = Some(Agenda::new(now)),
             }
             host.watcher.get_or_insert_with(|| Watcher::new(&line, self.month.grace, now));
@@ -237,21 +240,21 @@ impl<'a> Loops<'a> {
     }
 
     /// Plans the next wake of a host for a `moment` of its own clock.
-    fn plan_wake(&mut self, host: usize, moment: Timestamp) {
+    fn plan_wake(&mut self, host: usize, moment: HostTime) {
         if let Some(key) = self.hosts[host].wake {
             self.events.remove(&key);
         }
-        self.hosts[host].wake = Some(self.plan(moment.moved(-self.hosts[host].ahead), Event::Wake(host)));
+        self.hosts[host].wake = Some(self.plan(moment.reading().moved(-self.hosts[host].ahead), Event::Wake(host)));
     }
 
     /// Lets cron start the ordinary line. Most ticks would find the job done, so the host sleeps through many.
     fn tick(&mut self, host: usize) {
-        let now = self.own_time(host);
+        let now = self.own_time(host).reading();
         self.run(self.hosts[host].stint.expect("the host is up"), None);
         let next = self.month.schedules[self.hosts[host].schedule].next(now);
         let tick = if self.dice.one_in(3) { next } else { next_minute(now.after(self.dice.up_to(MINUTE * 10))) };
         let delay = self.dice.up_to(SECOND * 2);
-        self.plan_wake(host, tick.min(next).after(delay));
+        self.plan_wake(host, HostTime::showing(tick.min(next)).after(delay));
     }
 
     /// Lets a loop look at the record if its agenda says so, and plans its next wake.
@@ -260,6 +263,9 @@ impl<'a> Loops<'a> {
         let host = &mut self.hosts[number];
         let (Some(stint), Some(agenda)) = (host.stint, &mut host.agenda) else { return };
         let calendar = &self.month.schedules[host.schedule].calendar;
+        if host.run.is_none() && mem::take(&mut host.has_just_ended) {
+            agenda.ask_again(calendar, now);
+        }
         let for_job = agenda.next_look(calendar, now).expect("the schedule has times");
         let next = host.watcher.as_ref().and_then(|it| it.lookout.next_look(now)).map_or(for_job, |at| at.min(for_job));
         if next > now {
@@ -310,7 +316,7 @@ impl<'a> Loops<'a> {
             agenda.retry(now);
             return;
         }
-        self.note_contact(stint, true);
+        self.log.note_contact(self.month, &self.store, stint, now.reading(), true);
         let look = agenda.look(&self.lines[stint], &self.store.record, self.store.clocks(ahead)).expect("it has times");
         agenda.learn(look.finding, &self.month.schedules[schedule].calendar, now);
         if let Some(schedule) = &look.schedule {
@@ -326,30 +332,6 @@ impl<'a> Loops<'a> {
         }
     }
 
-    fn note_contact(&mut self, stint: usize, is_look: bool) {
-        let Stint { host, schedule, load, .. } = self.log.stints[stint];
-        let time = self.month.schedules[schedule].latest(self.own_time(host));
-        let mut is_stray = false;
-        if !is_look && load.is_some() {
-            let look = self.log.contacts.iter().rfind(|contact| contact.stint == stint).expect("a look has asked");
-            is_stray = time >= look.time && self.month.era(look.at) < self.month.era(self.store.now);
-        }
-        let record = &self.store.record;
-        let started = record.starts.as_ref().map(|starts| starts.time);
-        let success = record.scheduled_success.as_ref().and_then(|end| end.ending.as_ref()?.details().occurrence);
-        let succeeded = success.map(|occurrence| occurrence.time);
-        self.log.contacts.push(Contact {
-            at: self.store.now,
-            stint,
-            is_look,
-            asks: false,
-            is_stray,
-            time,
-            started,
-            succeeded,
-        });
-    }
-
     /// Takes the steps of a run with the line of a stint, and tells the loop what the run has found.
     fn run(&mut self, stint: usize, look: Option<Finding>) {
         let host = self.log.stints[stint].host;
@@ -358,9 +340,9 @@ impl<'a> Loops<'a> {
             self.report_error(stint);
             return;
         }
-        self.note_contact(stint, false);
         let start = self.store.now;
-        let own_start = self.own_time(host);
+        let own_start = self.own_time(host).reading();
+        self.log.note_contact(self.month, &self.store, stint, own_start, false);
         let (end, fate) = loop_fate::draw(self.month, &mut self.dice, &self.log.stints[stint], start);
         let Outcome { occurrence, finding, result } =
             self.store.run(&self.lines[stint], self.hosts[host].ahead, end.since(start) + TTL, look);
@@ -375,7 +357,7 @@ impl<'a> Loops<'a> {
             }
             (Ending::Passed, _) => {
                 self.log.kinds.insert("passed turn");
-                finding.map(|finding| finding.passed(own_start))
+                finding.map(|finding| finding.passed(look, self.own_time(host)))
             }
             // A run whose clock is far ahead ends with an error.
             (_, None) => {
@@ -391,6 +373,7 @@ impl<'a> Loops<'a> {
         let attempt = &mut self.log.attempts[running.attempt];
         let stint = attempt.stint;
         let Fate::Exit(code) = running.fate else {
+            self.note_result(stint, false);
             self.report_error(stint);
             return;
         };
@@ -405,6 +388,14 @@ impl<'a> Loops<'a> {
             watcher.lookout.failed(running.fence, now);
         }
         self.report(stint, Some(if code == 0 { running.finding } else { running.finding.failed(now) }));
+        self.note_result(stint, code == 0);
+        self.hosts[host].has_just_ended |= self.agenda(stint).is_some();
+    }
+
+    fn note_result(&mut self, stint: usize, has_succeeded: bool) {
+        if let Some(agenda) = self.agenda(stint) {
+            agenda.note_result(has_succeeded);
+        }
     }
 
     /// Returns the agenda of the loop that has started the runs of a stint, unless that loop has ended.

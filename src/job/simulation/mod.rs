@@ -3,7 +3,9 @@
 //! In the months of `fleet`, cron starts `dlock run` on each host. In the months of `loops`, the hosts run `dlock cron`.
 
 mod dice;
+mod edits;
 mod fleet;
+mod looks;
 mod loop_alarm_properties;
 mod loop_alarms;
 mod loop_fate;

@@ -8,8 +8,8 @@ use crate::job::{
     Calendar, Cause, Check, Clocks, Finding, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict,
 };
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, Fence, JobNote, Key, LeaseId, Limits,
-    Mode, Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, Fence, HostTime, JobNote, Key, LeaseId,
+    Limits, Mode, Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
 };
 
 /// A store with the record of one job.
@@ -67,7 +67,7 @@ impl Store {
 
     /// Returns the clocks of a host that is this many microseconds `ahead`.
     pub(super) const fn clocks(&self, ahead: i64) -> Clocks {
-        Clocks { host: self.now.moved(ahead), store: self.now, grain: Duration::ZERO }
+        Clocks { host: HostTime::showing(self.now.moved(ahead)), store: self.now, grain: Duration::ZERO }
     }
 
     fn new_lease(&mut self) -> LeaseId {

@@ -68,3 +68,44 @@ fn a_new_command_repeats_nothing_and_more_attempts_count_at_once() {
     running.await_log("'k' has succeeded");
     assert_eq!(starts(&store), ["done 03:00 1", "k 03:01 1", "k 03:01 2"]);
 }
+
+#[test]
+fn a_small_move_is_logged_with_the_time_that_it_leaves_out_and_the_next_run() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k\n0 3 * * * {NOTE}\n"));
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_log("'k' has succeeded");
+    hosts.write(&format!("# dlock: k\n2 10 * * * {NOTE}\n"));
+    running.signal(SIGHUP);
+    running.await_log(
+        "'k' leaves out 2025-03-01T10:02:00+00:00, because its run for 2025-03-01T03:00:00+00:00 counts for that time; \
+         its next run is at 2025-03-02T10:02:00+00:00\n",
+    );
+    hosts.pass("10:02", &[&running]);
+    assert_eq!((starts(&store).len(), running.count("leaves out")), (1, 1));
+}
+
+#[test]
+fn a_job_that_was_commented_out_counts_from_its_return() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:00");
+    let job = |comment| {
+        format!("DLOCK_ALARM=cat >>alarms\n# dlock: k --attempts 3\n{comment}0 3 * * * {NOTE}\nDLOCK_ALARM=\n")
+    };
+    hosts.write(&job(""));
+    let running = hosts.start("web1");
+    hosts.await_due("k", "2025-03-01T03:00");
+    hosts.write(&job("#"));
+    running.signal(SIGHUP);
+    running.await_log("'k' is no longer in the crontab");
+    hosts.pass("12:00", &[&running]);
+    hosts.write(&job(""));
+    running.signal(SIGHUP);
+    running.await_log("'k' leaves out 2025-03-01T03:00");
+    let second = hosts.start("web2");
+    hosts.pass("12:01", &[&running, &second]);
+    hosts.run(&["overdue", "k"]).is(0, "", "");
+    assert!(starts(&store).is_empty() && !store.path("alarms").exists());
+}

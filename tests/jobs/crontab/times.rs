@@ -231,3 +231,59 @@ fn jobs_with_a_common_key_follow_each_other_within_their_minute() {
     wait_for("all jobs", || starts(&store).len() == 3);
     assert!(!running.log().contains("T03:01"), "{}", running.log());
 }
+
+#[test]
+fn a_slow_job_asks_again_at_its_end_after_the_jobs_that_wait_for_its_keys() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let slow = |name| format!("# dlock: {name}\n*/10 * * * * {NOTE}; while [ -e hold ]; do sleep 0.05; done\n");
+    hosts.write(&format!("{}{}# dlock: other --also db\n10 3 * * * {NOTE}\n", slow("alone"), slow("k --also db")));
+    fs::write(store.path("hold"), "").expect("a file");
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    wait_for("both jobs", || starts(&store).len() == 2);
+    hosts.pass("03:10", &[&running]);
+    let is_refused = |key| hosts.run(&["history", key]).stdout.contains("skipped");
+    wait_for("the refusals", || ["alone", "k", "other"].into_iter().all(is_refused));
+    fs::remove_file(store.path("hold")).expect("it is there");
+    wait_for("all jobs", || starts(&store).len() == 5);
+    let of_db: Vec<_> = starts(&store).into_iter().filter(|start| !start.starts_with("alone")).collect();
+    assert_eq!(of_db, ["k 03:00 1", "other 03:10 1", "k 03:10 1"]);
+    assert!(!running.log().contains("T03:11"), "{}", running.log());
+}
+
+#[test(calm)]
+fn a_loop_at_which_a_job_has_failed_starts_it_later_unless_the_job_is_its_own() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let job = |name| format!("# dlock: {name}\n0 3,4 * * * {NOTE}; false\n");
+    hosts.write(&["k", "own@%H"].map(job).concat());
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_count("has failed", 2);
+    hosts.set("04:00");
+    running.await_count("has failed", 4);
+    let jobs: serde_json::Value =
+        serde_json::from_str(&hosts.run(&["jobs", "k", "own*", "--json"]).stdout).expect("JSON");
+    let has_waited = [0, 1].map(|job| jobs["jobs"][job]["started"].as_str() >= Some("2025-03-01T04:00:05"));
+    assert_eq!(has_waited, [true, false], "{jobs}");
+}
+
+#[test]
+fn a_dismissed_time_gets_no_retry_and_no_alarm() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let job = format!("# dlock: k --attempts 3 --retry-after 30m\n0 3,9 * * * {NOTE}; test -e mended\n");
+    hosts.write(&format!("DLOCK_ALARM=cat >>alarms\n{job}DLOCK_ALARM=\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_log("'k' has failed");
+    hosts.run(&["dismiss", "k", "--yes"]).is(0, "", "");
+    fs::write(store.path("mended"), "").expect("a file");
+    for minute in ["05:00", "05:01", "09:00"] {
+        hosts.pass(minute, &[&running]);
+    }
+    running.await_log("'k' has succeeded");
+    assert_eq!(starts(&store), ["k 03:00 1", "k 09:00 1"]);
+    assert!(!running.stop().contains("'k' has missed") && !store.path("alarms").exists());
+}

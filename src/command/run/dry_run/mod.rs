@@ -40,7 +40,7 @@ pub(super) fn dry_run(args: args::Run, global: &args::Global) -> Result<ExitStat
     if let Some(Rule::Scheduled(timetable)) = plan.job.as_ref().map(|job| &job.line.rule) {
         let calendar = &timetable.calendar;
         lines.push(("schedule:", format!("'{}' in {}", calendar.expression(), calendar.zone())));
-        let times = calendar.times_in(host_time()..Timestamp::from_micros(u64::MAX)).take(NEXT_TIMES);
+        let times = calendar.times_in(host_time().reading()..Timestamp::from_micros(u64::MAX)).take(NEXT_TIMES);
         lines.extend(
             times.enumerate().map(|(place, time)| (if place == 0 { "next:" } else { "" }, calendar.format(time))),
         );

@@ -1,0 +1,52 @@
+//! Logs what a look has found besides its work: a changed schedule, and the times that get no run.
+
+use super::jobs::Job;
+use super::tell;
+use crate::codes::{MessageCode, log_error};
+use crate::job::{Look, Notice};
+use crate::model::Schedule;
+use crate::output::{self, Level};
+
+/// Logs a look whose writes are made. `stored` is the schedule that the record had before.
+pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
+    let key = &job.key;
+    let calendar = &job.timetable().calendar;
+    let next_run =
+        look.next_run.map(|time| format!("; its next run is at {}", calendar.format(time))).unwrap_or_default();
+    if let Some(stored) = stored.filter(|stored| look.schedule.is_some() && !calendar.equals(stored)) {
+        let message = format!(
+            "'{key}' has the schedule '{}' in {} now, in place of '{}' in {} from {}{}",
+            calendar.expression(),
+            calendar.zone(),
+            stored.expression,
+            stored.zone,
+            stored.host,
+            if look.notices.is_empty() { &next_run } else { "" }
+        );
+        tell(MessageCode::OtherSchedule, &message);
+    }
+    // No alarm tells of such a time, so `-q` does not hide it.
+    let leave_out = |time, why: &str| {
+        let message = format!("'{key}' leaves out {}, {why}{next_run}", calendar.format(time));
+        output::print_always(Level::Warn, MessageCode::LeftOut, &message);
+    };
+    for notice in &look.notices {
+        match *notice {
+            Notice::Lost(time) => log_error!(
+                RecordLost,
+                "the store has lost the record of '{key}', which had an attempt for {}; this host starts no further one \
+                 for that time, so check whether the job has done its work",
+                calendar.format(time)
+            ),
+            Notice::Missed(time) => log_error!(
+                WindowClosed,
+                "'{key}' has not started for {}, and its window has closed; 'dlock history' shows what has kept it out",
+                calendar.format(time)
+            ),
+            Notice::BeforeEdit(time) => leave_out(time, "which had passed when its line was loaded"),
+            Notice::Moved(run) => {
+                leave_out(run.to, &format!("because its run for {} counts for that time", calendar.format(run.from)));
+            }
+        }
+    }
+}

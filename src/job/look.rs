@@ -1,0 +1,212 @@
+//! One look of the loop of `dlock cron` at the record of a job: whether it starts a run, and what it writes.
+//!
+//! Whether the command then starts is decided by that run, as for any other line.
+
+use std::time::Duration;
+
+use super::backlog::Backlog;
+use super::finding::{HeadStart, Seen};
+use super::registration::Registration;
+use super::{
+    Agenda, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
+};
+use crate::model::{Mark, Occurrence, Record, Schedule, Timestamp};
+
+/// How much of the window a head start leaves for a look, the random delay and the run.
+const TIME_TO_START: Duration = Duration::from_secs(4);
+
+/// The result of a look at a record. The caller carries it out.
+pub(crate) struct Look {
+    pub(crate) finding: Finding,
+    /// Whether to start a run. The caller makes the writes of the look first.
+    pub(crate) asks: bool,
+    pub(crate) schedule: Option<Schedule>,
+    /// The mark by which the host asks for its turn, or dates the death of a holder.
+    pub(crate) mark: Option<Mark>,
+    pub(crate) notices: Vec<Notice>,
+    /// The first time still to come for which the command may start.
+    pub(crate) next_run: Option<Timestamp>,
+}
+
+/// All that one look knows.
+pub(super) struct Situation<'a> {
+    pub(super) agenda: Agenda,
+    pub(super) check: Check<'a>,
+    pub(super) job: JobState<'a>,
+    pub(super) timetable: &'a Timetable,
+    /// The latest scheduled time, by the clock of this host.
+    pub(super) time: Timestamp,
+    /// What a run would decide now, and what it would find.
+    pub(super) decision: Decision<'a>,
+    pub(super) finding: Finding,
+    registration: Registration<'a>,
+}
+
+impl Agenda {
+    /// Decides what to do about the `record` of a job. Returns `None` if the `line` has no scheduled time yet.
+    ///
+    /// The first case that applies has the answer. `simulation/looks.rs` has examples of each case.
+    pub(crate) fn look(self, line: &Line, record: &Record, clocks: Clocks) -> Option<Look> {
+        let situation = Situation::new(self, line, record, clocks)?;
+        let cases = [
+            Situation::clock_is_far_ahead,
+            Situation::attempt_is_lost,
+            Situation::line_was_added,
+            Situation::time_is_older_than_line,
+            Situation::time_is_settled,
+            Situation::retry_has_to_wait,
+            Situation::own_failure_has_kept_others_out,
+            Situation::job_has_failed_here,
+        ];
+        Some(cases.iter().find_map(|case| case(&situation)).unwrap_or_else(|| situation.ask(situation.finding)))
+    }
+}
+
+/// The cases. Each returns `None` unless it applies.
+impl Situation<'_> {
+    /// Starts a run only to report the wrong clock. That run would make the past time due if it had to store the schedule.
+    fn clock_is_far_ahead(&self) -> Option<Look> {
+        if !matches!(self.decision.verdict, Verdict::WrongClock) {
+            return None;
+        }
+        let schedule = self.registration.with_future_times(self.job.now);
+        Some(Look { asks: self.finding.next_look.is_some(), ..self.store(schedule, self.finding, None) })
+    }
+
+    /// Gives up a time whose attempt the loop has seen, and the store no longer has. The job may have done its work.
+    fn attempt_is_lost(&self) -> Option<Look> {
+        let is_gone = |seen: Seen| seen.is_lost || Some(seen.fence) > self.job.last_started_fence();
+        let lost = match (self.agenda.seen, self.agenda.lost) {
+            (Some(seen), _) if seen.time >= self.time && is_gone(seen) => seen,
+            (_, Some(lost)) if lost.time == self.time => lost,
+            _ => return None,
+        };
+        let is_forgotten = self.job.record.forgotten.is_some_and(|forgotten| lost.fence <= forgotten.fence);
+        let notice = if lost.is_lost || is_forgotten { None } else { Some(Notice::Lost(self.time)) };
+        let finding = Finding { lost: Some(Seen { is_lost: true, ..lost }), next_look: None, ..self.finding };
+        Some(self.store(self.future_schedule(), finding, notice))
+    }
+
+    /// Drops the times that have passed while the line was not in the file. The user did not want the job to run then.
+    ///
+    /// A further look follows at once, because an open attempt may get its retry.
+    fn line_was_added(&self) -> Option<Look> {
+        let loaded_at = self.agenda.loaded_at;
+        if !self.agenda.is_added || !loaded_at.has_reached(self.job.first_open()?) {
+            return None;
+        }
+        let finding = Finding { next_look: Some(self.check.clocks.host), ..self.finding };
+        Some(self.store(self.registration.of_added_line(loaded_at.reading()), finding, self.time_before_edit()))
+    }
+
+    /// Gives up a time from before the loop had the line, unless the record shows that the job was due then.
+    ///
+    /// So a restart makes up for a missed time, but a new job or a new time starts nothing for the past.
+    fn time_is_older_than_line(&self) -> Option<Look> {
+        if !self.agenda.loaded_at.has_reached(self.time) {
+            return None;
+        }
+        let schedule = self.future_schedule()?;
+        if Backlog::of_new(&schedule).has(self.time) || self.is_retry(&schedule) {
+            return None;
+        }
+        let notice = if self.registration.is_change { self.time_before_edit() } else { None };
+        Some(self.store(Some(schedule), Finding { next_look: None, ..self.finding }, notice))
+    }
+
+    /// Stops asking for a time that is done or dismissed, or whose attempts or window allow no start.
+    fn time_is_settled(&self) -> Option<Look> {
+        self.finding.next_look.is_none().then(|| self.wait(self.finding))
+    }
+
+    /// Starts no run while an attempt for this time goes on, or during `--retry-after`. That run would only be skipped.
+    fn retry_has_to_wait(&self) -> Option<Look> {
+        let is_running = self.job.running_attempt().is_some_and(|holder| Some(holder.fence) == self.finding.attempt);
+        (is_running || !matches!(self.decision.verdict, Verdict::Due)).then(|| self.wait(self.finding))
+    }
+
+    /// Waits for the next minute, if a failed attempt of this loop has outlasted its time, and other hosts want the job.
+    ///
+    /// They ask again only then. A host on which the job hangs would otherwise get one time after the other.
+    fn own_failure_has_kept_others_out(&self) -> Option<Look> {
+        let is_early = Some(self.check.clocks.host) < self.agenda.early_until;
+        if !is_early || self.finding.attempt.is_some() || self.decision.writes.pass.is_none() {
+            return None;
+        }
+        Some(self.wait(Finding { next_look: self.agenda.early_until, ..self.finding }))
+    }
+
+    /// Gives the other hosts a head start, unless the window is too short for that. This host may be broken.
+    fn job_has_failed_here(&self) -> Option<Look> {
+        if !self.agenda.has_failed {
+            return None;
+        }
+        let now = self.check.clocks.host;
+        let head_start = match self.agenda.head_start {
+            Some(begun) if begun.is_for(self.finding, now) => begun,
+            _ => HeadStart::begin(self.check, self.finding),
+        };
+        let Occurrence { time, next } = self.finding.occurrence;
+        let start = head_start.until.after(TIME_TO_START);
+        if start.has_reached(next) || self.timetable.limits.is_closed(time, start.reading()) {
+            return None;
+        }
+        let finding = Finding { head_start: Some(head_start), ..self.finding };
+        // A run that passes its turn starts nothing. So the host waits only once for both reasons.
+        if head_start.until <= now || self.decision.writes.pass.is_some() {
+            return Some(self.ask(finding));
+        }
+        Some(self.wait(Finding { next_look: Some(head_start.until), ..finding }))
+    }
+}
+
+impl<'a> Situation<'a> {
+    fn new(mut agenda: Agenda, line: &'a Line, record: &'a Record, clocks: Clocks) -> Option<Self> {
+        let Rule::Scheduled(timetable) = &line.rule else { return None };
+        agenda.next_look(&timetable.calendar, clocks.host);
+        agenda.forget_future(clocks.store);
+        let latest = agenda.latest?;
+        let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
+        let decision = check.decide();
+        let finding =
+            Finding::of(check, &decision).unwrap_or_else(|| Finding::of_wrong_clock(timetable.limits, latest, clocks));
+        let registration = Registration::new(check, timetable, decision.coverage);
+        Some(Self { agenda, check, job: check.job(), timetable, time: latest.time, decision, finding, registration })
+    }
+
+    fn future_schedule(&self) -> Option<Schedule> {
+        self.registration.with_future_times(self.check.clocks.host.reading())
+    }
+
+    /// Returns whether the open attempt is for this time, or a change has moved it here before this time came.
+    fn is_retry(&self, schedule: &Schedule) -> bool {
+        let Some(starts) = self.job.open_starts() else { return false };
+        if self.decision.coverage.starts != Some(self.time) || schedule.due > self.time {
+            return false;
+        }
+        starts.time == self.time || schedule.earlier.as_ref().is_none_or(|earlier| earlier.until <= self.time)
+    }
+
+    /// Returns a look that starts a run. That run makes the writes.
+    fn ask(&self, finding: Finding) -> Look {
+        Look { asks: true, ..self.store(None, finding, self.missed_time()) }
+    }
+
+    /// Returns a look that makes the writes of a skipped run.
+    fn wait(&self, finding: Finding) -> Look {
+        let writes = &self.decision.writes;
+        let mark = writes.ask.as_ref().or(writes.death.as_ref()).cloned();
+        Look { mark, ..self.store(writes.schedule.clone(), finding, self.missed_time()) }
+    }
+
+    /// Returns a look that only stores a `schedule`, if that is news.
+    fn store(&self, schedule: Option<Schedule>, mut finding: Finding, notice: Option<Notice>) -> Look {
+        let mut notices = Vec::from_iter(notice);
+        if let Some(moved) = self.moved_time() {
+            finding.left_out = Some(moved.to);
+            notices.push(Notice::Moved(moved));
+        }
+        let schedule = schedule.filter(|schedule| self.registration.is_news(schedule));
+        Look { finding, asks: false, schedule, mark: None, notices, next_run: self.next_run() }
+    }
+}
