@@ -1,12 +1,12 @@
-//! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8), 0.4.0 (1f495ab) and
-//! 0.5.0 (dc09f29): their data, their command lines and their public Rust items.
+//! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8), 0.4.0 (1f495ab),
+//! 0.5.0 (dc09f29) and 0.6.0 (dbe2ec7): their data, their command lines and their public Rust items.
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it.
 //! `tests/run --all released` runs the tests of that release against the new binary.
 //!
 //! # Public Rust items
 //!
-//! `tests/released/api.rs` compiles only while the public items of 0.5.0 are unchanged. It does not notice a new major
+//! `tests/released/api.rs` compiles only while the public items of 0.6.0 are unchanged. It does not notice a new major
 //! version of a dependency whose types are in a signature, or the loss of `Unpin`, of `UnwindSafe`, or of `Send` in an
 //! `impl Trait`.
 //!
