@@ -1,4 +1,4 @@
-//! The public Rust items of version 0.5.0, as a program can use them. `tests/released/write-api` has generated this file.
+//! The public Rust items of version 0.6.0, as a program can use them. `tests/released/write-api` has generated this file.
 //!
 //! If it no longer compiles, then neither does the program of a user. Do not edit it: undo the change of the item.
 
@@ -556,8 +556,8 @@ fn struct_config_run_plan() {
         policy: any::<child::Policy>(),
     };
     let _ = |it: config::RunPlan| (it.terms, it.also, it.program, it.once_per, it.max_reentry, it.policy);
-    let _: fn(cli::Run, &config::Settings) -> Result<config::RunPlan, exit::ExitError> = <config::RunPlan>::read;
     let _: for<'this> fn(&'this config::RunPlan) -> Vec<&'this model::Key> = <config::RunPlan>::keys;
+    let _: fn(cli::Run, &config::Settings) -> Result<config::RunPlan, exit::ExitError> = <config::RunPlan>::read;
     implements!(config::RunPlan: Clone + Send + Sync + std::fmt::Debug);
 }
 
