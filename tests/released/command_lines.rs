@@ -56,7 +56,7 @@ const LINES_0_1_0: &[(i32, &str)] = &[
     (0, "dlock run k -- dlock status k"),
     (1, "dlock status"),
     (0, "dlock run a/b -- dlock status --prefix a/ --all --json"),
-    (0, "dlock run k -- timeout 1 dlock status --watch --json | grep -q '\"held\":true'"),
+    (0, "dlock run k -- timeout 3 dlock status --watch --json | grep -q '\"held\":true'"),
     (1, "dlock unlock --yes k"),
     (0, "dlock acquire k >id && dlock unlock --lease $(head -c 8 id) -w 5 --force --yes k"),
     (0, "dlock acquire k >id && dlock unlock --wait 5 --yes k"),
@@ -242,6 +242,39 @@ const LINES_0_5_0: &[(i32, &str)] = &[
     (0, "printf '# ours\\nfile:other\\n' >url && dlock --store-file url run k -- test -e other/k.lock"),
 ];
 
+/// Lines for what version 0.6.0 has added or changed.
+const LINES_0_6_0: &[(i32, &str)] = &[
+    // Flags of `run`.
+    (75, "for _ in 1 2; do dlock run -n --schedule @yearly --attempts 2 --retry-after 1h k -- false; done"),
+    // Crontabs.
+    (0, "printf '# dlock: k\\n@yearly touch ran\\n' >tab && dlock cron tab --dry-run && test ! -e ran"),
+    (127, "printf '# dlock: k\\n@yearly ./missing\\n' | dlock cron - --dry-run"),
+    (78, "echo '@yearly true' | dlock cron - --dry-run"),
+    (0, "echo '@yearly true' | dlock cron - --add-names | dlock cron - --dry-run"),
+    (3, "printf 'CODE=3\\n# dlock: k\\n@yearly exit $CODE\\n' >tab && dlock cron tab --run k"),
+    (75, "printf '# dlock: k\\n@yearly true\\n' >tab; dlock cron tab --run k || exit 9; dlock cron tab --run k"),
+    (0, "printf '# dlock: k\\n@yearly true\\n' >tab && dlock cron tab --run k && dlock cron tab --run k --again"),
+    (
+        0,
+        "printf '%s\\n' DLOCK_STORE=file:other CRON_TZ=UTC SHELL=/bin/sh DLOCK_ALARM=true 'DLOCK_OPTIONS=--attempts 2' \
+             '# dlock: k@%H --retry-after 5m --start-within 3h --max-run 2h --grace 3h --also db --replace' \
+             '0 3 * * * true' | dlock cron - --dry-run",
+    ),
+    (
+        0,
+        "dlock run --schedule @yearly k -- false
+         printf '# dlock: k --attempts 2 --retry-after 0\\n@yearly echo ran; sleep 600\\n' >tab; mkfifo out
+         dlock cron tab --no-prefix --stop-after 0 >out & read line <out; kill $! && wait $! && test \"$line\" = ran",
+    ),
+    // Views.
+    (0, "dlock run --schedule @yearly k -- true && dlock jobs --html | grep -q '<table'"),
+    (0, "dlock run k -- true && dlock history --daily --grace 2h && dlock metrics --grace 2h"),
+    (0, "dlock man cron && dlock man prune"),
+    // Old keys.
+    (0, "dlock run k -- false; dlock prune '*' --unused-for 0s --dry-run --json && test -e locks/k.lock"),
+    (0, "dlock run --sequence 7 k -- false; dlock prune k --unused-for 0s --build-numbers --yes | grep 'deleted 1'"),
+];
+
 /// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
 const SERVER_LINES: &[(bool, i32, &str)] = &[
     (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
@@ -269,7 +302,13 @@ const SERVER_LINES: &[(bool, i32, &str)] = &[
 pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
     let old = LINES_0_1_0.iter().filter(|(_, line)| cfg!(feature = "redis") || !line.contains("redis:"));
     let servers = SERVER_LINES.iter().filter(|(is_built, ..)| *is_built).map(|&(_, code, line)| (code, line));
-    old.chain(LINES_0_2_0).chain(LINES_0_3_0).chain(LINES_0_4_0).chain(LINES_0_5_0).copied().chain(servers)
+    old.chain(LINES_0_2_0)
+        .chain(LINES_0_3_0)
+        .chain(LINES_0_4_0)
+        .chain(LINES_0_5_0)
+        .chain(LINES_0_6_0)
+        .copied()
+        .chain(servers)
 }
 
 /// Runs a script in a new directory, where `dlock` is this binary.

@@ -35,6 +35,12 @@ const FINDING_IDS: &str = "\
 const MESSAGE_CODES_0_5_0: &str = "just-failed window-closed history-cut advice";
 const FINDING_IDS_0_5_0: &str = "grace-period mixed-directory";
 
+/// The codes and the ids that version 0.6.0 has added.
+const MESSAGE_CODES_0_6_0: &str = "\
+    kill-after shared-file-system odd-url odd-command odd-zone unknown-job loaded odd-line job-started job-output \
+    job-succeeded job-failed job-removed alarm-sent alarm-failed record-lost store-back stopping";
+const FINDING_IDS_0_6_0: &str = "old-keys shared-file-system foreign-keys directory-delegations";
+
 /// Checks that each of the `released` words is among the `known` ones.
 #[track_caller]
 fn assert_all_known(released: &str, known: impl Iterator<Item = &'static str>) {
@@ -47,14 +53,18 @@ fn assert_all_known(released: &str, known: impl Iterator<Item = &'static str>) {
 fn all_released_message_codes_still_exist() {
     assert_all_known(MESSAGE_CODES, MessageCode::ALL.iter().map(|code| code.text()));
     let defined = stable_ids(include_str!("../../src/codes/message_code.rs"));
-    assert_all_known(MESSAGE_CODES_0_5_0, defined.into_iter());
+    for added in [MESSAGE_CODES_0_5_0, MESSAGE_CODES_0_6_0] {
+        assert_all_known(added, defined.iter().copied());
+    }
 }
 
 #[test]
 fn all_released_ids_of_findings_still_exist() {
     assert_all_known(FINDING_IDS, FindingId::ALL.iter().map(|id| id.text()));
     let defined = stable_ids(include_str!("../../src/codes/finding_id.rs"));
-    assert_all_known(FINDING_IDS_0_5_0, defined.into_iter());
+    for added in [FINDING_IDS_0_5_0, FINDING_IDS_0_6_0] {
+        assert_all_known(added, defined.iter().copied());
+    }
 }
 
 /// Other tests cause the remaining exit codes with command lines.
