@@ -3,8 +3,10 @@
 //! `tests/released/data/VERSION/` contains a dump of one store of each kind. When it was taken, some keys were held, some
 //! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
 //! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Since 0.4.0 there are attempts, replacements and
-//! the id of the store, and since 0.5.0 a month of counts. Each dump also contains what the released binary printed then.
+//! the id of the store, and since 0.5.0 a month of counts. Since 0.6.0 there are the jobs of a crontab, with an alarm and
+//! changed schedules. Each dump also contains what the released binary printed then.
 
+mod crontab;
 mod dump;
 mod file;
 mod month;
@@ -23,7 +25,7 @@ use self::dump::{Clients, Dump, items, text};
 use crate::support::{Store, finish};
 
 /// The latest released version.
-const LATEST: &str = "0.5.0";
+const LATEST: &str = "0.6.0";
 
 /// The dumps of all kinds of store.
 const DUMPS: &[&Dump] = &[
@@ -155,6 +157,12 @@ impl Restored {
         self.check_pipelines();
         self.check_replacements();
         self.check_store_id();
+    }
+
+    fn check_what_0_5_0_has(&self, dump: &Dump) {
+        self.check_table_of_jobs();
+        self.check_month();
+        self.check_what_0_4_0_has(dump);
     }
 
     /// Checks the state and the last run of each job in `dlock jobs`.
@@ -351,9 +359,13 @@ fn reads_all_of_0_4_0(dump: &Dump) {
 
 fn reads_all_of_0_5_0(dump: &Dump) {
     let Some(restored) = Restored::new("0.5.0", dump) else { return };
-    restored.check_table_of_jobs();
-    restored.check_month();
-    restored.check_what_0_4_0_has(dump);
+    restored.check_what_0_5_0_has(dump);
+}
+
+fn reads_all_of_0_6_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.6.0", dump) else { return };
+    restored.check_crontab();
+    restored.check_what_0_5_0_has(dump);
 }
 
 #[test(quick(file, redis), ci(file, redis, postgres, nats, etcd))]
@@ -404,6 +416,16 @@ fn what_version_0_5_0_stored_opens_whole(kind: &str) {
 #[test]
 fn what_version_0_5_0_stored_opens_whole_in_another_boot() {
     reads_all_of_0_5_0(&file::FILE_OF_ANOTHER_BOOT);
+}
+
+#[test(quick(file, redis), ci(each_kind))]
+fn what_version_0_6_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_6_0(dump_of(kind));
+}
+
+#[test]
+fn what_version_0_6_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_6_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.

@@ -55,11 +55,13 @@ pub(super) fn move_to_present(data: &mut Value) {
         Some(Duration::from_secs(now).saturating_sub(FIRST_EVENT) + since_first + respite)
     };
     let moved = |time: Duration| {
-        // All other jobs in a dump are due once a year.
-        match [-1, 0, 1].into_iter().find(|years| time == new_year(taken, *years)) {
-            Some(years) => Some(new_year(Duration::from_secs(now), years)),
-            None => moved_in_general(time),
+        // All other jobs in a dump are due once a year: at its start, or a minute before.
+        for lead in [Duration::ZERO, Duration::from_secs(60)] {
+            if let Some(years) = [-1, 0, 1].into_iter().find(|years| time + lead == new_year(taken, *years)) {
+                return new_year(Duration::from_secs(now), years).checked_sub(lead);
+            }
         }
+        moved_in_general(time)
     };
     replace_times(data, &moved);
     // The last period of a key may not have ended yet.
@@ -72,6 +74,15 @@ pub(super) fn make_older(kept: &mut Value, days: u64) {
     let moved = |time: Duration| (time > first_run).then(|| time.saturating_sub(Duration::from_secs(days * DAY)));
     replace_times(kept, &moved);
     replace_periods(kept, &moved);
+}
+
+/// Changes the content of a store as if the events of the last hour had happened this many hours earlier.
+pub(super) fn make_last_hour_older(kept: &mut Value, hours: u64) {
+    let now = since_epoch(SystemTime::now());
+    let is_recent = |time: Duration| time.abs_diff(now) < Duration::from_secs(HOUR);
+    let moved = |time: Duration| is_recent(time).then(|| time.saturating_sub(Duration::from_secs(hours * HOUR)));
+    replace_times(kept, &moved);
+    replace_periods(kept, &|last_second| moved(last_second.min(now)));
 }
 
 /// Returns the start of the year that comes `years` after that of `time`, in UTC.

@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
+use super::crontab::Change;
 use super::dump::Dump;
 use super::month::{self, DAILY, DAYS};
 use super::{HISTORIES, JOBS, LATEST, LIMITED_JOBS, YEARLY, items, path, time};
@@ -20,37 +21,49 @@ const RUNS_IN_HISTORY: usize = 16;
 const LONG_LINE: usize = 600;
 
 /// The released binary on a store.
-struct Release<'a> {
-    store: &'a Store,
-    binary: &'a str,
+pub(super) struct Release<'a> {
+    pub(super) store: &'a Store,
+    pub(super) binary: &'a str,
 }
 
 /// Overwrites the dumps of the latest release. `binary` is the binary of that release.
 pub(in crate::released) fn write_all(binary: &str) {
     for dump in super::DUMPS {
-        let store = store_with_month(binary, dump);
+        let store = store_with_past(binary, dump);
         let release = Release { store: &store, binary };
         assert_eq!(release.run(0, &["--version"]), format!("dlock {LATEST}\n"));
         let data = release.fill_and_save(dump);
         fs::write(path(LATEST, dump), format(&data, "") + "\n").expect("the dump can be written");
+        harness::finish_round();
     }
 }
 
-/// Returns a store in which the key `month` has had the runs of [`DAYS`].
+/// Returns a store in which the key `month` has had the runs of [`DAYS`], and the jobs of a crontab have had theirs.
 ///
 /// The clock of a server cannot be set. So the runs of each day go to a new store, which gets the aged content of the last store.
-fn store_with_month(binary: &str, dump: &Dump) -> Store {
+fn store_with_past(binary: &str, dump: &Dump) -> Store {
     let start = || (dump.start)().expect("its server is installed");
+    let restore = |kept: &Value| {
+        let store = start();
+        (dump.restore)(&store, kept);
+        store
+    };
+    let change = Change::around_now();
     let mut store = start();
     for (index, day) in DAYS.iter().enumerate() {
-        Release { store: &store, binary }.write_day(day);
+        let release = Release { store: &store, binary };
+        release.write_day(day);
+        release.write_daily_jobs(day.age, &change);
         let mut kept = (dump.save)(&store);
         let next_age = DAYS.get(index + 1).map_or(0, |next| next.age);
         time::make_older(&mut kept, day.age - next_age);
-        store = start();
-        (dump.restore)(&store, &kept);
+        store = restore(&kept);
     }
-    store
+    Release { store: &store, binary }.write_yearly_jobs();
+    let mut kept = (dump.save)(&store);
+    // Within an hour after an alarm, a job gets no second alarm, whichever time its mark names.
+    time::make_last_hour_older(&mut kept, 2);
+    restore(&kept)
 }
 
 impl Release<'_> {
@@ -92,7 +105,7 @@ impl Release<'_> {
         let told = json!({
             "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history, "jobs": jobs,
             "limited_jobs": limited_jobs, "stopping_lease": stopping_lease, "store_id": store_id.trim(),
-            "month": month, "table_of_jobs": table_of_jobs,
+            "month": month, "table_of_jobs": table_of_jobs, "crontab": self.status_of_crontab(),
         });
         let kept = (dump.save)(self.store);
         assert!(
@@ -107,8 +120,12 @@ impl Release<'_> {
     fn write_day(&self, day: &month::Day) {
         let job = |code, script| self.run(code, &[&["run", "month"], &DAILY[..], &["-c", script]].concat());
         for _ in 0..day.lost {
-            self.run(0, &["acquire", "month"]);
-            self.run(0, &["unlock", "--yes", "month"]);
+            // The lost lease of a script would not count.
+            let args = ["run", "month", "-c", "echo ready; exec sleep 600"];
+            let mut holder = Running::start(&mut self.store.dlock_of(self.binary, &args));
+            holder.await_line("ready");
+            self.run(0, &["unlock", "--yes", "--force", "month"]);
+            holder.finish().says(76, &["'month'"]);
         }
         for _ in 0..day.failed {
             job(3, "exit 3");
@@ -222,7 +239,7 @@ impl Release<'_> {
 
     /// Runs the binary as a user behind sudo, checks its exit code, and returns its stdout.
     #[track_caller]
-    fn run(&self, code: i32, args: &[&str]) -> String {
+    pub(super) fn run(&self, code: i32, args: &[&str]) -> String {
         let done = finish(self.store.dlock_of(self.binary, args).env("SUDO_USER", "alice").stdin(Stdio::null()));
         assert_eq!(done.status.code(), Some(code), "{args:?}: {done:#?}");
         done.stdout
