@@ -7,6 +7,7 @@ mod fleet;
 #[cfg(feature = "redis")]
 mod outage;
 mod output;
+mod released;
 mod reload;
 mod signals;
 mod times;
@@ -31,11 +32,16 @@ const HOLD: &str = "touch hold; echo ready; while [ -e hold ]; do sleep 0.05; do
 
 /// Writes the file `crontab` in one step. It does not look as if it were still being written.
 pub(crate) fn write(store: &Store, text: &str) {
+    write_as(store, "crontab", text);
+}
+
+/// Writes a crontab with another name, as [`write`] does.
+fn write_as(store: &Store, name: &str, text: &str) {
     let new = store.path("new-crontab");
     fs::write(&new, text).expect("a file");
     fs::set_permissions(&new, Permissions::from_mode(0o644)).expect("it is ours");
     File::open(&new).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)).expect("it is ours");
-    fs::rename(new, store.path("crontab")).expect("it is ours");
+    fs::rename(new, store.path(name)).expect("it is ours");
 }
 
 /// Returns `dlock cron crontab` in the directory of the test.
