@@ -19,9 +19,11 @@ fn confined(store: &Store, args: &[&str]) -> Command {
     dlock
 }
 
-/// Tries a run on the store at `url`, with these variables.
+/// Tries a run on the store at `url`, with these variables. The run must end by itself.
+///
+/// The time to read a large file counts for `--store-timeout`, so a short timeout would come first on a busy machine.
 fn run_at(store: &Store, url: &str, variables: &[(&str, &str)]) -> Done {
-    let mut dlock = confined(store, &["run", "-S", url, "--store-timeout", "2s", "k", "--", "true"]);
+    let mut dlock = confined(store, &["run", "-S", url, "--store-timeout", "60s", "k", "--", "true"]);
     finish(dlock.envs(variables.iter().copied()))
 }
 
@@ -187,7 +189,9 @@ fn a_length_or_an_endless_answer_of_a_server_does_not_exhaust_the_memory() {
         ("postgres://u@HOST/d?sslmode=disable", Fake::without_end(login, b"I\0\0\0\x04")),
         ("etcd://HOST", Fake::answering(&many_headers)),
     ] {
-        run_at(&store, &url.replace("HOST", &server.address()), &[]).says(69, &["gave up"]);
+        let url = url.replace("HOST", &server.address());
+        finish(&mut confined(&store, &["run", "-S", &url, "--store-timeout", "2s", "k", "--", "true"]))
+            .says(69, &["gave up"]);
     }
 }
 
@@ -210,7 +214,9 @@ fn a_long_text_is_cut_and_shows_no_secret() {
 
 #[test(quick, crowd)]
 fn the_settings_of_a_large_company_are_within_the_limits() {
-    let (store, server) = (Store::new(), stranger());
+    let store = Store::new();
+    // The refusal shows that dlock has read all settings. A timeout would not show that.
+    let server = Fake::answering(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     let address = server.address();
     let profile = |number| format!("[profile p{number}]\nregion = r\naws_access_key_id = a\naws_secret_access_key = b");
     write(&store, "aws", &lines(10_000, profile));
@@ -222,7 +228,7 @@ fn the_settings_of_a_large_company_are_within_the_limits() {
     write(&store, "kube", &format!("{context}\nclusters:\n{}", lines(1000, cluster)));
     for url in ["kubernetes://n", &format!("s3://b/p?endpoint=http://{address}")] {
         let done = run_at(&store, url, &[("KUBECONFIG", "kube"), ("AWS_CONFIG_FILE", "aws"), ("AWS_PROFILE", "p9999")]);
-        done.says(69, &[&address]);
+        done.says(77, &[&address]);
     }
 }
 
