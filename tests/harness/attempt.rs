@@ -14,8 +14,8 @@ use std::{mem, panic, process, thread};
 
 use nix::sys::prctl;
 
-use crate::diagnosis;
 use crate::verdict::Evidence;
+use crate::{diagnosis, load};
 
 /// How often the limit and the timers of guardians are checked.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -97,11 +97,15 @@ pub(crate) fn run(name: &str, body: impl FnOnce() + Send + 'static, limit: Durat
         body();
     });
     let test = test.expect("a thread starts");
-    // A stall adds only one interval to this time.
+    // A stall adds only one interval to this time. On a busy machine, only a part of each interval counts.
     let mut waited = Duration::ZERO;
     while waited < limit && end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         attempt.check_guardians();
-        waited = if mem::take(&mut attempt.notes().has_advanced) { Duration::ZERO } else { waited + INTERVAL };
+        waited = if mem::take(&mut attempt.notes().has_advanced) {
+            Duration::ZERO
+        } else {
+            waited + load::usable_part(INTERVAL)
+        };
     }
     attempt.check_guardians();
     let end = if waited >= limit {

@@ -5,6 +5,7 @@
 
 mod attempt;
 mod diagnosis;
+mod load;
 pub mod observe;
 mod repeats;
 #[cfg(test)]
@@ -31,7 +32,7 @@ use self::verdict::Verdict;
 /// How often a test is repeated at most.
 const MAX_REPEATS: usize = 2;
 
-/// The time after which an attempt counts as hanging, unless `DLOCK_TEST_LIMIT` names another one.
+/// The time after which an attempt counts as hanging, unless `DLOCK_TEST_LIMIT` names another one. Load stretches it.
 const LIMIT: Duration = Duration::from_secs(240);
 
 /// Lets the limit of this test begin again. A test with a fixed, large number of rounds calls this after each of them.
