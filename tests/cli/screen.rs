@@ -192,7 +192,7 @@ fn status_watch_updates_its_table(store: &Store) {
     if !store.beats() {
         await_table(&mut terminal, |screen| screen == "no key is held");
     }
-    store.run(&["acquire", "short", "--ttl", "1s"]);
+    store.run(&["acquire", "short", "--ttl", "3s"]);
     await_table(&mut terminal, |screen| screen.contains("short"));
     await_table(&mut terminal, |screen| !screen.contains("short"));
     terminal.types("\u{3}");

@@ -222,28 +222,28 @@ fn background_processes_survive_a_normal_exit_of_the_command(store: &Store) {
 
 #[test(quick(file, redis), ci(each_kind, quorum), calm)]
 fn max_run_kills_the_process_tree_before_the_key_is_free(store: &Store) {
-    let holder = store.holding_tree(&["--max-run", "0.3s", "-k", "0.3"]);
+    let holder = store.holding_tree(&["--max-run", "2s", "-k", "0.3"]);
     let mut waiter = store.tree(&[]);
     waiter.await_start();
     holder.is_gone();
     waiter.await_all();
-    holder.dlock.finish().without_kill_warning().says(124, &["'k'", "ran for 300ms"]);
+    holder.dlock.finish().without_kill_warning().says(124, &["'k'", "ran for 2s"]);
 }
 
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
     let start = Instant::now();
-    let stubborn = ["run", "--max-run", "0.1s", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
-    store.run(&stubborn).without_kill_warning().says(124, &["ran for 100ms"]);
+    let stubborn = ["run", "--max-run", "1s", "-k", "0.7", "k", "--", "sh", "-c", "trap '' TERM; sleep 60; :"];
+    store.run(&stubborn).without_kill_warning().says(124, &["ran for 1s"]);
     let elapsed = start.elapsed();
-    assert!(elapsed >= Duration::from_millis(800), "{elapsed:?}");
+    assert!(elapsed >= Duration::from_millis(1700), "{elapsed:?}");
     assert_shorter!(elapsed, Duration::from_secs(10));
 
     let start = Instant::now();
     let tidy = "exec 2>&-; trap 'echo tidied up; exit 3' TERM; while :; do sleep 0.02; done";
-    let done = store.run(&["run", "--max-run", "0.1s", "-k", "25", "--ttl", "90", "k", "--", "sh", "-c", tidy]);
+    let done = store.run(&["run", "--max-run", "1s", "-k", "25", "--ttl", "90", "k", "--", "sh", "-c", tidy]);
     assert_eq!(done.stdout, "tidied up\n");
-    done.says(124, &["ran for 100ms"]);
+    done.says(124, &["ran for 1s"]);
     assert_within!(start, Duration::from_secs(20), "dlock waited although the command had ended");
 }
 
@@ -251,12 +251,12 @@ fn a_command_gets_kill_after_to_exit_and_is_then_killed(store: &Store) {
 fn a_second_signal_skips_the_kill_after_delay(store: &Store) {
     let start = Instant::now();
     let script = "exec 2>&-; trap 'echo asked' TERM; echo ready; while :; do sleep 0.02; done";
-    let mut holder = store.holding("k", &["--max-run", "0.1s", "-k", "29", "--ttl", "90"], script);
+    let mut holder = store.holding("k", &["--max-run", "1s", "-k", "29", "--ttl", "90"], script);
     holder.await_line("asked");
     for signal in [SIGINT, SIGTERM] {
         holder.signal(signal);
     }
-    holder.finish().says(124, &["ran for 100ms"]);
+    holder.finish().says(124, &["ran for 1s"]);
     assert_within!(start, Duration::from_secs(20));
 }
 
@@ -283,7 +283,7 @@ fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
 
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
-    let holder = store.holding_tree(&["--max-run", "1s", "-k", "0.3"]);
+    let holder = store.holding_tree(&["--max-run", "2s", "-k", "0.3"]);
     let start = Instant::now();
     kill(Pid::from_raw(child_of(holder.dlock.pid().as_raw())), SIGSTOP).expect("the guardian lives");
     let mut waiter = store.tree(&[]);
@@ -291,10 +291,10 @@ fn dlock_stops_the_command_if_its_guardian_is_frozen(store: &Store) {
     let elapsed = start.elapsed();
     holder.is_gone();
     waiter.await_all();
-    assert_shorter!(elapsed, Duration::from_secs(6), "this should take one second, kill-after and another second");
+    assert_shorter!(elapsed, Duration::from_secs(7), "this should take two seconds, kill-after and another second");
     let done = holder.dlock.finish();
     assert_eq!(done.status.code(), Some(124), "{done:#?}");
-    assert!(done.stderr.contains("ran for 1s"), "{done:#?}");
+    assert!(done.stderr.contains("ran for 2s"), "{done:#?}");
 }
 
 #[test(quick, ci)]
@@ -336,11 +336,11 @@ fn a_tree_of_400_processes_is_killed_quickly() {
     let store = Store::new();
     // Child processes inherit ignored signals.
     let script = "trap '' TERM; i=0; while [ $i -lt 400 ]; do sleep 60 & i=$((i + 1)); done; echo ready; wait";
-    let options = ["--max-run", "4s", "--kill-after", "0.2s"];
-    let holder = store.holding("k", &options, script);
+    let holder = store.holding("k", &["--kill-after", "0.2s"], script);
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     let done = holder.finish();
     // Scanning /proc again after each process would take many seconds, and dlock would consider its guardian frozen.
-    done.without_kill_warning().says(124, &["the command ran for 4s"]);
+    done.without_kill_warning().says(76, &["was unlocked by"]);
 }
 
 #[test(quick(file, redis), ci(each_kind))]

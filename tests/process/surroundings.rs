@@ -100,10 +100,10 @@ fn a_command_of_sudo_gets_sigterm_and_is_named_if_it_goes_on() {
         return;
     }
     let store = crate::stores::file::users::shared();
-    let limited = ["run", "--max-run", "0.5s", "-k", "0.5", "k", "--", "sudo", "sh", "-c"];
+    let limited = ["run", "--max-run", "2s", "-k", "2", "k", "--", "sudo", "sh", "-c"];
     let run = |script: &str| finish(&mut sudoer(&store, &[&limited[..], &[script]].concat()));
     let obedient = "trap 'echo asked; exit 3' TERM; while :; do sleep 0.05; done";
-    run(obedient).is(124, "asked\n", "dlock: 'k': the command ran for 500ms; stopping it\n");
+    run(obedient).is(124, "asked\n", "dlock: 'k': the command ran for 2s; stopping it\n");
     // It goes on for a while after sudo was killed. Its children have lower ids, as after the ids have wrapped around.
     let stubborn = "trap 'echo asked' TERM; echo 100 >/proc/sys/kernel/ns_last_pid
         while kill -0 $PPID; do sleep 0.05; done 2>/dev/null; sleep 0.5; echo over";

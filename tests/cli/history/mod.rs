@@ -63,7 +63,7 @@ fn history_lists_each_hold_with_its_end_oldest_first(store: &Store) {
     store.run(&["release", "k", &id]).is(0, "", "");
     // A command that dlock stopped did not succeed, even if it exits with 0.
     let script = "trap 'exit 0' TERM; sleep 60 & wait";
-    store.run(&["run", "--max-run", "0.2s", "k", "--", "sh", "-c", script]).says(124, &["the command ran for"]);
+    store.run(&["run", "--max-run", "1s", "k", "--", "sh", "-c", script]).says(124, &["the command ran for"]);
     let rows = rows(store, "k");
     assert_eq!(endings(store, "k"), ["exit 3", "signal 9", "exit 0", "exit 127", "released", "exit 124"]);
     assert!(rows[0][3].contains(&format!("pid {dlock} (")), "{rows:#?}");

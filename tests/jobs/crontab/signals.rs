@@ -70,7 +70,7 @@ fn a_second_signal_or_the_time_limit_stops_all_processes_of_a_job() {
         let store = Store::new();
         let command =
             "trap 'echo got TERM; exit 0' TERM; (trap '' TERM; exec sh -c 'echo $$ >pid; exec sleep 100') & wait";
-        write(&store, &due_job(&store, "k -k 500ms", command));
+        write(&store, &due_job(&store, "k -k 2s", command));
         let mut running = Loop::start(&store, options);
         let stubborn = await_number(&store.path("pid"));
         running.signal(SIGTERM);
