@@ -57,20 +57,25 @@ pub fn main(args: &[OsString]) -> ExitStatus {
         return served.map_or(Code::Os.into(), |()| ExitStatus::OK);
     }
     forced_exit::end_process_1_on_request();
+    report_panics_as_bugs();
     let status = catch_bugs(|| parse_and_perform(args));
     #[cfg(feature = "nfs")]
     nfs::end_helper();
     status
 }
 
-/// Runs `work` and turns a panic into one error message and exit code 70.
-///
-/// Unwinding stops a running command. The kernel releases the file locks.
-fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
+/// Makes each panic of this process print one error message.
+fn report_panics_as_bugs() {
     panic::set_hook(Box::new(|info| {
         let message = info.to_string().replace('\n', " ");
         output::print_always(Level::Error, MessageCode::Bug, &format!("this is a bug: {message}; please report it"));
     }));
+}
+
+/// Runs `work` and turns a panic into exit code 70.
+///
+/// Unwinding stops a running command. The kernel releases the file locks.
+fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
     panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Code::Bug.into())
 }
 
