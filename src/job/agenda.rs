@@ -34,8 +34,8 @@ pub(crate) struct Agenda {
     pub(super) has_failed: bool,
     /// The last head start that the loop has given those hosts.
     pub(super) head_start: Option<HeadStart>,
-    /// Until when the loop asks ahead of the other hosts, because its own attempt has ended.
-    pub(super) early_until: Option<HostTime>,
+    /// When the loop has last asked ahead of the other hosts, because its own attempt had ended.
+    pub(super) asked_again_at: Option<HostTime>,
 
     /// The scheduled time of the last finding.
     pub(super) looked_for: Option<Timestamp>,
@@ -67,7 +67,7 @@ impl Agenda {
         if now < self.now {
             self.loaded_at = self.loaded_at.min(now);
             self.head_start = None;
-            self.early_until = None;
+            self.asked_again_at = None;
             self.look_at(now);
         }
         self.now = now;
@@ -107,7 +107,7 @@ impl Agenda {
         let Some(Occurrence { time, next }) = self.latest else { return };
         let is_half_way = now.has_reached(time.after(next.since(time) / 2));
         if !is_half_way && self.next_look > Some(now) {
-            self.early_until = Some(now.next_minute());
+            self.asked_again_at = Some(now);
             self.look_at(now);
         }
     }

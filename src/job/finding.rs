@@ -147,9 +147,15 @@ fn interval(check: Check, time: Timestamp, attempt: Option<Fence>) -> Duration {
         (None, Some(run)) if Some(run.fence) > job.last_started_fence() => {
             check.clocks.host.reading().since(time).max(SHORTEST_INTERVAL)
         }
-        // The host has to learn of a failure before the next attempt may start, or it could not take its turn.
-        _ => check.line.retry_after.unwrap_or(MINUTE).max(SHORTEST_INTERVAL),
+        _ => interval_during_attempt(check),
     }
+}
+
+/// Returns how often a loop looks at a running attempt, besides its look at the start of each minute.
+///
+/// The host has to learn of a failure before the next attempt may start, or it could not take its turn.
+pub(super) fn interval_during_attempt(check: Check) -> Duration {
+    check.line.retry_after.unwrap_or(MINUTE).max(SHORTEST_INTERVAL)
 }
 
 /// Shortens a `wait` if another host has had the last failure. That host waits, too, and has to ask last.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::backlog::Backlog;
-use super::finding::{HeadStart, Seen};
+use super::finding::{HeadStart, Seen, interval_during_attempt};
 use super::registration::Registration;
 use super::{
     Agenda, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
@@ -125,15 +125,19 @@ impl Situation<'_> {
         (is_running || !matches!(self.decision.verdict, Verdict::Due)).then(|| self.wait(self.finding))
     }
 
-    /// Waits for the next minute, if a failed attempt of this loop has outlasted its time, and other hosts want the job.
+    /// Waits until the other hosts have looked again, if a failed attempt of this loop has kept them from this time.
     ///
-    /// They ask again only then. A host on which the job hangs would otherwise get one time after the other.
+    /// A host on which the job hangs would otherwise get one time after the other.
     fn own_failure_has_kept_others_out(&self) -> Option<Look> {
-        let is_early = Some(self.check.clocks.host) < self.agenda.early_until;
-        if !is_early || self.finding.attempt.is_some() || self.decision.writes.pass.is_none() {
+        let ended = self.agenda.asked_again_at?;
+        let others_look = ended.after(interval_during_attempt(self.check)).min(ended.next_minute());
+        if others_look <= self.check.clocks.host
+            || self.finding.attempt.is_some()
+            || self.decision.writes.pass.is_none()
+        {
             return None;
         }
-        Some(self.wait(Finding { next_look: self.agenda.early_until, ..self.finding }))
+        Some(self.wait(Finding { next_look: Some(others_look), ..self.finding }))
     }
 
     /// Gives the other hosts a head start, unless the window is too short for that. This host may be broken.
