@@ -44,6 +44,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "unlock" -d 'Stop the ho
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "pause" -d 'Keep all runs from acquiring a lock for some time'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "resume" -d 'End a pause'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a lock is free, without taking it'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "dismiss" -d 'Give up the times of a job that have passed without a success'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the schedule, build number and past runs of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "prune" -d 'Delete the locks that no run has asked for in a long time'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock, and print the id of the lease'
@@ -212,6 +213,17 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l note -d 'A note for history' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l yes -d 'Do not ask for confirmation'
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s q -l quiet -d 'Print only errors and important warnings'
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
