@@ -67,7 +67,13 @@ fn silent_failure(past: Past) -> Option<Timestamp> {
     let most = past.log.stints.iter().map(attempts).max()?;
     let is_last = |run: &&Attempt| !run.is_success && past.predecessors(run).count() + 1 >= most;
     let is_kept = |run: &&Attempt| past.month.era(run.held.start) == past.month.era(run.held.end);
-    past.log.attempts.iter().filter(is_last).filter(is_kept).find_map(|run| missing_alarm(past, run.time, run.held.end))
+    // A host whose clock is ahead may fail before the scheduled time. The job is overdue only from that time on.
+    past.log
+        .attempts
+        .iter()
+        .filter(is_last)
+        .filter(is_kept)
+        .find_map(|run| missing_alarm(past, run.time, run.held.end.max(run.time)))
 }
 
 /// Returns whether a time has passed during a pause, or during an attempt for an earlier time.
