@@ -70,7 +70,20 @@ impl Gaps {
         });
         let mut gaps = gaps_between_successes(job, &present);
         gaps.extend(passed_over(job, &present));
-        Self(earlier.into_iter().chain([(present, gaps)]).collect())
+        let mut all = Self(earlier.into_iter().chain([(present, gaps)]).collect());
+        // A time that both schedules have may lie in a gap of one schedule, and have its success under the other.
+        for done in successes(job) {
+            all.remove(done.time);
+        }
+        all
+    }
+
+    fn remove(&mut self, time: Timestamp) {
+        for (_, gaps) in &mut self.0 {
+            let split =
+                |gap: &Range<Timestamp>| [gap.start..gap.end.min(time), gap.start.max(time.just_after())..gap.end];
+            *gaps = gaps.iter().flat_map(split).filter(|gap| !gap.is_empty()).collect();
+        }
     }
 
     /// Removes the gaps that have times in a span, if they have more of them than the `counted` ones.
@@ -101,9 +114,30 @@ impl MissedTimes {
     }
 }
 
+/// Returns the numbers of the missed times that runs have counted.
+pub(super) fn counted(job: JobState) -> Option<MissedTimes> {
+    let mut missed = job.starts()?.missed_times.clone()?;
+    if let Some(time) = made_up_time(job).filter(|time| *time < missed.until) {
+        for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(1, time)) {
+            if let Some(count) = missed.get(period).checked_sub(1) {
+                missed.periods.set(period, &count.to_string(), "");
+            }
+        }
+    }
+    Some(missed)
+}
+
+/// Returns a time that was passed over, if the last run has succeeded for it. It is the latest time of a rarer schedule.
+fn made_up_time(job: JobState) -> Option<Timestamp> {
+    let starts = job.starts()?;
+    let time = job.success().filter(|success| success.end.fence == starts.fence)?.occurrence.time;
+    let earlier = earlier_of(job).filter(|earlier| earlier.first <= time && time < starts.time)?;
+    Calendar::of_earlier(earlier)?.first_from(time).filter(|shared| *shared == time)
+}
+
 /// Returns the stored numbers of missed times, with the `open` times before `end`, which a run passes over.
 pub(super) fn count(job: JobState, open: &OpenTimes, end: Timestamp) -> Option<MissedTimes> {
-    let stored = job.starts().and_then(|starts| starts.missed_times.clone());
+    let stored = counted(job);
     if end <= open.first {
         return stored;
     }

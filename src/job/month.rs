@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
-use super::missed::Gaps;
+use super::missed::{self, Gaps};
 use super::{JobState, Missed};
 use crate::model::{Counts, Failure, MissedTimes, Period, Tally, Timestamp, Unit};
 
@@ -14,6 +14,7 @@ use crate::model::{Counts, Failure, MissedTimes, Period, Tally, Timestamp, Unit}
 pub(crate) struct Month<'a> {
     job: JobState<'a>,
     tally: Option<Cow<'a, Tally>>,
+    counted_misses: Option<MissedTimes>,
     missed_since_success: OnceCell<Option<Missed>>,
     missed_in_events: OnceCell<Option<Missed>>,
 }
@@ -23,6 +24,7 @@ impl<'a> Month<'a> {
         Self {
             job,
             tally: job.record.tally(),
+            counted_misses: missed::counted(job),
             missed_since_success: OnceCell::new(),
             missed_in_events: OnceCell::new(),
         }
@@ -30,10 +32,6 @@ impl<'a> Month<'a> {
 
     fn counted(&self, period: Period) -> Counts {
         self.tally.as_ref().map_or(Counts::UNKNOWN, |tally| tally.counts(period))
-    }
-
-    fn counted_misses(&self) -> Option<&MissedTimes> {
-        self.job.starts()?.missed_times.as_ref()
     }
 
     /// Returns the leases that have ended in a period.
@@ -53,10 +51,10 @@ impl<'a> Month<'a> {
     pub(crate) fn missed(&self, period: Period, enough: u64) -> u64 {
         let count = |missed: &Option<Missed>, span| missed.as_ref().map_or(0, |missed| missed.count_in(span, enough));
         let span = period.span();
-        let stored = self.counted_misses();
+        let stored = self.counted_misses.as_ref();
         let mut missed = stored.map_or(0, |stored| stored.get(period));
         let has_changed = self.job.schedule().is_some_and(|schedule| schedule.earlier.is_some());
-        if self.job.first_open().is_some_and(|due| (due < span.end || has_changed) && due <= self.job.now) {
+        if has_changed || self.job.first_open().is_some_and(|due| due < span.end && due <= self.job.now) {
             let start = stored.map_or(span.start, |stored| stored.until.max(span.start));
             let open = self.missed_since_success.get_or_init(|| Missed::new(self.job, Gaps::default()));
             missed = missed.saturating_add(count(open, start..span.end));
@@ -73,7 +71,7 @@ impl<'a> Month<'a> {
         let mut missed = Missed::new(self.job, Gaps::of(self.job))?;
         for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(unit.kept(), self.job.now)) {
             if !self.counted(period).is_partial {
-                missed.limit(period, self.counted_misses());
+                missed.limit(period, self.counted_misses.as_ref());
             }
         }
         Some(missed)

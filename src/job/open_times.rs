@@ -2,6 +2,7 @@
 //!
 //! A run counts the times that it passes over in this list, and the loop, the alarm and all views find the missed times in it.
 
+use std::iter;
 use std::ops::Range;
 
 use super::backlog::Backlog;
@@ -10,15 +11,18 @@ use crate::model::{EarlierSchedule, Occurrence, Starts, Timestamp};
 
 /// The scheduled times from the oldest one without a success on.
 pub(super) struct OpenTimes {
-    /// The oldest time. It may be one of an earlier schedule.
+    /// The oldest time. It is before `due` if a change has ended the alarm for it.
     pub(super) first: Timestamp,
-    /// The calendar of the times after `first`, up to `last_old`.
-    earlier: Option<Calendar>,
-    /// The last time that may be one of an earlier schedule, and the time to which the change has moved it.
+    /// The first time of the backlog, and that of the last attempt. Both may belong to a schedule that the record has lost.
+    due: Timestamp,
+    tried: Option<Timestamp>,
+    /// The earlier schedule, and the span in which the job has missed its times.
+    old: Option<(Calendar, Range<Timestamp>)>,
+    /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one.
     last_old: Timestamp,
     moved_to: Timestamp,
-    /// The time of the last attempt, if it belongs to neither calendar.
-    tried: Option<Timestamp>,
+    /// `moved_to`, if it counts by itself because the job has had an attempt since the change.
+    retried: Option<Timestamp>,
     /// The calendar of the times from `new_since` on.
     calendar: Calendar,
     new_since: Timestamp,
@@ -28,24 +32,28 @@ impl OpenTimes {
     /// Returns the times of a `backlog`, with those that the job has missed under its `earlier` schedule.
     pub(super) fn new(job: JobState, calendar: Calendar, backlog: Backlog, earlier: Option<&EarlierSchedule>) -> Self {
         let Backlog { first: due, from } = backlog;
-        let earlier = earlier.filter(|earlier| earlier.has_open_time(due));
-        let last_old = earlier.map_or_else(|| Occurrence { time: due, next: after(job, due) }, |earlier| earlier.last);
+        let last_old = match earlier {
+            Some(earlier) if earlier.has_open_time(due) => earlier.last,
+            _ => Occurrence { time: due, next: after(job, due) },
+        };
         let mut moved_to = calendar.counts_for(last_old);
         // The old time cannot stand for the new time if only the old time is dismissed.
         if job.is_dismissed(last_old.time) && !job.is_dismissed(moved_to) {
             moved_to = last_old.time;
         }
-        let new_since = moved_to.just_after().max(from);
-        // An attempt that ran during the change may have succeeded since.
-        let after_success = job.success().map(|success| success.occurrence.next).unwrap_or_default();
+        let old = earlier.and_then(|earlier| missed_under(job, earlier));
         Self {
-            first: earlier.map_or(due, |earlier| earlier.first.max(after_success).min(due)),
-            earlier: earlier.and_then(Calendar::of_earlier),
+            first: old.as_ref().map_or(due, |(_, span)| span.start.min(due)),
+            due,
+            tried: job.open_starts().map(|starts| starts.time).filter(|time| *time > moved_to),
+            old,
             last_old: last_old.time,
             moved_to,
-            tried: job.open_starts().map(|starts| starts.time).filter(|time| moved_to < *time && *time < new_since),
+            retried: earlier
+                .filter(|earlier| earlier.until <= moved_to && has_run_since_change(job))
+                .and(Some(moved_to)),
             calendar,
-            new_since,
+            new_since: moved_to.just_after().max(from),
         }
     }
 
@@ -57,23 +65,52 @@ impl OpenTimes {
 
     /// Returns the times in a span, oldest first.
     pub(super) fn times_in(&self, span: Range<Timestamp>) -> impl Iterator<Item = Timestamp> {
-        let old = span.start.max(self.first.just_after())..span.end.min(self.last_old.just_after());
-        let old = self.earlier.iter().flat_map(move |earlier| earlier.times_in(old.clone()));
-        let new = self.calendar.times_in(span.start.max(self.new_since)..span.end);
-        let tried = self.tried.filter(|time| span.contains(time));
-        span.contains(&self.first).then_some(self.first).into_iter().chain(old).chain(tried).chain(new)
+        iter::successors(self.first_in(span.clone()), move |time| self.first_in(time.just_after()..span.end))
     }
 
-    /// Returns the latest time that is not after `now`.
+    fn first_in(&self, span: Range<Timestamp>) -> Option<Timestamp> {
+        let old =
+            self.old.as_ref().and_then(|(calendar, old)| calendar.times_in(span.start.max(old.start)..old.end).next());
+        let new = self.calendar.times_in(span.start.max(self.new_since)..span.end).next();
+        [Some(self.due), self.tried, self.retried, old, new]
+            .into_iter()
+            .flatten()
+            .filter(|time| span.contains(time))
+            .min()
+    }
+
+    /// Returns the latest time that is not after `now`. If the job is not due yet, returns when it will be.
     pub(super) fn latest(&self, now: Timestamp) -> Timestamp {
-        let new = self.calendar.occurrence_at(now).filter(|latest| latest.time >= self.new_since);
-        new.map(|latest| latest.time).or(self.tried).unwrap_or(self.last_old)
+        let old = self.old.as_ref().map(|(_, span)| span.end.just_before());
+        let new = self.calendar.occurrence_at(now).map(|latest| latest.time).filter(|time| *time >= self.new_since);
+        [self.tried, self.retried, old, new]
+            .into_iter()
+            .flatten()
+            .filter(|time| *time <= now)
+            .fold(self.last_old, Timestamp::max)
     }
 
     /// Returns the end of the times that a run for the scheduled `time` passes over. It does not pass over its own old time.
     pub(super) fn end_before(&self, time: Timestamp) -> Timestamp {
         if time <= self.moved_to { time.min(self.last_old) } else { time }
     }
+}
+
+/// Returns an `earlier` schedule with the span of its missed times after the last success, or `None` if it has no such time.
+pub(super) fn missed_under(job: JobState, earlier: &EarlierSchedule) -> Option<(Calendar, Range<Timestamp>)> {
+    let last = earlier.last.time;
+    let success = job.success().map(|success| success.occurrence);
+    if earlier.first > last || success.is_some_and(|run| run.time >= last) || job.is_far_ahead(last) {
+        return None;
+    }
+    let calendar = Calendar::of_earlier(earlier)?;
+    let settled = success.map(|run| calendar.counts_for(run)).unwrap_or_default();
+    let first = calendar.times_in(earlier.first.max(settled.just_after())..last.just_after()).next()?;
+    Some((calendar, first..last.just_after()))
+}
+
+fn has_run_since_change(job: JobState) -> bool {
+    job.last_end().zip(job.schedule()).is_some_and(|(end, schedule)| end.began() >= schedule.at)
 }
 
 /// Returns the time after `due` in the schedule of that time, as far as the starts tell.
@@ -98,7 +135,7 @@ mod tests {
 
     #[test]
     fn new_times_count_from_the_last_of_two_changes_unless_a_wrong_clock_has_dated_it() {
-        for (until, times) in [(14, &[10, 14, 15][..]), (59, &[10, 11, 12, 13, 14, 15])] {
+        for (until, times) in [(14, &[0, 10, 14, 15][..]), (59, &[0, 10, 11, 12, 13, 14, 15])] {
             let earlier = json!({
                 "expression": "*/15 * * * *", "zone": "UTC", "utc_offset": 0, "first": at(0), "until": at(until),
                 "last": { "time": at(0), "next": at(15) },

@@ -5,6 +5,7 @@
 
 use super::backlog::Backlog;
 use super::change::Coverage;
+use super::open_times::missed_under;
 use super::{Calendar, Check, JobState, OnBusy, Timetable};
 use crate::model::{EarlierSchedule, FirstTime, Occurrence, Schedule, Timestamp};
 
@@ -178,15 +179,18 @@ impl<'a> Registration<'a> {
             return stored.earlier.clone();
         }
         // The job has had no success since before another change.
-        if let Some(mut earlier) = stored.earlier.clone().filter(|earlier| earlier.has_open_time(due)) {
+        if let Some(mut earlier) = stored.earlier.clone().filter(|earlier| missed_under(self.job, earlier).is_some()) {
             earlier.until = earlier.until.max(until);
             return Some(earlier);
         }
         let Schedule { expression, zone, utc_offset, .. } = stored.clone();
-        let last = Calendar::of(stored)?.occurrence_at(self.job.now)?;
+        let calendar = Calendar::of(stored)?;
+        let last = calendar.occurrence_at(self.job.now)?;
+        let mut first = self.job.due().unwrap_or(last.next);
         // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
-        let is_excused = |old_due: Timestamp| old_due != due && due >= until;
-        let first = self.job.due().filter(|old_due| !is_excused(*old_due)).unwrap_or(last.next);
+        if first != due && due >= until {
+            first = calendar.first_from(first.max(until))?;
+        }
         Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
     }
 }

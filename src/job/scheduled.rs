@@ -209,7 +209,7 @@ impl<'a> ScheduledRun<'a> {
         let limit = self.timetable.limits.attempts?;
         let starts = self.present_starts()?;
         // A host with a more frequent schedule may have gone on, and replaced the number of the attempts for this time.
-        let is_replaced = starts.passed_over > 0 && !covers(self.occurrence, starts.time, Some(starts));
+        let is_replaced = !covers(self.occurrence, starts.time, Some(starts));
         if is_replaced || self.coverage.starts >= Some(self.occurrence.next) {
             return Some(Cause::LaterAttempt);
         }
@@ -283,7 +283,11 @@ impl<'a> ScheduledRun<'a> {
         let Check { line, memory, .. } = self.check;
         let job = self.check.job();
         let mut start = match self.present_starts() {
-            Some(starts) => Start { starts: starts.clone(), passes_over: None, deadline: None },
+            Some(starts) => Start {
+                starts: Starts { missed_times: missed::counted(job), ..starts.clone() },
+                passes_over: None,
+                deadline: None,
+            },
             None => self.before_first_start(),
         };
         let is_lost = memory.lost_time.is_some() && memory.lost_time == job.due();
@@ -305,8 +309,8 @@ impl<'a> ScheduledRun<'a> {
         let counted = job.open_starts().filter(|starts| starts.time >= open.first);
         let count_from = |start| open.times_in(start..end).take(MAX_PASSED_OVER).count() as u64;
         let newly_missed = count_from(counted.map_or(open.first, |starts| open.end_before(starts.time)));
-        // The user knows of the dismissed times, so the run does not report them.
-        let due = open.first.max(job.dismissed_until().unwrap_or_default().just_after());
+        // The run reports only the times that were due. A user has dismissed the others, or given up their schedule.
+        let due = self.backlog.first.max(job.dismissed_until().unwrap_or_default().just_after());
         let passed_over = match counted {
             Some(starts) if starts.time >= due => {
                 starts.passed_over.saturating_add(newly_missed).min(MAX_PASSED_OVER as u64)

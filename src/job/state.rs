@@ -175,7 +175,7 @@ impl<'a> JobState<'a> {
     }
 
     /// Returns the end of the last scheduled run. Older versions note an expiry only in the events.
-    fn last_end(self) -> Option<&'a Event> {
+    pub(super) fn last_end(self) -> Option<&'a Event> {
         let ends = self.record.events.iter().filter(|event| event.ends_attempt());
         ends.chain(self.record.attempt.as_deref()).max_by_key(|event| event.fence)
     }
