@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use super::finding::{HeadStart, Seen};
+use super::finding::Seen;
+use super::head_start::HeadStart;
 use super::{Calendar, Finding};
 use crate::model::{HostTime, MAX_AHEAD, Occurrence, Timestamp};
 
@@ -66,7 +67,6 @@ impl Agenda {
         // A clock that is set back may open a window again, and must not delay a planned look.
         if now < self.now {
             self.loaded_at = self.loaded_at.min(now);
-            self.head_start = None;
             self.asked_again_at = None;
             self.look_at(now);
         }
@@ -121,6 +121,9 @@ impl Agenda {
     /// Remembers the result of an attempt of this loop. The caller leaves out a job that only this host runs.
     pub(crate) const fn note_result(&mut self, has_succeeded: bool) {
         self.has_failed = !has_succeeded;
+        if has_succeeded {
+            self.head_start = None;
+        }
     }
 
     /// Remembers a finding. It plans the next look only if it is about the latest scheduled time.

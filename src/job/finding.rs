@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::head_start::HeadStart;
 use super::{Cause, Check, Clocks, Decision, Rule, Verdict};
 use crate::model::{Fence, HostTime, Limits, Occurrence, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How long a host that has failed waits for another host to start the job. That host may be gone.
-const TURN: Duration = Duration::from_secs(5);
-
-/// The shortest time between two looks at an attempt of another host. It is well within [`TURN`].
+/// The shortest time between two looks at an attempt of another host. It is well within a [`HeadStart`].
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a look or a run has found out about a scheduled time.
@@ -24,8 +22,6 @@ pub(crate) struct Finding {
     /// This is `None` if the time is settled.
     pub(super) next_look: Option<HostTime>,
     pub(super) store_time: Timestamp,
-    /// How long the host waits if it passes its turn.
-    pub(super) turn: Duration,
     /// What the record should have had, and has lost.
     pub(super) lost: Option<Seen>,
     pub(super) head_start: Option<HeadStart>,
@@ -42,39 +38,9 @@ pub(super) struct Seen {
     pub(super) fence: Fence,
 }
 
-/// The wait of a loop at which the job has failed, before one start.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct HeadStart {
-    /// The scheduled time of that start, and the attempt that it follows.
-    time: Timestamp,
-    attempt: Option<Fence>,
-    pub(super) until: HostTime,
-}
-
-impl HeadStart {
-    pub(super) fn begin(check: Check, finding: Finding) -> Self {
-        let until = check.clocks.host.after(staggered(check, TURN));
-        Self { time: finding.occurrence.time, attempt: finding.attempt, until }
-    }
-
-    /// Returns whether this is the wait for the start that a `finding` allows. All hosts ask anew in each minute.
-    pub(super) fn is_for(self, finding: Finding, now: HostTime) -> bool {
-        self.time == finding.occurrence.time && self.attempt == finding.attempt && now < self.until.next_minute()
-    }
-}
-
 impl Finding {
     const fn new(occurrence: Occurrence, store_time: Timestamp) -> Self {
-        Self {
-            occurrence,
-            attempt: None,
-            next_look: None,
-            store_time,
-            turn: TURN,
-            lost: None,
-            head_start: None,
-            left_out: None,
-        }
+        Self { occurrence, attempt: None, next_look: None, store_time, lost: None, head_start: None, left_out: None }
     }
 
     /// Returns what a `check` has found. Returns `None` if the run has no scheduled time.
@@ -96,9 +62,7 @@ impl Finding {
             _ => Some(interval(check, time, attempt)),
         };
         let next_look = wait.map(|wait| now.after(wait).min(now.next_minute()));
-        // If the attempt of the other host fails too, this host has to ask before the next one may start.
-        let turn = (check.line.retry_after.unwrap_or(MINUTE) * 2 / 3).clamp(SHORTEST_INTERVAL, TURN);
-        Some(Self { attempt, next_look, turn: staggered(check, turn), ..Self::new(occurrence, job.now) })
+        Some(Self { attempt, next_look, ..Self::new(occurrence, job.now) })
     }
 
     /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.
@@ -116,15 +80,13 @@ impl Finding {
         ((self.occurrence.time, self.attempt) < (look.occurrence.time, look.attempt)).then(|| self.failed(now))
     }
 
-    /// Returns the finding of a run that has passed its turn `now`. The head start of its `look` counts as that wait.
-    pub(crate) fn passed(self, look: Option<Self>, now: HostTime) -> Self {
-        let mut next_look = now.after(self.turn);
-        if let Some(head_start) = look.and_then(|look| look.head_start)
-            && head_start.is_for(self, now)
-        {
-            next_look = next_look.min(head_start.until);
-        }
-        Self { next_look: Some(next_look), ..self }
+    /// Returns the finding of a run that has passed its turn in this `check`. It continues the head start of its `look`.
+    pub(crate) fn passed(self, look: Option<Self>, check: Check) -> Self {
+        let begun = look.and_then(|look| look.head_start?.continued(self, check.clocks));
+        let head_start = begun.unwrap_or_else(|| HeadStart::begin(check, self, true));
+        // If the attempt of the other host fails too, this host has to ask before the next one may start.
+        let next_look = head_start.until.min(check.clocks.host.after(interval_during_attempt(check)));
+        Self { head_start: Some(head_start), next_look: Some(next_look), ..self }
     }
 
     /// Returns the finding of a run that has recorded an attempt with this `fence`. It holds unless the attempt fails.
@@ -156,12 +118,4 @@ fn interval(check: Check, time: Timestamp, attempt: Option<Fence>) -> Duration {
 /// The host has to learn of a failure before the next attempt may start, or it could not take its turn.
 pub(super) fn interval_during_attempt(check: Check) -> Duration {
     check.line.retry_after.unwrap_or(MINUTE).max(SHORTEST_INTERVAL)
-}
-
-/// Shortens a `wait` if another host has had the last failure. That host waits, too, and has to ask last.
-fn staggered(check: Check, wait: Duration) -> Duration {
-    match check.job().last_failure() {
-        Some(failure) if failure.info.host != check.line.info.host => wait * 3 / 5,
-        _ => wait,
-    }
 }

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use super::backlog::Backlog;
-use super::finding::{HeadStart, Seen, interval_during_attempt};
+use super::finding::{Seen, interval_during_attempt};
+use super::head_start::HeadStart;
 use super::registration::Registration;
 use super::{
     Agenda, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
@@ -142,13 +143,12 @@ impl Situation<'_> {
 
     /// Gives the other hosts a head start, unless the window is too short for that. This host may be broken.
     fn job_has_failed_here(&self) -> Option<Look> {
-        if !self.agenda.has_failed {
-            return None;
-        }
-        let now = self.check.clocks.host;
-        let head_start = match self.agenda.head_start {
-            Some(begun) if begun.is_for(self.finding, now) => begun,
-            _ => HeadStart::begin(self.check, self.finding),
+        let passes_turn = self.decision.writes.pass.is_some();
+        let head_start = match self.agenda.head_start.and_then(|begun| begun.continued(self.finding, self.check.clocks))
+        {
+            Some(begun) => begun,
+            None if self.agenda.has_failed => HeadStart::begin(self.check, self.finding, passes_turn),
+            None => return None,
         };
         let Occurrence { time, next } = self.finding.occurrence;
         let start = head_start.until.after(TIME_TO_START);
@@ -157,7 +157,7 @@ impl Situation<'_> {
         }
         let finding = Finding { head_start: Some(head_start), ..self.finding };
         // A run that passes its turn starts nothing. So the host waits only once for both reasons.
-        if head_start.until <= now || self.decision.writes.pass.is_some() {
+        if head_start.until <= self.check.clocks.host || passes_turn {
             return Some(self.ask(finding));
         }
         Some(self.wait(Finding { next_look: Some(head_start.until), ..finding }))

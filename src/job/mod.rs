@@ -18,6 +18,7 @@ mod dismissal;
 mod expression;
 mod fault;
 mod finding;
+mod head_start;
 mod look;
 mod lookout;
 mod missed;

@@ -32,10 +32,6 @@ impl HostTime {
         Self(self.0.after(span))
     }
 
-    pub(crate) fn before(self, span: Duration) -> Self {
-        Self(self.0.before(span))
-    }
-
     /// Returns the time since `earlier`, or zero if `earlier` is later.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         self.0.since(earlier.0)

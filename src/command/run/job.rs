@@ -173,8 +173,7 @@ impl Job {
             self.raise(store, mark);
         }
         let passes = pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
-        self.finding =
-            self.finding.map(|finding| if passes { finding.passed(self.look, host_time()) } else { finding });
+        self.finding = self.finding.map(|finding| if passes { finding.passed(self.look, check) } else { finding });
         Ok(match if passes { Verdict::Skipped(Cause::Turn) } else { decision.verdict } {
             Verdict::Due => Checked::Due,
             Verdict::Start(start) => {

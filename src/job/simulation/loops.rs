@@ -357,7 +357,7 @@ impl<'a> Loops<'a> {
             }
             (Ending::Passed, _) => {
                 self.log.kinds.insert("passed turn");
-                finding.map(|finding| finding.passed(look, self.own_time(host)))
+                finding
             }
             // A run whose clock is far ahead ends with an error.
             (_, None) => {

@@ -157,6 +157,7 @@ impl Store {
             Verdict::Skipped(_) | Verdict::WrongClock => (Step::Stop, Ending::Deferred),
         };
         let outcome = Outcome { occurrence: decision.occurrence, finding, result };
+        let passed = finding.filter(|_| decision.writes.pass.is_some()).map(|finding| finding.passed(look, check));
         let marks: Vec<_> = decision.warnings.into_iter().filter_map(|warning| warning.once).collect();
         let writes = decision.writes;
         if let Some(schedule) = &writes.schedule {
@@ -167,7 +168,7 @@ impl Store {
             raise(mark);
         }
         if writes.pass.is_some_and(raise) {
-            return (Step::Stop, Outcome { result: Ending::Passed, ..outcome });
+            return (Step::Stop, Outcome { finding: passed, result: Ending::Passed, ..outcome });
         }
         (step, outcome)
     }
