@@ -52,7 +52,7 @@ fn the_next_time_is_due_as_usual_and_the_dismissed_ones_stay_missed() {
     assert!(night.run("desk", "jobs").stdout.contains(".!!#"));
     let history = night.run("desk", "history k").stdout;
     let row = history.lines().nth(2).expect("it follows the failure");
-    assert!(["dismissed", "@desk", "holiday"].iter().all(|words| row.contains(words)), "{history}");
+    assert!(["dismissed", "desk pid", "holiday"].iter().all(|words| row.contains(words)), "{history}");
 }
 
 #[test]
