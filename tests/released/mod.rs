@@ -13,6 +13,8 @@
 //! - A public struct gets no field, a public enum no variant, and a public trait no required method.
 //! - A type that has to grow gets a private successor, and the released type converts to it in one place. Do not put new
 //!   facts into `unknown`, or give a variant a second meaning, to keep a public type as it is.
+//! - Two types pass through the public trait `Store`, so a successor would double that trait. Each is decoded in one place:
+//!   the stored facts of a request in `src/model/details.rs`, and `StoreError::refused` in `StoreError::rejection`.
 //! - New options and verbs go into `src/cli/`, and the codes of new messages and findings into `src/codes/`. Both are private.
 //! - A new item is private unless a user needs it.
 //!
