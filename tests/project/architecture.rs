@@ -193,7 +193,11 @@ fn the_rules_of_a_job_read_no_clock_and_print_nothing() {
         assert!(imports(&text).iter().all(|import| ["job", "model"].contains(&&**import)), "{path} imports more");
         for effect in ["::now()", ".elapsed()", "log::", "println!", "std::env", "std::fs", "std::io"] {
             let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-            assert!(!code.any(|line| line.contains(effect)), "{path} has '{effect}'");
+            // The path of a backlog is no use of the crate `log`.
+            assert!(
+                !code.any(|line| line.to_lowercase().replace("backlog", "").contains(effect)),
+                "{path} has '{effect}'"
+            );
         }
     }
 }
