@@ -131,8 +131,8 @@ const JOBS: Page = Page {
     about: &[
         "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each \
          of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, skipped, \
-         paused, due, running, new or ok, and the lines are in that order. A job is overdue if dlock overdue lists it. A new \
-         job waits for its first scheduled time.",
+         paused, due, running, dismissed, new or ok, and the lines are in that order. A job is overdue if dlock overdue \
+         lists it. A new job waits for its first scheduled time.",
         "With --json it prints one object with a list 'jobs', whose field names never change. With --html it prints one \
          web page without scripts, which also has the durations, the last failures, and who holds and waits. The page shows \
          hosts, users, programs and notes to each reader.",
