@@ -2,7 +2,7 @@
 
 use super::dice::Dice;
 use super::script::{Script, show};
-use super::times::{MINUTE, SECOND, calendars};
+use super::times::{MINUTE, SECOND, calendars, next_minute};
 use crate::model::Timestamp;
 
 struct Life {
@@ -20,15 +20,17 @@ impl Life {
         self.script.step(step);
     }
 
-    /// Lets the loop work until it has nothing more to do in this minute.
+    /// Lets the loop work into the next minute, beyond any head start.
     fn work(&mut self) {
-        for _ in 0..3 {
+        let now = self.script.store.now;
+        let minute = next_minute(now);
+        for moment in [now, minute, minute.after(SECOND * 5)] {
+            self.script.store.advance(moment);
             if self.script.try_to_start() {
                 let time = self.script.attempt.expect("the job runs").1.time;
                 self.steps.push(format!("starts for {}", show(time)));
                 assert!(time > self.settled_until, "a settled time starts: {:#?}", self.steps);
             }
-            self.script.store.advance(self.script.store.now.after(SECOND * 5));
         }
     }
 
@@ -60,9 +62,11 @@ impl Life {
             }
             _ => self.script.store.advance(next),
         }
-        let was_busy = self.script.attempt.is_some();
         self.work();
-        self.has_trouble |= was_busy && self.script.calendar.next_after(now) <= Some(self.script.store.now);
+        if let Some((_, run, _)) = self.script.attempt {
+            // The attempt has kept a later time out.
+            self.has_trouble |= self.script.calendar.next_after(now.max(run.time)) <= Some(self.script.store.now);
+        }
     }
 }
 

@@ -96,7 +96,9 @@ fn false_alarm(past: Past) -> Option<Timestamp> {
     let fewest_attempts = past.log.stints.iter().map(attempts).min()?;
     let is_false = |alarm: &&Alarm| {
         let age = alarm.at.since(alarm.time);
+        let later = past.log.attempts[alarm.after..].iter().take_while(|run| run.held.start == alarm.at).count();
         let runs = past.attempts_until(alarm.at);
+        let runs = &runs[..runs.len() - later];
         // No attempt follows for a time once a later one has started.
         let is_replaced = alarm.was_listed && runs.last().is_some_and(|run| run.time > alarm.time);
         let is_late = is_replaced || age >= shortest_window.min(past.month.grace);

@@ -43,7 +43,13 @@ impl Watcher {
         let job = JobState::of(&store.record, store.now).with_grace(month.grace);
         let sent = Sent { time: fault.time, at: store.now };
         assert!(Sent::of(job).allows(sent), "the look and the process of an alarm disagree");
-        log.alarms.push(Alarm { at: sent.at, time: sent.time, reason: fault.reason, was_listed: job.is_overdue() });
+        log.alarms.push(Alarm {
+            at: sent.at,
+            time: sent.time,
+            reason: fault.reason,
+            after: log.attempts.len(),
+            was_listed: job.is_overdue(),
+        });
         for mark in sent.marks() {
             store.record.note_job(&store.now, &JobNote::Mark(mark));
         }

@@ -70,6 +70,8 @@ pub(super) struct Alarm {
     pub(super) at: Timestamp,
     pub(super) time: Timestamp,
     pub(super) reason: Reason,
+    /// The number of attempts before it. An attempt may follow in the same moment.
+    pub(super) after: usize,
     /// Whether `dlock overdue` has listed the job at that moment.
     pub(super) was_listed: bool,
 }

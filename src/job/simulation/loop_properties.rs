@@ -194,7 +194,8 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
         let moment = minute.moved(-stint.ahead);
         let span = moment..moment.after(PROMPT);
         let attempts = past.attempts_until(span.end);
-        let last_runs = [attempts.last(), attempts.iter().rfind(|attempt| attempt.is_success)];
+        let last_runs =
+            [attempts.iter().max_by_key(|attempt| attempt.time), attempts.iter().rfind(|attempt| attempt.is_success)];
         if last_runs.into_iter().flatten().any(|attempt| past.counts_for(attempt, times, time))
             || past.has_lost(stint, time, span.end)
         {
@@ -274,16 +275,14 @@ fn early_retry(past: Past) -> Option<Timestamp> {
 
 /// Returns the loops that are up throughout a `span`, and may make the next attempt after a `failure`.
 fn successors<'a>(past: Past<'a>, failure: &Attempt, span: &Range<Timestamp>) -> impl Iterator<Item = &'a Stint> {
-    let count = past.used_attempts(failure);
     let time = failure.time;
-    // A host with a third schedule may try a time for which an earlier success counts in the schedule of a loop.
-    let earlier = past.attempts_until(failure.held.start);
-    let is_done =
-        move |stint| earlier.iter().any(|run| run.is_success && past.counts_for(run, past.times(stint), time));
+    let runs = past.attempts_until(failure.held.start);
     past.loops().filter(move |stint| {
-        count < attempts(stint)
-            && !is_done(stint)
-            && past.may_start(stint, time, span)
+        // Each loop judges by its own schedule which runs count for a time.
+        let mut counted = runs.iter().filter(|run| past.counts_for(run, past.times(stint), time));
+        past.may_start(stint, time, span)
+            && counted.clone().count() < attempts(stint)
+            && counted.all(|run| !run.is_success)
             && !past.has_lost(stint, time, span.end)
             && (stint.loaded_at < time || past.is_stored(stint, time, span.end))
     })
