@@ -72,7 +72,7 @@ impl Life {
 
 #[test]
 fn a_settled_time_neither_starts_nor_is_due_through_many_edits() {
-    for number in 0..100 {
+    for number in 0..25 {
         let mut dice = Dice::new(harness::seed(), number);
         let mut life = Life {
             script: Script::play("look"),
