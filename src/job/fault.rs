@@ -86,7 +86,9 @@ impl<'a> Faults<'a> {
         let running = job.running_attempt().and_then(|holder| {
             let starts = job.open_starts().filter(|starts| starts.fence == holder.fence)?;
             let max_run = starts.max_run_ms.map(Duration::from_millis);
-            Some((starts.time, max_run.map(|max_run| holder.granted_at.after(max_run).after(MARGIN))))
+            // An attempt whose own time is dismissed needs an alarm once it keeps the next time out.
+            let time = if job.is_dismissed(starts.time) { job.due()? } else { starts.time };
+            Some((time, max_run.map(|max_run| holder.granted_at.after(max_run).after(MARGIN))))
         });
         excuses.extend(running.map(|(time, _)| time.just_after()..=job.now));
         Some(Self {
@@ -172,7 +174,7 @@ impl<'a> Faults<'a> {
             // Only the last start has its number in the record. It also tells whether the job was overdue before.
             (Some(true), Some(end)) if end.at < since => (fault.since, fault.reason) = (end.at, Reason::Attempts),
             (Some(false), _) if self.running.is_some() => {
-                fault.since = since.max(self.due.after(self.grace).just_after())
+                fault.since = since.max(self.due.after(self.grace).just_after());
             }
             _ => {}
         }

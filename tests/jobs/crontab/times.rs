@@ -287,3 +287,16 @@ fn a_dismissed_time_gets_no_retry_and_no_alarm() {
     assert_eq!(starts(&store), ["k 03:00 1", "k 09:00 1"]);
     assert!(!running.stop().contains("'k' has missed") && !store.path("alarms").exists());
 }
+
+#[test]
+fn a_dismissed_run_that_hangs_gets_an_alarm_for_the_next_time() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("DLOCK_ALARM=cat\n# dlock: k\n0 3,9 * * * {HOLD}\nDLOCK_ALARM=\n"));
+    let running = hosts.start("web1");
+    hosts.set("03:00");
+    running.await_output("ready");
+    hosts.run(&["dismiss", "k", "--yes"]).says(0, &["still runs"]);
+    hosts.set("10:05");
+    running.await_output("'k' has no success for 2025-03-01T09:00:00+00:00, and its attempt still runs");
+}
