@@ -131,8 +131,15 @@ pub(super) fn counted(job: JobState) -> Option<MissedTimes> {
 fn made_up_time(job: JobState) -> Option<Timestamp> {
     let starts = job.starts()?;
     let time = job.success().filter(|success| success.end.fence == starts.fence)?.occurrence.time;
-    let earlier = earlier_of(job).filter(|earlier| earlier.first <= time && time < starts.time)?;
-    Calendar::of_earlier(earlier)?.first_from(time).filter(|shared| *shared == time)
+    if time >= starts.time || starts.passed_over == 0 {
+        return None;
+    }
+    // The times that were passed over are those of the earlier schedule, unless that has missed none.
+    let earlier = earlier_of(job)?;
+    if earlier.first >= starts.time {
+        return Some(time);
+    }
+    Calendar::of_earlier(earlier)?.first_from(time.max(earlier.first)).filter(|shared| *shared == time)
 }
 
 /// Returns the stored numbers of missed times, with the `open` times before `end`, which a run passes over.
