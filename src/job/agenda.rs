@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::finding::Seen;
 use super::head_start::HeadStart;
-use super::{Calendar, Finding};
+use super::{Calendar, Finding, Timetable};
 use crate::model::{HostTime, MAX_AHEAD, Occurrence, Timestamp};
 
 /// The time after a look or a run that has got no answer.
@@ -127,7 +127,7 @@ impl Agenda {
     }
 
     /// Remembers a finding. It plans the next look only if it is about the latest scheduled time.
-    pub(crate) fn learn(&mut self, finding: Finding, calendar: &Calendar, now: HostTime) {
+    pub(crate) fn learn(&mut self, finding: Finding, Timetable { calendar, limits }: &Timetable, now: HostTime) {
         let time = finding.occurrence.time;
         self.next_look(calendar, now);
         self.forget_future(finding.store_time);
@@ -144,8 +144,8 @@ impl Agenda {
         if self.latest.is_some_and(|latest| latest.time == time) {
             self.next_look = finding.next_look;
         }
-        // A run that began before an edit may have stored the old schedule again, or its old next time.
-        if !calendar.has(finding.occurrence) {
+        // A run that began before an edit may have stored the old schedule again, or have given up by the old limits.
+        if !calendar.has(finding.occurrence) || finding.settled_by.is_some_and(|old| old != *limits) {
             self.next_look.get_or_insert(now);
         }
     }

@@ -21,6 +21,8 @@ pub(crate) struct Finding {
     pub(super) attempt: Option<Fence>,
     /// This is `None` if the time is settled.
     pub(super) next_look: Option<HostTime>,
+    /// The limits of the line, if they have settled the time.
+    pub(super) settled_by: Option<Limits>,
     pub(super) store_time: Timestamp,
     /// What the record should have had, and has lost.
     pub(super) lost: Option<Seen>,
@@ -40,7 +42,16 @@ pub(super) struct Seen {
 
 impl Finding {
     const fn new(occurrence: Occurrence, store_time: Timestamp) -> Self {
-        Self { occurrence, attempt: None, next_look: None, store_time, lost: None, head_start: None, left_out: None }
+        Self {
+            occurrence,
+            attempt: None,
+            next_look: None,
+            settled_by: None,
+            store_time,
+            lost: None,
+            head_start: None,
+            left_out: None,
+        }
     }
 
     /// Returns what a `check` has found. Returns `None` if the run has no scheduled time.
@@ -62,7 +73,8 @@ impl Finding {
             _ => Some(interval(check, time, attempt)),
         };
         let next_look = wait.map(|wait| now.after(wait).min(now.next_minute()));
-        Some(Self { attempt, next_look, ..Self::new(occurrence, job.now) })
+        let settled_by = (is_over && success.is_none()).then_some(limits);
+        Some(Self { attempt, next_look, settled_by, ..Self::new(occurrence, job.now) })
     }
 
     /// Returns the finding of a host whose clock is far ahead. Its runs report that until the window closes.

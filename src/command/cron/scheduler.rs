@@ -262,7 +262,7 @@ impl Scheduler<'_> {
 
     fn learn(&mut self, key: &Key, finding: Finding) {
         if let Some(state) = self.states.get_mut(key) {
-            state.agenda.learn(finding, &self.jobs.all[state.index].timetable().calendar, host_time());
+            state.agenda.learn(finding, self.jobs.all[state.index].timetable(), host_time());
         }
     }
 

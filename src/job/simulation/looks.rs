@@ -118,3 +118,12 @@ fn a_job_asks_again_when_its_run_ends_unless_it_is_half_way_to_its_next_time() {
         assert_eq!(planned.map(|moment| show(moment.reading())).as_deref(), Some(next_look));
     }
 }
+
+#[test]
+fn a_run_that_gives_up_by_the_limits_before_an_edit_settles_nothing() {
+    let mut script = Script::play("01T03:00; start; fail");
+    let late_news = script.look().finding;
+    script.step("attempts 2");
+    script.learn(late_news);
+    assert!(script.agenda.is_about_to_look(script.now()));
+}

@@ -12,7 +12,7 @@ use super::loop_journal::{Attempt, Log, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{MINUTE, SECOND, next_minute};
-use crate::job::{Agenda, Finding, JobState, Line};
+use crate::job::{Agenda, Finding, JobState, Line, Timetable};
 use crate::model::{Fence, HostTime, JobNote, LeaseId, Occurrence, Record, Timestamp};
 
 /// How long a lease outlasts its last heartbeat.
@@ -135,6 +135,11 @@ impl<'a> Loops<'a> {
 
     fn is_down(&self) -> bool {
         self.month.is_down(&(self.store.now..self.store.now))
+    }
+
+    fn timetable(&self, host: usize) -> Timetable {
+        let Host { schedule, limits, .. } = self.hosts[host];
+        Timetable { calendar: self.month.schedules[schedule].calendar.clone(), limits: self.month.limits[limits] }
     }
 
     fn own_time(&self, host: usize) -> HostTime {
@@ -308,7 +313,7 @@ impl<'a> Loops<'a> {
     }
 
     fn look(&mut self, stint: usize, agenda: &mut Agenda) {
-        let Stint { host, ahead, schedule, .. } = self.log.stints[stint];
+        let Stint { host, ahead, .. } = self.log.stints[stint];
         let now = self.own_time(host);
         agenda.postpone(now);
         if self.is_down() {
@@ -318,7 +323,7 @@ impl<'a> Loops<'a> {
         }
         self.log.note_contact(self.month, &self.store, stint, now.reading(), true);
         let look = agenda.look(&self.lines[stint], &self.store.record, self.store.clocks(ahead)).expect("it has times");
-        agenda.learn(look.finding, &self.month.schedules[schedule].calendar, now);
+        agenda.learn(look.finding, &self.timetable(host), now);
         if let Some(schedule) = &look.schedule {
             self.store.record.set_schedule(schedule);
         }
@@ -408,10 +413,10 @@ impl<'a> Loops<'a> {
     fn report(&mut self, stint: usize, finding: Option<Finding>) {
         let host = self.log.stints[stint].host;
         let now = self.own_time(host);
-        let calendar = &self.month.schedules[self.hosts[host].schedule].calendar;
+        let timetable = self.timetable(host);
         let Some(agenda) = self.agenda(stint) else { return };
         if let Some(finding) = finding {
-            agenda.learn(finding, calendar, now);
+            agenda.learn(finding, &timetable, now);
         }
         self.plan_wake(host, now);
     }

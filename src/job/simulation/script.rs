@@ -2,7 +2,7 @@
 
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{self, DAY};
-use crate::job::{Agenda, Calendar, Finding, JobState, Line, Look};
+use crate::job::{Agenda, Calendar, Finding, JobState, Line, Look, Timetable};
 use crate::model::{HostTime, JobNote, LeaseId, Limits, Occurrence, OwnerInfo, Record, Timestamp};
 
 /// One loop, and the record of its job.
@@ -87,13 +87,17 @@ impl Script {
         Line { retry_after: Some(times::MINUTE), ..run::line(host.into(), &self.calendar, self.limits) }
     }
 
+    pub(super) fn learn(&mut self, finding: Finding) {
+        self.agenda.learn(finding, &Timetable { calendar: self.calendar.clone(), limits: self.limits }, self.now());
+    }
+
     /// Lets the loop look at the record, and store its schedule.
     pub(super) fn look(&mut self) -> Look {
         let look = self
             .agenda
             .look(&self.line("own"), &self.store.record, self.store.clocks(self.ahead))
             .expect("it has times");
-        self.agenda.learn(look.finding, &self.calendar, self.now());
+        self.learn(look.finding);
         if let Some(schedule) = &look.schedule {
             self.store.record.set_schedule(schedule);
         }
@@ -110,7 +114,7 @@ impl Script {
             self.store.run(&self.line("own"), self.ahead, DAY * 999, Some(look.finding));
         let Ending::Started { lease, fence, .. } = result else { return false };
         let finding = finding.expect("the clock is right").started(fence);
-        self.agenda.learn(finding, &self.calendar, self.now());
+        self.learn(finding);
         self.attempt = occurrence.map(|occurrence| (lease, occurrence, finding));
         true
     }
@@ -119,7 +123,7 @@ impl Script {
         let now = self.now();
         let (lease, occurrence, finding) = self.attempt.take().expect("the job runs");
         self.store.record.release(&self.store.now, lease, Some(run::exit(code, occurrence)));
-        self.agenda.learn(if code == 0 { finding } else { finding.failed(now) }, &self.calendar, now);
+        self.learn(if code == 0 { finding } else { finding.failed(now) });
         self.agenda.note_result(code == 0);
         self.agenda.ask_again(&self.calendar, now);
     }
