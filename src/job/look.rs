@@ -9,9 +9,9 @@ use super::finding::{Seen, interval_during_attempt};
 use super::head_start::HeadStart;
 use super::registration::Registration;
 use super::{
-    Agenda, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
+    Agenda, Attempt, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
 };
-use crate::model::{Mark, Occurrence, Record, Schedule, Timestamp};
+use crate::model::{Mark, Occurrence, Record, Schedule, SkipReason, Timestamp};
 
 /// How much of the window a head start leaves for a look, the random delay and the run.
 const TIME_TO_START: Duration = Duration::from_secs(4);
@@ -147,7 +147,9 @@ impl Situation<'_> {
         let head_start = match self.agenda.head_start.and_then(|begun| begun.continued(self.finding, self.check.clocks))
         {
             Some(begun) => begun,
-            None if self.agenda.has_failed => HeadStart::begin(self.check, self.finding, passes_turn),
+            None if self.agenda.has_failed && !self.has_lost_time_to_other_job() => {
+                HeadStart::begin(self.check, self.finding, passes_turn)
+            }
             None => return None,
         };
         let Occurrence { time, next } = self.finding.occurrence;
@@ -189,6 +191,13 @@ impl<'a> Situation<'a> {
             return false;
         }
         starts.time == self.time || schedule.earlier.as_ref().is_none_or(|earlier| earlier.until <= self.time)
+    }
+
+    /// Returns whether another job has kept the last time out. With a head start, that job would always get the key first.
+    fn has_lost_time_to_other_job(&self) -> bool {
+        let Some(Attempt::Refused(run)) = self.job.last_attempt() else { return false };
+        let is_by_other_job = run.is_at_further_key() || run.by.as_ref().is_some_and(|by| !by.details().is_scheduled);
+        run.skip_reason() == SkipReason::Held && is_by_other_job && run.at < self.time
     }
 
     /// Returns a look that starts a run. That run makes the writes.

@@ -35,6 +35,7 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; 02T03:00; look; other asks; 02T03:00:10; fail", "looks at 02T03:01; due 01T03:00"),
     ("01T03:00; start; 02T03:00; look; 02T03:00:10; fail", "looks at 02T03:00:15; due 01T03:00"),
     // job_has_failed_here
+    ("01T03:00; start; fail; 02T03:09; refused; 03T03:00", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00", "looks at 02T03:00:05; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:00:05", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:01", "looks at 02T03:01:05; due 01T03:00"),

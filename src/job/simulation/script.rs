@@ -3,7 +3,7 @@
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{self, DAY};
 use crate::job::{Agenda, Calendar, Finding, JobState, Line, Look, Timetable};
-use crate::model::{HostTime, JobNote, LeaseId, Limits, Occurrence, OwnerInfo, Record, Timestamp};
+use crate::model::{HostTime, JobNote, LeaseId, Limits, Occurrence, OwnerInfo, Record, RefusedRun, Timestamp};
 
 /// One loop, and the record of its job.
 pub(super) struct Script {
@@ -65,6 +65,10 @@ impl Script {
             ("attempts", count) => self.limits = Limits { attempts: count.parse().ok(), start_within_ms: None },
             ("clock", time) => self.ahead = at(time).micros().cast_signed() - self.store.now.micros().cast_signed(),
             ("other", "asks") => drop(self.store.run(&self.line("other"), 0, DAY, None)),
+            ("refused", _) => {
+                let run = RefusedRun::new("held", &self.line("own").info, Some(&OwnerInfo::default()));
+                self.store.record.note_refusal(&self.store.now, &run);
+            }
             ("lose", _) => self.store.record = Record::new(self.store.record.key.clone()),
             ("dismiss", _) => {
                 if let Some(dismissed) = self.job().dismiss(&OwnerInfo::default()) {
