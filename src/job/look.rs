@@ -21,6 +21,8 @@ pub(crate) struct Look {
     pub(crate) finding: Finding,
     /// Whether to start a run. The caller makes the writes of the look first.
     pub(crate) asks: bool,
+    /// Whether that run comes only because the last run has ended. The caller drops it if other jobs wait for its keys.
+    pub(crate) is_early: bool,
     pub(crate) schedule: Option<Schedule>,
     /// The mark by which the host asks for its turn, or dates the death of a holder.
     pub(crate) mark: Option<Mark>,
@@ -202,7 +204,12 @@ impl<'a> Situation<'a> {
 
     /// Returns a look that starts a run. That run makes the writes.
     fn ask(&self, finding: Finding) -> Look {
-        Look { asks: true, ..self.store(None, finding, self.missed_time()) }
+        let has_just_ended = self.agenda.asked_again_at.is_some_and(|at| self.check.clocks.host < at.next_minute());
+        Look {
+            asks: true,
+            is_early: has_just_ended && finding.attempt.is_none(),
+            ..self.store(None, finding, self.missed_time())
+        }
     }
 
     /// Returns a look that makes the writes of a skipped run.
@@ -220,6 +227,6 @@ impl<'a> Situation<'a> {
             notices.push(Notice::Moved(moved));
         }
         let schedule = schedule.filter(|schedule| self.registration.is_news(schedule));
-        Look { finding, asks: false, schedule, mark: None, notices, next_run: self.next_run() }
+        Look { finding, asks: false, is_early: false, schedule, mark: None, notices, next_run: self.next_run() }
     }
 }

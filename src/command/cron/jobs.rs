@@ -295,6 +295,11 @@ impl Job {
         self.options.arguments(&self.key, &self.command, purpose)
     }
 
+    /// Returns its own key, and those of `--also`.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        self.also.iter().chain([&self.key]).cloned().collect()
+    }
+
     /// Returns whether the job needs a key of another job.
     pub(super) fn competes_with(&self, other: &Self) -> bool {
         let has_key = |key: &Key| *key == other.key || other.also.contains(key);

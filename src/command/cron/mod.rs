@@ -10,6 +10,7 @@ mod alarm_process;
 mod alarm_text;
 mod alarms;
 mod by_hand;
+mod competitors;
 mod dry_run;
 mod ending;
 mod file;

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::alarms::{Report, Subject};
 use super::job_process::check_store;
-use super::jobs::Job;
+use super::jobs::{Job, Jobs};
 use super::outage::{Trouble, about_record};
-use super::{alarm_text, fork, look_log};
+use super::{alarm_text, competitors, fork, look_log};
 use crate::clock::{BootInstant, jitter};
 use crate::command::{open, retry};
 use crate::config::settings::Settings;
@@ -87,11 +87,11 @@ pub(super) enum Answer {
 
 impl Probe {
     /// Forks a probe.
-    pub(super) fn start(settings: &Settings, questions: &[Question], situation: Situation) -> io::Result<Self> {
+    pub(super) fn start(jobs: &Jobs, questions: &[Question], situation: Situation) -> io::Result<Self> {
         let child = fork::start(c"lock-probe", |send| {
             // This only changes when the process ends without its loop.
             let _ = prctl::set_pdeathsig(Signal::SIGKILL);
-            if let Err(error) = look(settings, questions, situation, send) {
+            if let Err(error) = look(jobs, questions, situation, send) {
                 send(Answer::Aborted(Trouble::of(&error).of_probe()));
             }
         })?;
@@ -124,12 +124,8 @@ pub(super) fn open_again(settings: &Settings) -> Result<Arc<dyn Store>, ExitErro
 }
 
 /// Answers the questions. Jobs that need no write come first, so that they start in time.
-fn look(
-    settings: &Settings,
-    questions: &[Question],
-    situation: Situation,
-    send: &dyn Fn(Answer),
-) -> Result<(), ExitError> {
+fn look(jobs: &Jobs, questions: &[Question], situation: Situation, send: &dyn Fn(Answer)) -> Result<(), ExitError> {
+    let settings = &jobs.settings;
     let level = log::max_level();
     if !situation.is_first {
         log::set_max_level(log::LevelFilter::Error);
@@ -158,7 +154,11 @@ fn look(
                     continue;
                 }
             };
-            let look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
+            let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
+            if let Some(look) = look.as_mut().filter(|look| look.is_early) {
+                // After an error, the run of the next minute reports it.
+                look.asks = matches!(competitors::are_waiting(store, job, jobs), Ok(false));
+            }
             let stored = record.schedule.clone();
             let report = report(question, record, look.as_ref(), clocks).map(Box::new);
             match look {

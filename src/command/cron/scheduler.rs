@@ -183,7 +183,7 @@ impl Scheduler<'_> {
                 was_refused: self.login.has_begun(),
             };
             self.is_connected = false;
-            match Probe::start(&self.jobs.settings, &questions, situation) {
+            match Probe::start(&self.jobs, &questions, situation) {
                 Ok(probe) => self.probe = Some(probe),
                 Err(error) => self.fail_probe(&Trouble::of(&ExitError::os("cannot start a process", &error))),
             }

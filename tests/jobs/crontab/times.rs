@@ -252,6 +252,23 @@ fn a_slow_job_asks_again_at_its_end_after_the_jobs_that_wait_for_its_keys() {
     assert!(!running.log().contains("T03:11"), "{}", running.log());
 }
 
+#[test]
+fn a_slow_job_waits_for_the_next_minute_if_another_crontab_wants_its_key() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    hosts.write(&format!("# dlock: k --also db\n*/10 * * * * {HOLD}\n"));
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_output("ready");
+    hosts.pass("03:10", &[&running]);
+    wait_for("the refusal", || hosts.run(&["history", "k"]).stdout.contains("skipped"));
+    hosts.run(&["run", "--cron", "night", "--also", "db", "--", "false"]).is(0, "", "");
+    hosts.set("03:10:55");
+    fs::remove_file(store.path("hold")).expect("it is there");
+    running.await_log("'k' has started for 2025-03-01T03:10");
+    assert!(!hosts.run(&["jobs", "k", "--json"]).stdout.contains("\"started\": \"2025-03-01T03:10"));
+}
+
 #[test(calm)]
 fn a_loop_at_which_a_job_has_failed_starts_it_later_unless_the_job_is_its_own() {
     let store = Store::new();
