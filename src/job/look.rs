@@ -99,7 +99,9 @@ impl Situation<'_> {
             return None;
         }
         let finding = Finding { next_look: Some(self.check.clocks.host), ..self.finding };
-        Some(self.store(self.registration.of_added_line(loaded_at.reading()), finding, self.time_before_edit()))
+        let schedule = self.registration.of_added_line(loaded_at.reading())?;
+        let notice = self.times_without_line(&schedule);
+        Some(self.store(Some(schedule), finding, notice))
     }
 
     /// Gives up a time from before the loop had the line, unless the record shows that the job was due then.

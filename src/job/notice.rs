@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::look::Situation;
 use super::open_times::OpenTimes;
 use super::{Cause, Verdict};
-use crate::model::Timestamp;
+use crate::model::{Schedule, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -18,6 +18,11 @@ pub(crate) enum Notice {
     Missed(Timestamp),
     /// The time had passed when the line was changed or added.
     BeforeEdit(Timestamp),
+    /// The same for all times from `first` to `last`.
+    WithoutLine {
+        first: Timestamp,
+        last: Timestamp,
+    },
     Moved(Move),
 }
 
@@ -67,6 +72,14 @@ impl Situation<'_> {
             return None;
         }
         Some(Notice::BeforeEdit(time))
+    }
+
+    /// Returns the notice for the times that the `schedule` of an added line drops.
+    pub(super) fn times_without_line(&self, schedule: &Schedule) -> Option<Notice> {
+        let Notice::BeforeEdit(last) = self.time_before_edit()? else { return None };
+        let start = self.job.due()?.max(self.decision.coverage.latest().unwrap_or_default().just_after());
+        let first = self.timetable.calendar.times_in(start..last.just_after()).find(|time| *time != schedule.due)?;
+        Some(if first == last { Notice::BeforeEdit(last) } else { Notice::WithoutLine { first, last } })
     }
 
     /// Returns the notice for a time that was due, and can no longer get its first attempt.

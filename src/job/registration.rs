@@ -6,7 +6,7 @@
 use super::backlog::Backlog;
 use super::change::Coverage;
 use super::open_times::missed_under;
-use super::{Calendar, Check, JobState, OnBusy, Timetable};
+use super::{Calendar, Check, JobState, OnBusy, Sent, Timetable};
 use crate::model::{EarlierSchedule, FirstTime, Occurrence, Schedule, Timestamp};
 
 /// A line beside the record of its job.
@@ -57,12 +57,10 @@ impl<'a> Registration<'a> {
         Some(self.schedule(claim, self.continued_from(claim.first)))
     }
 
-    /// Returns the schedule of a line that a reload has added at this moment. Only an open attempt keeps the job due.
+    /// Returns the schedule of a line that a reload has added at this moment.
     pub(super) fn of_added_line(self, added_at: Timestamp) -> Option<Schedule> {
         let mut claim = self.claim_after(added_at)?;
-        let is_tried = self.job.due_starts().is_some_and(|starts| Some(starts.time) >= self.job.due());
-        let is_open = is_tried || self.job.running_attempt().is_some();
-        claim.known_due = if is_open { claim.known_due.and(self.job.due()) } else { None };
+        claim.known_due = claim.known_due.and(self.job.due()).filter(|due| self.was_wanted_at(*due));
         Some(self.schedule(claim, claim.first.max(self.first_after(self.coverage.latest()))))
     }
 
@@ -74,6 +72,12 @@ impl<'a> Registration<'a> {
             || stored.is_by_hand() != schedule.is_by_hand()
             || self.job.is_far_ahead(stored.at)
             || self.job.backlog() != Some(Backlog::of_new(schedule))
+    }
+
+    /// Returns whether a host still had the line when the job was `due`: it has made an attempt, or sent an alarm.
+    fn was_wanted_at(self, due: Timestamp) -> bool {
+        let is_tried = self.job.open_starts().is_some_and(|starts| starts.time >= due);
+        is_tried || self.job.running_attempt().is_some() || Sent::of(self.job).time >= due
     }
 
     fn claim_after(self, present: Timestamp) -> Option<Claim> {

@@ -44,6 +44,15 @@ pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
                 calendar.format(time)
             ),
             Notice::BeforeEdit(time) => leave_out(time, "which had passed when its line was loaded"),
+            Notice::WithoutLine { first, last } => {
+                leave_out(
+                    first,
+                    &format!(
+                        "and all times up to {}, which had passed when its line was loaded",
+                        calendar.format(last)
+                    ),
+                );
+            }
             Notice::Moved(run) => {
                 leave_out(run.to, &format!("because its run for {} counts for that time", calendar.format(run.from)));
             }

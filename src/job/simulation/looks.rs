@@ -13,11 +13,12 @@ const CASES: &[(&str, &str)] = &[
     ("attempts 3; 01T03:00; start; fail; 01T03:05; lose", "settled; lost 01T03:00; due 02T03:00"),
     ("attempts 3; 01T03:00; start; fail; 01T03:05; lose; look", "settled; due 02T03:00"),
     // line_was_added
-    ("attempts 3; 04T12:00; add", "looks at 04T12:00; before the edit 04T03:00; due 05T03:00"),
+    ("attempts 3; 04T12:00; add", "looks at 04T12:00; no line from 01T03:00 to 04T03:00; due 05T03:00"),
     ("attempts 3; 04T12:00; add; look; restart", "settled; due 05T03:00"),
     ("attempts 3; 01T03:00; start; fail; 01T12:00; add; look", "asks; due 01T03:00"),
     ("attempts 3; 01T03:00; start; fail; 04T12:00; add; look", "settled; due 01T03:00"),
     ("attempts 3; 01T03:00; start; fail; dismiss; 04T12:00; add; look", "settled; due 05T03:00"),
+    ("01T12:00; alarm 01T03:00; add", "looks at 01T12:00; due 01T03:00"),
     // time_is_older_than_line
     ("01T03:05; lose; restart", "settled; due 02T03:00"),
     ("01T03:00; start; succeed; 01T09:05; edit 0 3,9 * * *", "settled; before the edit 01T09:00; due 02T03:00"),
@@ -71,6 +72,7 @@ fn look_after(steps: &str) -> String {
         Notice::Lost(time) => format!("lost {}", show(time)),
         Notice::Missed(time) => format!("missed {}", show(time)),
         Notice::BeforeEdit(time) => format!("before the edit {}", show(time)),
+        Notice::WithoutLine { first, last } => format!("no line from {} to {}", show(first), show(last)),
         Notice::Moved(run) => format!("{} counts for {}", show(run.from), show(run.to)),
     }));
     words.extend(script.job().due().map(|due| format!("due {}", show(due))));

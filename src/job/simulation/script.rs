@@ -3,7 +3,9 @@
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{self, DAY};
 use crate::job::{Agenda, Calendar, Finding, JobState, Line, Look, Timetable};
-use crate::model::{HostTime, JobNote, LeaseId, Limits, Occurrence, OwnerInfo, Record, RefusedRun, Timestamp};
+use crate::model::{
+    HostTime, JobNote, LeaseId, Limits, MarkName, Occurrence, OwnerInfo, Record, RefusedRun, Timestamp,
+};
 
 /// One loop, and the record of its job.
 pub(super) struct Script {
@@ -69,6 +71,7 @@ impl Script {
                 let run = RefusedRun::new("held", &self.line("own").info, Some(&OwnerInfo::default()));
                 self.store.record.note_refusal(&self.store.now, &run);
             }
+            ("alarm", time) => assert!(self.store.record.raise(&MarkName::AlarmFor.at(at(time).micros()))),
             ("lose", _) => self.store.record = Record::new(self.store.record.key.clone()),
             ("dismiss", _) => {
                 if let Some(dismissed) = self.job().dismiss(&OwnerInfo::default()) {
