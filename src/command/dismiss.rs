@@ -99,7 +99,11 @@ impl Candidate {
             Some(due) => format!("has had no success since it was due at {}", messages::local_time(due)),
             None => "has had no success in its last attempt".into(),
         };
-        let next = job.next_time().map(|next| format!("; it is due again at {}", messages::local_time(next)));
+        let mut afterwards = job.record.clone();
+        afterwards.note_job(&job.now, &note);
+        let next = JobState::of(&afterwards, job.now)
+            .due()
+            .map(|next| format!("; it is due again at {}", messages::local_time(next)));
         Some(Self {
             note,
             trouble: state + &failure.unwrap_or_default(),

@@ -62,12 +62,15 @@ impl<'a> JobState<'a> {
         self.record.holders.iter().find(|holder| !holder.is_cooling() && holder.info.is_of_run())
     }
 
-    /// Returns the first scheduled time that is still to come and gets a run of its own.
+    /// Returns the first scheduled time that is still to come and may get a start.
     pub(crate) fn next_time(self) -> Option<Timestamp> {
-        let from = self.backlog().map(|backlog| backlog.from).unwrap_or_default();
+        // A retry may come at a moved time, before the schedule counts.
+        let schedule = self.schedule()?;
+        let may_retry = self.due_starts().is_some_and(|starts| !schedule.limits.are_used_up(starts.count));
+        let from = self.backlog().filter(|_| !may_retry).map(|backlog| backlog.from).unwrap_or_default();
         match self.due() {
             Some(due) if due > self.now => Some(due),
-            _ => Calendar::of(self.schedule()?)?.first_from(self.now.just_after().max(from)),
+            _ => Calendar::of(schedule)?.first_from(self.now.just_after().max(from)),
         }
     }
 }

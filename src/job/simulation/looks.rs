@@ -130,3 +130,11 @@ fn a_run_that_gives_up_by_the_limits_before_an_edit_settles_nothing() {
     script.learn(late_news);
     assert!(script.agenda.is_about_to_look(script.now()));
 }
+
+#[test]
+fn the_views_and_the_log_name_the_same_next_run_after_a_move() {
+    for (steps, next) in [("attempts 1", "02T04:00"), ("attempts 2", "01T04:00"), ("attempts 2; dismiss", "02T04:00")] {
+        let mut script = Script::play(&format!("01T03:00; start; fail; {steps}; edit 0 4 * * *"));
+        assert_eq!([script.look().next_run, script.job().next_time()], [Some(at(next)); 2], "{steps}");
+    }
+}
