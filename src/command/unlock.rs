@@ -59,7 +59,9 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
         log_warn!(OtherLease, "{}, by another lease", messages::taken(&key, &holders, 0, store.now()));
         return Ok(Code::Busy.into());
     }
-    warn_of_next_attempt(JobState::of(&record, store.now()), &selected);
+    for holder in &selected {
+        warn_of_next_start(holder, &record, &*store);
+    }
     if !unlock.yes {
         for hold in &selected {
             let taken = messages::taken(&key, &[(*hold).clone()], 0, store.now());
@@ -107,12 +109,18 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     Ok(Code::Busy.into())
 }
 
-/// Warns if one of the `selected` holders is a job that will start again.
-fn warn_of_next_attempt(job: JobState, selected: &[&Holder]) {
-    let Some(attempt) = job.running_attempt() else { return };
-    if selected.contains(&attempt) && job.may_start_again() {
-        let key = &job.record.key;
-        log_warn!(StartsAgain, "'{key}' has attempts left, so it will start again; 'dlock dismiss' prevents that");
+/// Warns if a `holder` in this `record` is a job that will start again. The key may be one of its `--also`.
+fn warn_of_next_start(holder: &Holder, record: &Record, store: &dyn Store) {
+    // A record that cannot be read costs only the warning, and must not keep a user from stopping a job.
+    let of_job = holder.info.details().job_of.and_then(|key| store.inspect(&key).ok()?);
+    let job = JobState::of(of_job.as_ref().unwrap_or(record), store.now());
+    let is_attempt = job.running_attempt().is_some_and(|attempt| attempt.info.is_same_process(&holder.info));
+    if is_attempt && job.may_start_again() {
+        log_warn!(
+            StartsAgain,
+            "'{}' stays due, so it will start again as far as its attempts and its window allow; 'dlock dismiss' prevents that",
+            job.record.key
+        );
     }
 }
 

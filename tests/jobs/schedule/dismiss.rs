@@ -89,9 +89,12 @@ fn a_terminal_is_asked_and_a_time_that_passes_meanwhile_stays_due() {
 
 #[test(quick(file, redis))]
 fn unlock_tells_of_a_further_attempt_and_dismiss_stops_no_run(store: &Store) {
-    let hold = |key| store.holding(key, &[&yearly(), "--attempts", "2"], "echo ready; cat");
-    let _first = hold("k");
-    store.run(&["unlock", "k", "--yes"]).says(0, &["it will start again", "'dlock dismiss'"]);
+    let hold = |key| store.holding(key, &[&yearly(), "--attempts", "3", "--also", "db"], "echo ready; cat");
+    for key in ["k", "db"] {
+        let attempt = hold("k");
+        store.run(&["unlock", key, "--yes"]).says(0, &["'k' stays due, so it will start again", "'dlock dismiss'"]);
+        assert_eq!(attempt.finish().status.code(), Some(76));
+    }
     let _last = hold("k");
     store.run(&["unlock", "k", "--yes"]).is(0, "", "");
     let _dismissed = hold("other");
