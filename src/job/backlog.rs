@@ -1,6 +1,6 @@
 //! Which scheduled times of a job still need a success.
 //!
-//! `registration.rs` has decided what a change of the schedule means, so this file only compares timestamps.
+//! `registration.rs` has decided what a change of the schedule means, so this file needs no earlier schedule.
 
 use super::{Calendar, JobState, Success, older_schedule};
 use crate::model::{Schedule, Timestamp};

@@ -1,7 +1,7 @@
 //! Computes the schedule that a run or a loop stores. This is where a change of the schedule is decided.
 //!
 //! The result is two timestamps: since when the job is `due`, and `from` which time on the schedule counts. They follow from
-//! the record and the line alone, so the number of edits does not matter.
+//! the last runs and from what the line claims, so the number of edits does not matter.
 
 use super::backlog::Backlog;
 use super::change::Coverage;
@@ -39,7 +39,7 @@ impl<'a> Registration<'a> {
 
     /// Returns the schedule of a run. Its `latest` time counts while the window is open.
     pub(super) fn with_latest_time(self, latest: Occurrence, present: Timestamp) -> Schedule {
-        let known_due = match self.stored_due() {
+        let known_due = match self.inherited_due() {
             Some(due) if self.has_passed(due, present) => Some(due),
             // The line has moved this time of an earlier schedule into the past.
             Some(due) if due.since(latest.time) < latest.next.since(due) => Some(latest.time),
@@ -83,12 +83,12 @@ impl<'a> Registration<'a> {
     fn claim_after(self, present: Timestamp) -> Option<Claim> {
         // A trial by hand does not show that the job was meant to run.
         let is_by_hand = self.job.schedule().is_some_and(Schedule::is_by_hand);
-        let known_due = self.stored_due().filter(|due| !is_by_hand && self.has_passed(*due, present));
+        let known_due = self.inherited_due().filter(|due| !is_by_hand && self.has_passed(*due, present));
         Some(Claim { first: self.timetable.calendar.next_after(present)?, known_due, present })
     }
 
     /// Returns since when the record has the job as due.
-    fn stored_due(self) -> Option<Timestamp> {
+    fn inherited_due(self) -> Option<Timestamp> {
         // Dismissed times stay until a run has counted them as missed. But a change keeps only one old time, which must be due.
         if self.is_change { self.job.due() } else { self.job.first_open() }
     }
@@ -112,7 +112,9 @@ impl<'a> Registration<'a> {
         after_success
     }
 
-    /// Returns the time of the open attempt if that counts for this `time`. A job is never due for a time that is left out.
+    /// Returns the time of the open attempt if that counts for this `time`.
+    ///
+    /// The job is due for that attempt, so a dismissal of the attempt settles the moved time, too.
     fn before_move(self, time: Timestamp) -> Timestamp {
         match self.job.open_starts() {
             Some(starts) if self.coverage.starts == Some(time) => starts.time,
@@ -126,9 +128,11 @@ impl<'a> Registration<'a> {
     fn continued_from(self, first: Timestamp) -> Timestamp {
         let after_runs = self.first_after(self.coverage.latest());
         match self.job.backlog() {
-            // A host with another schedule may have started the job while this schedule was stored.
             Some(stored) if !self.is_change => {
-                stored.from.min(first.max(after_runs)).max(self.first_after(self.coverage.of_other_schedule))
+                // This host may have had the line before the host that has stored it.
+                let from = stored.from.min(first.max(after_runs));
+                // A host with another schedule may have started the job while this schedule was stored.
+                from.max(self.first_after(self.coverage.of_other_schedule))
             }
             _ => self.shared_time_before(first).unwrap_or(first).max(after_runs),
         }
@@ -176,7 +180,7 @@ impl<'a> Registration<'a> {
         }
     }
 
-    /// Returns the schedule that the job had `until` the change. The counts of missed times and version 0.6.0 need it.
+    /// Returns the schedule that the job had `until` the change.
     fn earlier(self, due: Timestamp, until: Timestamp) -> Option<Box<EarlierSchedule>> {
         let stored = self.job.schedule()?;
         if !self.is_change {

@@ -12,7 +12,7 @@ use super::unknown::Unknown;
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
 pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
 
-/// The schedule of a key's job, as the last attempt has stored it.
+/// The schedule of a key's job, as the last run or loop has stored it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The expression, as the user wrote it.
@@ -65,7 +65,7 @@ impl Schedule {
     }
 }
 
-/// A schedule that was replaced. It tells which times the job has missed before the change.
+/// A schedule that was replaced. It tells when that was, and which times the job has missed before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EarlierSchedule {
     pub(crate) expression: String,

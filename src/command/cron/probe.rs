@@ -50,7 +50,7 @@ pub(super) struct Question<'a> {
 
 /// How the loop has been doing.
 #[derive(Clone, Copy)]
-pub(super) struct Situation {
+pub(super) struct Health {
     /// Whether no probe has opened the store yet, and printed the warnings about it.
     pub(super) is_first: bool,
     /// Whether the store is known to fail, so that a retry would only delay the answer.
@@ -87,11 +87,11 @@ pub(super) enum Answer {
 
 impl Probe {
     /// Forks a probe.
-    pub(super) fn start(jobs: &Jobs, questions: &[Question], situation: Situation) -> io::Result<Self> {
+    pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::Result<Self> {
         let child = fork::start(c"lock-probe", |send| {
             // This only changes when the process ends without its loop.
             let _ = prctl::set_pdeathsig(Signal::SIGKILL);
-            if let Err(error) = look(jobs, questions, situation, send) {
+            if let Err(error) = look(jobs, questions, health, send) {
                 send(Answer::Aborted(Trouble::of(&error).of_probe()));
             }
         })?;
@@ -124,15 +124,15 @@ pub(super) fn open_again(settings: &Settings) -> Result<Arc<dyn Store>, ExitErro
 }
 
 /// Answers the questions. Jobs that need no write come first, so that they start in time.
-fn look(jobs: &Jobs, questions: &[Question], situation: Situation, send: &dyn Fn(Answer)) -> Result<(), ExitError> {
+fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answer)) -> Result<(), ExitError> {
     let settings = &jobs.settings;
     let level = log::max_level();
-    if !situation.is_first {
+    if !health.is_first {
         log::set_max_level(log::LevelFilter::Error);
     }
     let store = &*open_again(settings)?;
     // If it is the login that the store refuses, this is the only attempt at it.
-    if situation.was_refused
+    if health.was_refused
         && let Err(error) = store.ask_clock()
         && error.kind() == ErrorKind::Refused
     {
@@ -142,7 +142,7 @@ fn look(jobs: &Jobs, questions: &[Question], situation: Situation, send: &dyn Fn
     for part in questions.chunks(KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
         let read = || read(store, &keys);
-        let (records, clocks) = if situation.is_outage { read()? } else { retry(settings, store, read)? };
+        let (records, clocks) = if health.is_outage { read()? } else { retry(settings, store, read)? };
         log::set_max_level(level);
         send(Answer::Connected);
         for (question, record) in part.iter().zip(records) {

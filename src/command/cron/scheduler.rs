@@ -17,7 +17,7 @@ use super::file::CrontabFile;
 use super::job_process::{AttemptResult, News};
 use super::jobs::{Job, Jobs};
 use super::outage::{Backoff, LOGIN_DELAYS, Outages, Trouble};
-use super::probe::{Answer, Probe, Question, Situation};
+use super::probe::{Answer, Health, Probe, Question};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
 use super::state::{self, State};
@@ -177,13 +177,13 @@ impl Scheduler<'_> {
             questions.push(Question { job, agenda, lookout: lookout.map(Lookout::begin_look), had_trouble });
         }
         if !questions.is_empty() {
-            let situation = Situation {
+            let health = Health {
                 is_first: !self.was_connected,
                 is_outage: self.outages.has_any(),
                 was_refused: self.login.has_begun(),
             };
             self.is_connected = false;
-            match Probe::start(&self.jobs, &questions, situation) {
+            match Probe::start(&self.jobs, &questions, health) {
                 Ok(probe) => self.probe = Some(probe),
                 Err(error) => self.fail_probe(&Trouble::of(&ExitError::os("cannot start a process", &error))),
             }
