@@ -195,7 +195,7 @@ fn the_rules_of_a_job_read_no_clock_and_print_nothing() {
             let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
             // The path of a backlog is no use of the crate `log`.
             assert!(
-                !code.any(|line| line.to_lowercase().replace("backlog", "").contains(effect)),
+                !code.any(|line| line.replace("backlog", "").replace("Backlog", "").contains(effect)),
                 "{path} has '{effect}'"
             );
         }
