@@ -4,7 +4,7 @@ use std::iter;
 use std::ops::Range;
 
 use super::open_times::OpenTimes;
-use super::{Calendar, JobState};
+use super::{Calendar, JobState, Success};
 use crate::model::{EarlierSchedule, Event, MissedTimes, Occurrence, Period, Periods, Timestamp, Unit};
 
 /// How many of the times that a run has passed over are computed. Each step back takes a search.
@@ -115,31 +115,25 @@ impl MissedTimes {
 }
 
 /// Returns the numbers of the missed times that runs have counted.
+///
+/// A host with another schedule may succeed for a time that was passed over. That makes up for a missed time of its hour.
 pub(super) fn counted(job: JobState) -> Option<MissedTimes> {
-    let mut missed = job.starts()?.missed_times.clone()?;
-    if let Some(time) = made_up_time(job).filter(|time| *time < missed.until) {
-        for period in Unit::ALL.into_iter().flat_map(|unit| unit.last(1, time)) {
-            if let Some(count) = missed.get(period).checked_sub(1) {
-                missed.periods.set(period, &count.to_string(), "");
-            }
+    let starts = job.starts()?;
+    let mut missed = starts.missed_times.clone()?;
+    let time = match job.success() {
+        Some(Success { end, occurrence }) if end.fence == starts.fence && occurrence.time < missed.until => {
+            occurrence.time
+        }
+        _ => return Some(missed),
+    };
+    let kept = Unit::ALL.into_iter().flat_map(|unit| unit.last(unit.kept(), missed.until));
+    let periods: Vec<Period> = kept.filter(|period| period.span().contains(&time)).collect();
+    if periods.iter().all(|period| missed.get(*period) > 0) {
+        for period in periods {
+            missed.periods.set(period, &(missed.get(period) - 1).to_string(), "");
         }
     }
     Some(missed)
-}
-
-/// Returns a time that was passed over, if the last run has succeeded for it. It is the latest time of a rarer schedule.
-fn made_up_time(job: JobState) -> Option<Timestamp> {
-    let starts = job.starts()?;
-    let time = job.success().filter(|success| success.end.fence == starts.fence)?.occurrence.time;
-    if time >= starts.time || starts.passed_over == 0 {
-        return None;
-    }
-    // The times that were passed over are those of the earlier schedule, unless that has missed none.
-    let earlier = earlier_of(job)?;
-    if earlier.first >= starts.time {
-        return Some(time);
-    }
-    Calendar::of_earlier(earlier)?.first_from(time.max(earlier.first)).filter(|shared| *shared == time)
 }
 
 /// Returns the stored numbers of missed times, with the `open` times before `end`, which a run passes over.
