@@ -107,6 +107,14 @@ impl<'a> Past<'a> {
             .count()
     }
 
+    /// Returns the last of these attempts that is no retry. A retry under another schedule still belongs to its first attempt.
+    fn last_first_attempt(self, attempts: &[Attempt]) -> Option<&Attempt> {
+        attempts.iter().reduce(|first, next| {
+            let is_retry = !first.is_success && self.counts_for(first, self.times(self.stint(next.stint)), next.time);
+            if is_retry { first } else { next }
+        })
+    }
+
     /// Returns whether the store is up and keeps its data throughout a `span`, and only attempts hold the key.
     fn is_quiet(self, span: &Range<Timestamp>) -> bool {
         !self.month.is_down(span)
@@ -194,8 +202,7 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
         let moment = minute.moved(-stint.ahead);
         let span = moment..moment.after(PROMPT);
         let attempts = past.attempts_until(span.end);
-        let last_runs =
-            [attempts.iter().max_by_key(|attempt| attempt.time), attempts.iter().rfind(|attempt| attempt.is_success)];
+        let last_runs = [past.last_first_attempt(attempts), attempts.iter().rfind(|attempt| attempt.is_success)];
         if last_runs.into_iter().flatten().any(|attempt| past.counts_for(attempt, times, time))
             || past.has_lost(stint, time, span.end)
         {
