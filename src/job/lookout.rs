@@ -203,7 +203,7 @@ impl Lookout {
         known.excused_until = known.excused_until.max(faults.excused_until(sent.time));
         known.due = faults.first_after(sent.time);
 
-        let end_of_quiet = sent.at.after(QUIET);
+        let end_of_quiet = sent.at.max(stored.at).after(QUIET);
         // Another host may start the job before the clock or the line of this one says so.
         let start = if faults.may_fail(sent.time, now.max(clocks.host.reading())) {
             Some(now)
