@@ -11,7 +11,7 @@ use super::registration::Registration;
 use super::{
     Agenda, Attempt, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
 };
-use crate::model::{Mark, Occurrence, Record, Schedule, SkipReason, Timestamp};
+use crate::model::{HostTime, Mark, Occurrence, Record, Schedule, SkipReason, Timestamp};
 
 /// How much of the window a head start leaves for a look, the random delay and the run.
 const TIME_TO_START: Duration = Duration::from_secs(4);
@@ -145,7 +145,7 @@ impl Situation<'_> {
         Some(self.wait(Finding { next_look: Some(others_look), ..self.finding }))
     }
 
-    /// Gives the other hosts a head start, unless the window is too short for that. This host may be broken.
+    /// Gives the other hosts a head start, as far as the window allows. This host may be broken.
     fn job_has_failed_here(&self) -> Option<Look> {
         let passes_turn = self.decision.writes.pass.is_some();
         let head_start = match self.agenda.head_start.and_then(|begun| begun.continued(self.finding, self.check.clocks))
@@ -156,9 +156,8 @@ impl Situation<'_> {
             }
             None => return None,
         };
-        let Occurrence { time, next } = self.finding.occurrence;
-        let start = head_start.until.after(TIME_TO_START);
-        if start.has_reached(next) || self.timetable.limits.is_closed(time, start.reading()) {
+        let last_moment = self.last_moment_to_ask();
+        if last_moment <= self.check.clocks.host {
             return None;
         }
         let finding = Finding { head_start: Some(head_start), ..self.finding };
@@ -166,7 +165,7 @@ impl Situation<'_> {
         if head_start.until <= self.check.clocks.host || passes_turn {
             return Some(self.ask(finding));
         }
-        Some(self.wait(Finding { next_look: Some(head_start.until), ..finding }))
+        Some(self.wait(Finding { next_look: Some(head_start.until.min(last_moment)), ..finding }))
     }
 }
 
@@ -195,6 +194,12 @@ impl<'a> Situation<'a> {
             return false;
         }
         starts.time == self.time || schedule.earlier.as_ref().is_none_or(|earlier| earlier.until <= self.time)
+    }
+
+    fn last_moment_to_ask(&self) -> HostTime {
+        let Occurrence { time, next } = self.finding.occurrence;
+        let end = self.timetable.limits.start_within().map_or(next, |window| time.after(window).min(next));
+        HostTime::showing(end.before(TIME_TO_START))
     }
 
     /// Returns whether another job has kept the last time out. With a head start, that job would always get the key first.

@@ -36,13 +36,14 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; 02T03:00; look; other asks; 02T03:00:10; fail", "looks at 02T03:01; due 01T03:00"),
     ("01T03:00; start; 02T03:00; look; 02T03:00:10; fail", "looks at 02T03:00:15; due 01T03:00"),
     // job_has_failed_here
+    ("01T03:00; start; fail; 02T03:09:53", "looks at 02T03:09:56; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:09; refused; 03T03:00", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00", "looks at 02T03:00:05; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:00:05", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:01", "looks at 02T03:01:05; due 01T03:00"),
-    ("01T03:00; start; fail; 02T03:09:52", "asks; due 01T03:00"),
+    ("01T03:00; start; fail; 02T03:09:56", "asks; due 01T03:00"),
     ("01T03:00; start; fail; edit 0 20 * * *; look; 01T20:00", "looks at 01T20:00:05; due 01T03:00"),
-    ("01T03:00; start; fail; 02T03:09:52; start; succeed; 03T03:00", "asks; due 03T03:00"),
+    ("01T03:00; start; fail; 02T03:09:56; start; succeed; 03T03:00", "asks; due 03T03:00"),
 ];
 
 /// The steps of these rows follow the start for `01T03:00`.
