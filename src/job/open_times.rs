@@ -6,6 +6,7 @@ use std::iter;
 use std::ops::Range;
 
 use super::backlog::Backlog;
+use super::change::Coverage;
 use super::{Calendar, JobState};
 use crate::model::{EarlierSchedule, Occurrence, Starts, Timestamp};
 
@@ -21,7 +22,7 @@ pub(super) struct OpenTimes {
     /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one.
     last_old: Timestamp,
     moved_to: Timestamp,
-    /// `moved_to`, if it counts by itself because the job has had an attempt since the change.
+    /// A moved time that counts by itself, because the job has had an attempt since the change.
     retried: Option<Timestamp>,
     /// The calendar of the times from `new_since` on.
     calendar: Calendar,
@@ -49,9 +50,7 @@ impl OpenTimes {
             old,
             last_old: last_old.time,
             moved_to,
-            retried: earlier
-                .filter(|earlier| earlier.until <= moved_to && has_run_since_change(job))
-                .and(Some(moved_to)),
+            retried: earlier.and_then(|earlier| retried_time(job, &calendar, earlier, moved_to)),
             calendar,
             new_since: moved_to.just_after().max(from),
         }
@@ -109,8 +108,19 @@ pub(super) fn missed_under(job: JobState, earlier: &EarlierSchedule) -> Option<(
     Some((calendar, first..last.just_after()))
 }
 
-fn has_run_since_change(job: JobState) -> bool {
-    job.last_end().zip(job.schedule()).is_some_and(|(end, schedule)| end.began() >= schedule.at)
+/// Returns the time to which the change has moved the last open time, if an attempt has ended since that change.
+fn retried_time(
+    job: JobState,
+    calendar: &Calendar,
+    earlier: &EarlierSchedule,
+    moved_to: Timestamp,
+) -> Option<Timestamp> {
+    if job.last_end()?.began() < job.schedule()?.at {
+        return None;
+    }
+    let of_attempt = job.open_starts().and_then(|_| Coverage::of(job, calendar).starts);
+    let time = moved_to.max(of_attempt.unwrap_or_default());
+    (earlier.until <= time).then_some(time)
 }
 
 /// Returns the time after `due` in the schedule of that time, as far as the starts tell.
