@@ -141,7 +141,9 @@ impl Agenda {
         if finding.next_look.is_none() {
             self.given_up = Some(time);
         }
-        if self.latest.is_some_and(|latest| latest.time == time) {
+        // A run that has lost its lease may end after the loop has settled its time by a newer record.
+        let is_outdated = self.next_look.is_none() && attempt.is_some() && attempt < self.seen;
+        if !is_outdated && self.latest.is_some_and(|latest| latest.time == time) {
             self.next_look = finding.next_look;
         }
         // A run that began before an edit may have stored the old schedule again, or have given up by the old limits.
