@@ -154,7 +154,11 @@ impl<'a> Registration<'a> {
     /// Returns the schedule to store. It is the stored one unless something has changed, so that most runs write nothing.
     fn schedule(self, claim: Claim, from: Timestamp) -> Schedule {
         let Self { job, check: Check { line, .. }, timetable: Timetable { calendar, limits }, .. } = self;
-        let due = self.before_move(self.due(claim));
+        let mut due = self.before_move(self.due(claim));
+        // A host whose clock is behind must not make the job overdue for a time that it has yet to reach.
+        if !self.is_change && claim.present < due && due <= job.now {
+            due = due.max(job.first_open().unwrap_or_default());
+        }
         let from = calendar.first_from(from.max(due)).unwrap_or(due);
         // A line that does not wait is a pasted line of a crontab.
         let is_pasted = line.is_catch_up || line.is_typed && line.on_busy == OnBusy::GiveUp;
