@@ -155,8 +155,10 @@ impl<'a> Registration<'a> {
     fn schedule(self, claim: Claim, from: Timestamp) -> Schedule {
         let Self { job, check: Check { line, .. }, timetable: Timetable { calendar, limits }, .. } = self;
         let mut due = self.before_move(self.due(claim));
-        // A host whose clock is behind must not make the job overdue for a time that it has yet to reach.
-        if !self.is_change && claim.present < due && due <= job.now {
+        // A host whose clock is behind must not make the job overdue for a time before the edit that it has yet to reach.
+        let changed_at =
+            job.schedule().and_then(|stored| stored.earlier.as_ref()).map(|earlier| earlier.until.min(job.now));
+        if !self.is_change && claim.present < due && Some(due) < changed_at {
             due = due.max(job.first_open().unwrap_or_default());
         }
         let from = calendar.first_from(from.max(due)).unwrap_or(due);

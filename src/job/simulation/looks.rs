@@ -24,7 +24,7 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; succeed; 01T09:05; edit 0 3,9 * * *", "settled; before the edit 01T09:00; due 02T03:00"),
     ("02T03:05; edit 0 3,9 * * *", "asks; due 01T03:00"),
     ("attempts 3; 01T03:00; start; fail; edit 0 4 * * *; look; 01T04:05; restart", "asks; due 01T03:00"),
-    ("01T04:00; lose; restart; look; clock 01T02:00", "settled; due 02T03:00"),
+    ("01T02:00; edit 0 1 * * *; look; clock 01T00:30", "settled; due 02T01:00"),
     // time_is_settled
     ("01T03:00; start; succeed", "settled; due 02T03:00"),
     ("01T03:00; start; fail", "settled; due 01T03:00"),
