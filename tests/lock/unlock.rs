@@ -71,7 +71,9 @@ fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) 
         }
         !is_alive(sleeper)
     });
-    holder.finish().says(76, &["lost 'k'"]);
+    // On a busy machine, dlock also warns that the guardian has not taken all these signals.
+    let done = holder.finish();
+    assert!(done.status.code() == Some(76) && done.stderr.starts_with("dlock: lost 'k'"), "{done:#?}");
 }
 
 #[test(quick(file, redis), all(every_store))]
