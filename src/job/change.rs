@@ -34,7 +34,8 @@ impl Coverage {
         }
         if let Some(starts) = job.starts() {
             coverage.starts = Some(starts.time);
-            if !starts.neighbours().is_some_and(|run| calendar.has(run.occurrence)) {
+            // After a success only its own schedule decides. The first attempt may have had another one.
+            if job.open_starts().is_some() && !starts.neighbours().is_some_and(|run| calendar.has(run.occurrence)) {
                 coverage.starts = Some(calendar.starts_count_for(starts));
                 coverage.of_other_schedule = coverage.of_other_schedule.max(coverage.starts);
             }

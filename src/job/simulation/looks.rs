@@ -60,6 +60,10 @@ const EDITS: &[(&str, &str)] = &[
     ("fail; attempts 2; edit 0 4 * * *", "settled; due 01T03:00"),
     ("fail; attempts 2; dismiss; edit 0 4 * * *", "settled; 01T03:00 counts for 01T04:00; due 02T04:00"),
     ("succeed; 02T03:00; start; fail; edit 0 3 1,20 * *", "settled; due 20T03:00"),
+    (
+        "fail; attempts 2; edit 0,30 * * * *; 01T03:02; look; 01T03:02:05; start; succeed; edit 0 6 * * *; look; 01T06:00",
+        "asks; due 01T06:00",
+    ),
 ];
 
 fn look_after(steps: &str) -> String {
