@@ -282,7 +282,8 @@ impl<'a> ScheduledRun<'a> {
     fn start(&self) -> Start {
         let Check { line, memory, .. } = self.check;
         let job = self.check.job();
-        let mut start = match self.present_starts() {
+        // A moved time gets all attempts, unless the old time has used them up.
+        let mut start = match self.present_starts().filter(|starts| starts.time >= self.occurrence.time) {
             Some(starts) => Start {
                 starts: Starts { missed_times: missed::counted(job), ..starts.clone() },
                 passes_over: None,
@@ -318,9 +319,12 @@ impl<'a> ScheduledRun<'a> {
             _ => count_from(due),
         };
         let missed_before = job.starts().map_or(0, |starts| starts.missed);
+        // A host that still has the old schedule must not begin to count its attempts anew.
+        let mut between = calendar.neighbours(self.occurrence);
+        between.previous = between.previous.max(self.present_starts().map(|starts| starts.time).unwrap_or_default());
         let starts = Starts {
             time: self.occurrence.time,
-            between: Some(calendar.neighbours(self.occurrence)),
+            between: Some(between),
             count: 0,
             fence: Fence::default(),
             max_run_ms: None,

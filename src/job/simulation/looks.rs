@@ -109,6 +109,16 @@ fn after_any_number_of_edits_during_a_run_the_job_is_due_by_the_last_one() {
 }
 
 #[test]
+fn a_moved_time_gets_all_attempts_and_leaves_none_to_the_old_time() {
+    let mut script =
+        Script::play("attempts 2; 01T03:00; start; fail; edit 0 4 * * *; 01T04:00; look; 01T04:00:05; start; fail");
+    assert_eq!(script.job().attempts(), 1);
+    script.step("01T04:02");
+    script.step("edit 0 3 * * *");
+    assert!(script.look().finding.next_look.is_none());
+}
+
+#[test]
 fn a_schedule_that_was_decided_just_before_a_start_of_another_host_repeats_no_run() {
     let late_write = Script::play("01T03:00; edit 0 4 * * *").look().schedule.expect("it is new");
     let mut script = Script::play("01T03:00; start; succeed; edit 0 4 * * *; 01T04:00");
