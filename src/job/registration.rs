@@ -94,7 +94,8 @@ impl<'a> Registration<'a> {
     }
 
     fn has_passed(self, time: Timestamp, present: Timestamp) -> bool {
-        time <= present.max(self.job.now)
+        // A clock that is ahead must not keep a time that the change has removed before it came.
+        time <= self.job.now || time <= present && !self.is_change
     }
 
     /// Returns the oldest time without a success.
