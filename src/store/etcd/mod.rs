@@ -202,7 +202,7 @@ impl EtcdBackend {
                 }
             }
         }
-        self.credentials.get().access.doubt(failed.iter().any(RequestError::is_timeout));
+        self.credentials.get().access.distrust(failed.iter().any(RequestError::is_timeout));
         Err(self.combined(failed).unchanged())
     }
 

@@ -51,7 +51,7 @@ struct State {
     /// The error of the last fetch.
     failure: Option<Reported>,
     /// Whether the server has refused a request since the last fetch.
-    is_doubted: bool,
+    is_distrusted: bool,
     is_fetching: bool,
     fetched_at: Option<BootInstant>,
     has_warned: bool,
@@ -68,8 +68,8 @@ impl Credentials {
         let mut state = lock(&self.state);
         let left = state.found.as_ref().and_then(|found| time_left(&found.credential, now));
         let may_retry = state.fetched_at.is_none_or(|at| at.after(RETRY).left().is_zero());
-        let is_doubted = std::mem::take(&mut state.is_doubted);
-        let is_due = state.found.is_none() || is_doubted || may_retry && left.is_some_and(|left| left <= EARLY);
+        let is_distrusted = std::mem::take(&mut state.is_distrusted);
+        let is_due = state.found.is_none() || is_distrusted || may_retry && left.is_some_and(|left| left <= EARLY);
         if is_due && !state.is_fetching {
             let (this, file) = (Arc::clone(self), state.file.clone());
             signal::spawn("credentials", move || this.fetch(file.as_deref(), now))?;
@@ -78,7 +78,7 @@ impl Credentials {
         // Credentials that were refused once may still work, so they get the other half of the time.
         let patience = match &state.found {
             None => until.left(),
-            Some(_) if is_doubted || left == Some(Duration::ZERO) => until.left() / 2,
+            Some(_) if is_distrusted || left == Some(Duration::ZERO) => until.left() / 2,
             Some(_) => Duration::ZERO,
         };
         let waited = self.fetched.wait_timeout_while(state, patience, |state| state.is_fetching);
@@ -87,9 +87,9 @@ impl Credentials {
     }
 
     /// Lets the next request ask the source again, unless the `refused` credentials have been replaced meanwhile.
-    pub(super) fn doubt(&self, refused: &Credential) {
+    pub(super) fn distrust(&self, refused: &Credential) {
         let mut state = lock(&self.state);
-        state.is_doubted |= state.found.as_ref().is_some_and(|found| are_equal(&found.credential, refused));
+        state.is_distrusted |= state.found.as_ref().is_some_and(|found| are_equal(&found.credential, refused));
     }
 
     /// Returns why the source has brought no new credentials, or `None` if it has answered.
@@ -100,7 +100,7 @@ impl Credentials {
     /// Lets the next request take the credentials from another file, or from the usual sources.
     pub(super) fn use_file(&self, file: Option<String>) {
         let mut state = lock(&self.state);
-        (state.file, state.is_doubted) = (file, true);
+        (state.file, state.is_distrusted) = (file, true);
     }
 
     fn fetch(&self, file: Option<&str>, now: Option<Timestamp>) {

@@ -228,7 +228,7 @@ impl S3Backend {
         if !matches!(response.status, 400 | 403) || !Reported::of(&response, "").is_about_credentials() {
             return Ok(response);
         }
-        self.credentials.doubt(&first);
+        self.credentials.distrust(&first);
         let second = self.login(until)?.credential;
         if !are_equal(&first, &second) {
             return send(&second);

@@ -14,7 +14,7 @@ pub(in crate::store) struct Login {
     pub(in crate::store) credentials: Option<Credentials>,
     token: Mutex<Option<String>>,
     /// Whether the next request logs in although there is a token.
-    is_doubted: AtomicBool,
+    is_distrusted: AtomicBool,
 }
 
 impl Login {
@@ -23,7 +23,7 @@ impl Login {
             tls: address.secure.then(|| address.tls.clone()),
             credentials: address.credentials.clone(),
             token: Mutex::default(),
-            is_doubted: AtomicBool::new(false),
+            is_distrusted: AtomicBool::new(false),
         }
     }
 
@@ -38,9 +38,9 @@ impl Login {
     /// checks the token (etcd, `simple_token.go`: `isValidSimpleToken`). So a restored cluster does not reject an older
     /// token: it does not answer. A busy cluster may be too slow for a login, and still accept the token. So after
     /// timeouts, logins and the token take turns.
-    pub(in crate::store) fn doubt(&self, after_timeout: bool) {
-        let was_doubted = self.is_doubted.load(Ordering::Relaxed);
-        self.is_doubted.store(!(was_doubted && after_timeout), Ordering::Relaxed);
+    pub(in crate::store) fn distrust(&self, after_timeout: bool) {
+        let was_distrusted = self.is_distrusted.load(Ordering::Relaxed);
+        self.is_distrusted.store(!(was_distrusted && after_timeout), Ordering::Relaxed);
     }
 
     pub(super) fn token(&self) -> Option<String> {
@@ -49,12 +49,12 @@ impl Login {
 
     /// Returns the token, unless the next request is to log in again.
     pub(super) fn trusted_token(&self) -> Option<String> {
-        self.token().filter(|_| !self.is_doubted.load(Ordering::Relaxed))
+        self.token().filter(|_| !self.is_distrusted.load(Ordering::Relaxed))
     }
 
     /// Keeps the token of a new login.
     pub(super) fn accept(&self, token: String) {
         *lock(&self.token) = Some(token);
-        self.is_doubted.store(false, Ordering::Relaxed);
+        self.is_distrusted.store(false, Ordering::Relaxed);
     }
 }
