@@ -204,7 +204,7 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
             Ok(()) => send(conclude(question.job, &look, stored.as_deref(), report)),
             Err(error) => {
                 // One refusal may be about its key. A second one is rather about the server, and costs a connection.
-                if error.is_temporary() || error.refused && !refusing.insert(server.clone()) {
+                if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
                     failures.insert(server, error.clone());
                 }
                 send(Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));

@@ -110,6 +110,11 @@ impl StoreError {
         matches!(self.rejection(), Some(Rejection::Unknown))
     }
 
+    /// Returns whether a server has refused the credentials or a permission.
+    pub(crate) const fn is_denied(&self) -> bool {
+        matches!(self.rejection(), Some(Rejection::Access))
+    }
+
     /// Returns whether another session has locked a table of the store.
     pub(crate) const fn is_blocked(&self) -> bool {
         matches!(self.rejection(), Some(Rejection::LockedTable))
