@@ -7,7 +7,7 @@ use super::backlog::Backlog;
 use super::change::Coverage;
 use super::open_times::missed_under;
 use super::{Calendar, Check, JobState, OnBusy, Sent, Timetable};
-use crate::model::{EarlierSchedule, FirstTime, Occurrence, Schedule, Timestamp};
+use crate::model::{EarlierSchedule, FirstTime, Occurrence, RefusedRun, Schedule, Timestamp};
 
 /// A line beside the record of its job.
 #[derive(Clone, Copy)]
@@ -74,10 +74,12 @@ impl<'a> Registration<'a> {
             || self.job.backlog() != Some(Backlog::of_new(schedule))
     }
 
-    /// Returns whether a host still had the line when the job was `due`: it has made an attempt, or sent an alarm.
+    /// Returns whether a host still had the line when the job was `due`: it has asked for the key, or sent an alarm.
     fn was_wanted_at(self, due: Timestamp) -> bool {
         let is_tried = self.job.open_starts().is_some_and(|starts| starts.time >= due);
-        is_tried || self.job.running_attempt().is_some() || Sent::of(self.job).time >= due
+        let is_kept_out = |run: &RefusedRun| run.info.details().is_scheduled && run.is_setback() && run.at >= due;
+        let has_asked = self.job.record.refused_runs().iter().any(is_kept_out);
+        is_tried || has_asked || self.job.running_attempt().is_some() || Sent::of(self.job).time >= due
     }
 
     fn claim_after(self, present: Timestamp) -> Option<Claim> {

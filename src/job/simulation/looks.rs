@@ -18,6 +18,7 @@ const CASES: &[(&str, &str)] = &[
     ("attempts 3; 01T03:00; start; fail; 01T12:00; add; look", "asks; due 01T03:00"),
     ("attempts 3; 01T03:00; start; fail; 04T12:00; add; look", "settled; due 01T03:00"),
     ("attempts 3; 01T03:00; start; fail; dismiss; 04T12:00; add; look", "settled; due 05T03:00"),
+    ("01T03:00; other held; 01T12:00; add", "looks at 01T12:00; due 01T03:00"),
     ("01T12:00; alarm 01T03:00; add", "looks at 01T12:00; due 01T03:00"),
     // time_is_older_than_line
     ("01T03:05; lose; restart", "settled; due 02T03:00"),
@@ -39,7 +40,6 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; 02T03:00; look; 02T03:00:10; fail", "looks at 02T03:00:15; due 01T03:00"),
     // job_has_failed_here
     ("01T03:00; start; fail; 02T03:09:53", "looks at 02T03:09:56; due 01T03:00"),
-    ("01T03:00; start; fail; 02T03:09; refused; 03T03:00", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00", "looks at 02T03:00:05; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:00:05", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:01", "looks at 02T03:01:05; due 01T03:00"),

@@ -67,8 +67,8 @@ impl Script {
             ("attempts", count) => self.limits = Limits { attempts: count.parse().ok(), start_within_ms: None },
             ("clock", time) => self.ahead = at(time).micros().cast_signed() - self.store.now.micros().cast_signed(),
             ("other", "asks") => drop(self.store.run(&self.line("other"), 0, DAY, None)),
-            ("refused", _) => {
-                let run = RefusedRun::new("held", &self.line("own").info, Some(&OwnerInfo::default()));
+            (host @ ("own" | "other"), reason) => {
+                let run = RefusedRun::new(reason, &self.line(host).info, Some(&OwnerInfo::default()));
                 self.store.record.note_refusal(&self.store.now, &run);
             }
             ("alarm", time) => assert!(self.store.record.raise(&MarkName::AlarmFor.at(at(time).micros()))),
